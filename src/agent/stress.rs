@@ -55,8 +55,11 @@ pub fn run(args: &StressArgs) -> ExitCode {
         return super::node_agent::stress_container(container, args.cpu);
     }
     // Make this process the OOM killer's first choice (proc_pid_oom_score_adj(5)). This has no effect with
-    // `memory.oom.group`, which kubelets since 1.28 set where they can.
-    drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
+    // `memory.oom.group`, which kubelets since 1.28 set where they can. A stressor that uses only CPU must not be
+    // killed in place of a node that leaks memory.
+    if args.memory > 0 || args.fill.is_some() {
+        drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
+    }
     // Write every byte, so that all pages are resident.
     let ballast = black_box(vec![1_u8; args.memory]);
     for index in 0..args.cpu {

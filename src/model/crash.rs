@@ -121,6 +121,8 @@ pub struct ExitLog {
     partial: Vec<u8>,
     /// How many more consecutive indented lines may be added to `messages` before the rest is skipped as a stack trace.
     indented_left: usize,
+    /// A cause of the exit that is known without the output.
+    external_cause: Option<String>,
 }
 
 impl ExitLog {
@@ -225,10 +227,17 @@ impl ExitLog {
         })
     }
 
-    /// Returns [`Self::cause`], or `None` if `signal` is SIGKILL: a process cannot log why it received that signal.
+    /// Sets a cause of the exit that the output cannot show, such as an OOM kill.
+    pub fn set_external_cause(&mut self, cause: String) {
+        self.external_cause = Some(cause);
+    }
+
+    /// Returns the external cause, or else [`Self::cause`] unless `signal` is SIGKILL: a process cannot log why it
+    /// received that signal.
     #[must_use]
     pub fn cause_of_exit(&self, signal: Option<i32>) -> Option<String> {
-        self.cause().filter(|_| signal != Some(nix::libc::SIGKILL))
+        let logged = || self.cause().filter(|_| signal != Some(nix::libc::SIGKILL));
+        self.external_cause.clone().or_else(logged)
     }
 
     /// Returns the cause, or else the last lines, as a suffix for a message about the exit. Empty if there was no

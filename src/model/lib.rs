@@ -23,6 +23,7 @@ pub mod membership;
 pub mod misbehave;
 pub mod networks;
 pub mod objects;
+pub mod oom;
 pub mod overrides;
 pub mod process;
 pub mod progress;

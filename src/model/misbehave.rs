@@ -191,7 +191,7 @@ misbehaviours! {
     LeakMemory = "leak-memory", Value::Count(8), Forbidden, false,
         "the process leaks the given number of MiB with each block",
         "`leak-memory=8`. In a container with a `memory_limit` the kernel eventually kills it, which is reported as \
-         `infra/out-of-memory`.";
+         `liveness/exit`.";
     SlowDisk = "slow-disk", Value::Time(Duration::from_millis(20)), Forbidden, false,
         "each disk write blocks the node for the given time",
         "`slow-disk=20ms`. A block takes about ten writes. A node that cannot keep up is reported as `liveness/lag`, \

@@ -193,6 +193,14 @@ pub enum Record {
         /// How long the node's most delayed thread waited in that period.
         waited: Ms,
     },
+    /// A supervisor in a node's pod has stopped responding, or all of them respond again. In between, an exit of the
+    /// node's process may go unreported.
+    Supervisor {
+        /// The node or service that the supervisor runs.
+        node: NodeName,
+        /// Whether the supervisors respond. If so, the starts and exits that were missed have been recorded.
+        responds: bool,
+    },
     /// Trialnet's connection to the observer pod, which polls the nodes from inside the cluster, came up or went down.
     /// Records that the pod wrote while disconnected follow later, with their original times.
     Observer {
@@ -437,6 +445,7 @@ impl Record {
             | Self::PollDelay { .. }
             | Self::CpuWait { .. }
             | Self::Milestone(_)
+            | Self::Supervisor { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
             | Self::LogsFollowed

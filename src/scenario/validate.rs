@@ -414,7 +414,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Records `problem` as a warning, which does not keep the scenario from running.
-    fn warn(&mut self, problem: Problem) {
+    pub(crate) fn warn(&mut self, problem: Problem) {
         let severity = Severity::Warning;
         self.warnings.push(Problem { severity, ..problem });
     }

@@ -51,6 +51,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
     let run: String = dir.to_str().unwrap().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     Spec {
         needs_fuse: false,
+        memory_limit: None,
         protocol: VERSION,
         run,
         node: "n-0".to_owned(),

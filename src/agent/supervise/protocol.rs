@@ -82,6 +82,9 @@ pub struct Spec {
     /// Whether the supervisor first waits for the node agent to mount its FUSE file system on `home`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_fuse: bool,
+    /// The container's declared memory limit, to explain an OOM kill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_limit: Option<String>,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
     /// The link faults that the supervisor applies at startup in a new pod, so that cut links stay cut.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::NodeName;
+use trialnet_model::oom::OomKill;
 use trialnet_model::process::{ComponentState, RunState};
 use trialnet_model::record::NodeEvent;
 
@@ -59,9 +60,19 @@ impl Containers {
                 self.expected_exits.extend(known.running.then(|| known.uid.clone()));
             }
             let running = now.filter(|(_, container)| container.is_running());
+            // A container may be OOM-killed before the pod's status ever shows it running.
+            if let Some((pod, container)) = now.filter(|(pod, container)| pod.oom_kill(container).is_some())
+                && let Some(ended) = container.last_termination()
+                && !known.running
+                && ended.id != known.id
+            {
+                (known.pod, known.uid) = (pod.name.clone(), pod.uid.clone());
+                (known.id, known.running) = (ended.id.clone(), true);
+            }
             if known.running && running.is_none_or(|(_, container)| container.id != known.id) {
                 let ended = now.and_then(|(_, container)| container.last_termination());
                 let ended = ended.filter(|ended| ended.id == known.id);
+                let oom_kill = ended.and(now).and_then(|(pod, container)| pod.oom_kill(container));
                 let requested = known.is_in(&self.expected_exits);
                 let has_log = now.is_some_and(|(pod, _)| pod.uid == known.uid);
                 let crashed = (has_log && !requested).then(|| CrashedContainer {
@@ -77,7 +88,7 @@ impl Containers {
                     signal: ended.and_then(|ended| ended.signal),
                     requested,
                     tail: Vec::new(),
-                    cause: None,
+                    cause: oom_kill.map(OomKill::cause),
                 };
                 changes.push((exited, crashed));
                 known.running = false;
@@ -143,6 +154,39 @@ mod tests {
     use super::*;
     use crate::api::watch::bindings::tests::{nodes, pod, view};
     use crate::api::watch::{self, Container, PodBindings, State, Terminated};
+
+    #[test]
+    fn an_oom_kill_is_an_exit_that_names_the_limit() {
+        let ended = Terminated {
+            id: "c1".into(),
+            reason: "OOMKilled".into(),
+            ..Terminated::default()
+        };
+        let mut pod = pod("tm-0", "a", "s");
+        pod.memory_limits.insert("node".into(), "64Mi".into());
+        pod.containers.push(Container {
+            name: "node".into(),
+            init: false,
+            image: String::new(),
+            id: "c1".into(),
+            restarts: 0,
+            state: State::Terminated(ended),
+            last: None,
+            initial_restarts: 0,
+        });
+        let view = NamespaceView {
+            bindings: Some(PodBindings::new(&nodes(1), &Selector::default(), vec![pod.clone()])),
+            pods: view(vec![pod]),
+            ..NamespaceView::default()
+        };
+        let mut known = Containers::default();
+        let changes = known.update(&view, "validator-0", "1");
+        let [(NodeEvent::Exited { cause: Some(cause), .. }, _)] = &changes[..] else {
+            panic!("{changes:?}")
+        };
+        assert!(cause.contains("`memory_limit` of 64Mi"), "{cause}");
+        assert!(known.update(&view, "validator-0", "1").is_empty());
+    }
 
     #[test]
     fn container_events_are_reported_once() {

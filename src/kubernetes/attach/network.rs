@@ -122,7 +122,7 @@ impl AttachedNetwork {
                     } = &mut event
                 {
                     let log = logs::exit_log(client, namespace, &crashed).await;
-                    (*tail, *cause) = (log.tail(), log.cause_of_exit(*signal));
+                    (*tail, *cause) = (log.tail(), cause.take().or_else(|| log.cause_of_exit(*signal)));
                 }
                 let node = node.clone();
                 self.pods.record(Record::Node { node, event });

@@ -3,6 +3,9 @@
 //! Requests made while disconnected wait until the connection is back or the caller gives up. All requests except
 //! [`SupervisorRequest::Crash`] and [`SupervisorRequest::Exec`] are idempotent, so those in flight are resent after a
 //! reconnect. The supervisor numbers its events, so each is delivered exactly once.
+//!
+//! On cgroup v2, an OOM kill ends every process of a container, including the supervisor. Only the kubelet can report
+//! that, and it may do so long after the connection broke.
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +25,7 @@ use trialnet_agent::wire::{self, Client, Connection};
 use trialnet_chain::endpoint::ByteStream;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
+use trialnet_model::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Stress};
@@ -32,6 +36,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the supervisor's handshake response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the events of a new container are held back until the kubelet reports why the previous one exited.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The signal recorded for a process whose pod disappeared, since its real exit status is unknown.
 const SIGKILL: i32 = 9;
 
@@ -45,6 +51,23 @@ pub(crate) type Connect =
 /// The argument is the pod's UID if the container is shutting down without a request from trialnet; otherwise `None`.
 pub(crate) type BeforeExit = Arc<dyn Fn(Option<String>) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// The last exit of a supervisor's container that the kubelet has reported.
+#[derive(Clone, Debug)]
+pub(crate) struct ContainerExit {
+    /// The UID of the container's pod.
+    pub pod: String,
+    /// How many times the container has exited in that pod.
+    pub count: u32,
+    /// Whether the OOM killer caused the exit.
+    pub oom_killed: bool,
+}
+
+/// A function that returns the container's last exit in the node's current pod, if there is one.
+pub(crate) type LastExit = Arc<dyn Fn() -> Option<ContainerExit> + Send + Sync>;
+
+/// The components of one node whose supervisors do not respond.
+pub(crate) type Unresponsive = Arc<Mutex<BTreeSet<String>>>;
+
 /// Identifies the supervisor, the PID 1 of a node's container, that a [`Control`] connects to.
 #[derive(Clone)]
 pub(crate) struct Peer {
@@ -57,6 +80,12 @@ pub(crate) struct Peer {
     /// A hook that runs before each exit of the node's process is recorded, to first record a pod deletion that caused
     /// it.
     pub before_exit: Option<BeforeExit>,
+    /// Reads the kubelet's report on the supervisor's container.
+    pub last_exit: LastExit,
+    /// The container's declared memory limit.
+    pub memory_limit: Option<String>,
+    /// Shared by all supervisors of the node.
+    pub unresponsive: Unresponsive,
 }
 
 impl std::fmt::Debug for Peer {
@@ -97,6 +126,7 @@ pub(crate) struct Control {
 #[derive(Debug)]
 struct Shared {
     peer: Peer,
+    records: mpsc::UnboundedSender<Record>,
     client: Client<SupervisorRequest>,
     status: watch::Sender<ControlStatus>,
     /// Whether a step is about to delete the supervisor's pod, so that the process exit is not a crash.
@@ -111,6 +141,25 @@ struct Shared {
 }
 
 impl Shared {
+    fn record(&self, record: Record) {
+        // The receiver is closed once the run is over.
+        drop(self.records.send(record));
+    }
+
+    /// Notes whether this supervisor responds, and records if that changes whether all of the node's supervisors do.
+    fn set_responds(&self, responds: bool) {
+        let mut unresponsive = lock(&self.peer.unresponsive);
+        let all_responded = unresponsive.is_empty();
+        match responds {
+            true => unresponsive.remove(&self.peer.component),
+            false => unresponsive.insert(self.peer.component.clone()),
+        };
+        if unresponsive.is_empty() != all_responded {
+            let node = self.peer.node.clone();
+            self.record(Record::Supervisor { node, responds });
+        }
+    }
+
     /// Stores the link faults, stressors or clock skew that `request` sets, to resend them to future containers.
     fn remember(&self, request: &SupervisorRequest) {
         if let SupervisorRequest::Shape(shapes) = request {
@@ -141,6 +190,7 @@ impl Control {
     pub(crate) fn open(peer: Peer, connect: Connect, records: mpsc::UnboundedSender<Record>) -> Self {
         let shared = Arc::new(Shared {
             peer,
+            records,
             client: Client::default(),
             status: watch::Sender::default(),
             deletion_expected: AtomicBool::new(false),
@@ -151,9 +201,10 @@ impl Control {
         });
         let follower = Follower {
             shared: Arc::clone(&shared),
-            records,
             pod: String::new(),
             container: 0,
+            explained_exits: 0,
+            last_stressors: BTreeMap::new(),
             last_event: 0,
             offset: 0,
             reported_errors: BTreeSet::new(),
@@ -205,6 +256,10 @@ impl Control {
             }
         }
         let (Peer { node, component, .. }, status) = (&shared.peer, self.status());
+        // Other requests may be slow although the supervisor works.
+        if status.connected && request == SupervisorRequest::Renew {
+            shared.set_responds(false);
+        }
         let reason = if status.connected {
             "the connection to the supervisor is open"
         } else {
@@ -248,11 +303,14 @@ impl Control {
 /// The background task that keeps a supervisor connected across restarts, and records the events that it reports.
 struct Follower {
     shared: Arc<Shared>,
-    records: mpsc::UnboundedSender<Record>,
     /// The UID of the pod whose supervisor was connected last; empty before the first connection.
     pod: String,
     /// The container start count that the supervisor reported at the last connection; a new value means a restart.
     container: u32,
+    /// How many exits of the container in the current pod need no further report from the kubelet.
+    explained_exits: u32,
+    /// The stressors that ran when the connection last broke. They may be reverted before the kubelet reports an exit.
+    last_stressors: BTreeMap<String, Stress>,
     /// The sequence number of the last supervisor event received from the current pod.
     last_event: u64,
     /// How many times the node's process was started in earlier pods. The supervisor counts only starts in its own pod.
@@ -283,6 +341,10 @@ impl Follower {
                 }
                 Err(failed) => failed,
             };
+            if self.shared.status.borrow().connected {
+                self.last_stressors = lock(&self.shared.stress).clone().unwrap_or_default();
+                self.shared.set_responds(false);
+            }
             self.shared.status.send_modify(|status| {
                 status.connected = false;
                 status.reason = reason;
@@ -292,8 +354,63 @@ impl Follower {
             self.shared
                 .client
                 .detach(|request| matches!(request, SupervisorRequest::Crash | SupervisorRequest::Exec { .. }));
+            if let Some(exit) = (self.shared.peer.last_exit)().filter(|exit| exit.oom_killed) {
+                self.switch_pod(exit.pod.clone()).await;
+                self.explain_exit(&exit);
+            }
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
+    }
+
+    /// Returns whether a step caused the container's exit number `count`. A step reaches only a connected container.
+    fn is_exit_expected(&self, count: u32) -> bool {
+        let is_requested = count <= self.container && self.shared.exit_requested.load(Ordering::Relaxed);
+        is_requested || self.shared.deletion_expected.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the kubelet has reported `count` exits of the container, unless a step caused the last one.
+    async fn wait_for_exit_report(&mut self, count: u32) {
+        let deadline = Instant::now() + EXIT_REPORT_TIMEOUT;
+        while self.explained_exits < count && !self.is_exit_expected(count) && Instant::now() < deadline {
+            match (self.shared.peer.last_exit)().filter(|exit| exit.pod == self.pod && exit.count >= count) {
+                Some(exit) => self.explain_exit(&exit),
+                None => tokio::time::sleep(RECONNECT_DELAY).await,
+            }
+        }
+        self.explained_exits = self.explained_exits.max(count);
+    }
+
+    /// Records an exit of the container if it is a new OOM kill. The next supervisor reports any other exit.
+    fn explain_exit(&mut self, exit: &ContainerExit) {
+        if exit.count <= self.explained_exits {
+            return;
+        }
+        self.explained_exits = exit.count;
+        if !exit.oom_killed {
+            return;
+        }
+        let peer = &self.shared.peer;
+        let kill = OomKill {
+            component: &peer.component,
+            limit: peer.memory_limit.as_deref(),
+        };
+        if let Some(error) = kill.infra_error(&self.last_stressors) {
+            self.shared.record(error.on_node(&peer.node).into());
+        }
+        if self.is_exit_expected(exit.count) {
+            return;
+        }
+        let status = self.shared.status.borrow().clone();
+        self.record_event(NodeEvent::Exited {
+            component: peer.component.clone(),
+            pid: status.pid.unwrap_or(0),
+            generation: status.generation,
+            code: None,
+            signal: Some(SIGKILL),
+            requested: false,
+            tail: Vec::new(),
+            cause: Some(kill.cause()),
+        });
     }
 
     async fn before_exit(&self, by_supervisor: bool) {
@@ -327,6 +444,8 @@ impl Follower {
         }
         self.shared.status.send_modify(|status| status.pod.clone_from(&pod));
         (self.pod, self.container, self.last_event, self.offset) = (pod, 0, 0, old.generation);
+        self.explained_exits = 0;
+        self.last_stressors.clear();
     }
 
     /// Authenticates on a new connection to the supervisor, then relays requests and records events until it breaks.
@@ -342,6 +461,7 @@ impl Follower {
             self.pod.clear();
             return Err(Disconnect::Replaced);
         }
+        self.wait_for_exit_report(container.saturating_sub(1)).await;
         if std::mem::replace(&mut self.container, container) != container {
             shared.drop_container_faults();
         }
@@ -359,6 +479,10 @@ impl Follower {
             status.reason.clear();
         });
         loop {
+            // The node's state is known only once the events that were missed have been replayed.
+            if self.last_event >= last {
+                shared.set_responds(true);
+            }
             match shared.client.receive(&mut connection).await? {
                 Some(Event::Node { number, mut event, .. }) if number > self.last_event => {
                     if let NodeEvent::Exited { requested, .. } = event {
@@ -368,12 +492,23 @@ impl Follower {
                     if let NodeEvent::Started { generation, .. } | NodeEvent::Exited { generation, .. } = &mut event {
                         *generation += self.offset;
                     }
-                    self.record_event(event);
+                    // A new supervisor reports, without a status, the exit that the kubelet may have reported first.
+                    let lacks_status = matches!(
+                        event,
+                        NodeEvent::Exited {
+                            code: None,
+                            signal: None,
+                            ..
+                        }
+                    );
+                    if !lacks_status || shared.status.borrow().running {
+                        self.record_event(event);
+                    }
                 }
                 Some(Event::Error { id, error }) => {
                     // The supervisor resends an error if the acknowledgment was lost.
                     if self.reported_errors.insert(id) {
-                        self.record(error.into());
+                        shared.record(error.into());
                     }
                     connection.notify(&SupervisorRequest::Acknowledge(id));
                 }
@@ -385,7 +520,7 @@ impl Follower {
     /// Records a process start or exit. Updates [`ControlStatus`] only afterwards, so that tasks that wait for the new
     /// status cannot record anything before this event.
     fn record_event(&self, event: NodeEvent) {
-        self.record(Record::Node {
+        self.shared.record(Record::Node {
             node: self.shared.peer.node.clone(),
             event: event.clone(),
         });
@@ -397,11 +532,6 @@ impl Follower {
             NodeEvent::Exited { .. } => status.running = false,
             NodeEvent::Wiped | NodeEvent::Damaged { .. } => {}
         });
-    }
-
-    fn record(&self, record: Record) {
-        // The receiver is closed once the run is over.
-        drop(self.records.send(record));
     }
 }
 

@@ -171,8 +171,7 @@ impl Network {
     pub(super) fn connect(pods: Arc<RunPods>, specs: &[NodeSpec], token: &str, link_faults: LinkFaults) -> Self {
         let node = |spec: &NodeSpec| Node {
             spec: spec.clone(),
-            supervisors: ((0..spec.components.len()).map(|index| Supervisor::open(&pods, spec, index, token)))
-                .collect(),
+            supervisors: Supervisor::open_all(&pods, spec, token),
             replacements: AtomicU32::new(0),
             terminated: Mutex::default(),
             uploader: Mutex::default(),

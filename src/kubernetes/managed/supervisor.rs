@@ -18,7 +18,7 @@ use trialnet_model::spec::{Component, NodeSpec};
 use crate::api::port_forward;
 use crate::api::watch::{NamespaceView, PodWatcher};
 use crate::faults::REQUEST_TIMEOUT;
-use crate::faults::control::{BeforeExit, Connect, Control, Peer};
+use crate::faults::control::{BeforeExit, Connect, ContainerExit, Control, LastExit, Peer, Unresponsive};
 use crate::objects;
 use crate::run::RunPods;
 
@@ -38,14 +38,24 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
+    /// Starts connecting to the supervisors of all of a node's containers.
+    pub(super) fn open_all(pods: &RunPods, spec: &NodeSpec, token: &str) -> Vec<Self> {
+        let unresponsive = Unresponsive::default();
+        let open = |index| Self::open(pods, spec, index, token, Arc::clone(&unresponsive));
+        (0..spec.components.len()).map(open).collect()
+    }
+
     /// Starts connecting to the supervisor (PID 1) of the container that runs `spec.components[index]`.
-    pub(super) fn open(pods: &RunPods, spec: &NodeSpec, index: usize, token: &str) -> Self {
+    fn open(pods: &RunPods, spec: &NodeSpec, index: usize, token: &str, unresponsive: Unresponsive) -> Self {
         let (node, component) = (spec.name.clone(), spec.components[index].clone());
         let peer = Peer {
             node: node.clone(),
             component: component.name.clone(),
             token: token.to_owned(),
             before_exit: Some(record_deletions_first(pods, &node)),
+            last_exit: exit_reader(pods, &node, &component.name),
+            memory_limit: component.resources.memory_limit.clone(),
+            unresponsive,
         };
         let connect = connector(pods, &node, &component.name, objects::control_port(index));
         Self {
@@ -155,6 +165,24 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
                 return Err((RpcFailure::Opening, format!("pod {pod} was replaced while connecting")));
             }
             Ok((uid, Box::new(bytes) as Box<dyn ByteStream>))
+        })
+    })
+}
+
+/// Returns a function that reads the last exit of a node's `container` from the status of its pod.
+fn exit_reader(pods: &RunPods, node: &str, container: &str) -> LastExit {
+    let (watcher, node, name) = (pods.watcher.clone(), node.to_owned(), container.to_owned());
+    Arc::new(move || {
+        watcher.with_view(|view| {
+            let pod = view.pod_of(&node)?;
+            let container = pod.container(&name)?;
+            let awaits_restart = !container.is_running() && container.last_termination().is_some();
+            let count = container.restarts + u32::from(awaits_restart);
+            (count > 0).then(|| ContainerExit {
+                pod: pod.uid.clone(),
+                count,
+                oom_killed: pod.oom_kill(container).is_some(),
+            })
         })
     })
 }

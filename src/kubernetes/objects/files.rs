@@ -99,6 +99,7 @@ impl MountedFiles {
                 state: Path::new(pod::STATE).join(&component.name),
                 started: spec.started,
                 needs_fuse: options.fuse_nodes.contains(&spec.name),
+                memory_limit: component.resources.memory_limit.clone(),
                 lease: options.lease,
                 shapes: initial_link_shapes(spec, component, options),
             };

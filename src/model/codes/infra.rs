@@ -185,9 +185,9 @@ infra_codes! {
         "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit \
          -n`. If a node also reaches the higher limit, it probably leaks file descriptors.";
     OutOfMemory = "infra/out-of-memory", "a node ran out of memory",
-        "The OOM killer killed a process, or an allocation failed: the container reached its limit, or the host has \
-         no more memory. Liveness and expectation failures from then on are not attributed to the chain, unless a \
-         `stress` step used the memory. Raise `memory_limit` in the group's `resources`, or run fewer nodes.";
+        "The host has no more memory, or a container reached its `memory_limit` while a fault such as `stress` used \
+         a part of it. Run fewer nodes, reduce the fault's `memory`, or raise `memory_limit` in the group's \
+         `resources`. A node that reaches its `memory_limit` by itself is a failure of the chain: `liveness/exit`.";
     Evicted = "infra/evicted", "the kubelet evicted a pod",
         "A cluster node ran out of disk space or memory, or rejected the pod. The finding has the kubelet's message.";
     PodEvicted = "infra/pod-evicted", "a pod was evicted externally",

@@ -1,6 +1,7 @@
 //! The `stress` fault.
 
 use super::prelude::*;
+use crate::diag::Problem;
 use crate::select::Nodes;
 use crate::validate::{MEBI, parse_bytes};
 
@@ -65,13 +66,19 @@ impl FaultTable for Stress {
                 .fold(0, u64::saturating_add)
         };
         let limit = |node: usize| check.plan.resources(node).memory_limit.as_deref();
-        let is_full = |node: &usize| {
+        let leaves_less_than = |node: &usize, room: u64| {
             let total = by_others(*node).saturating_add(allocated(fault));
-            limit(*node).and_then(parse_bytes).is_some_and(|limit| total >= limit)
+            limit(*node)
+                .and_then(parse_bytes)
+                .is_some_and(|limit| limit.saturating_sub(total) < room)
         };
         let targets: Nodes = check.plan.target_indices(fault.targets.nodes());
         let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();
-        let full: Nodes = targets.into_iter().filter(is_full).collect();
+        let tight: Nodes = targets
+            .into_iter()
+            .filter(|node| leaves_less_than(node, MIN_FREE_MEMORY))
+            .collect();
+        let full: Nodes = tight.iter().copied().filter(|node| leaves_less_than(node, 1)).collect();
         let (message, label, help) = if check.plan.network.attach.is_some() {
             let message = "cannot stress the memory of attached pods: their limits are unknown, and exceeding them \
                            would kill the nodes";
@@ -99,11 +106,21 @@ impl FaultTable for Stress {
                 "reduce `memory` or raise `memory_limit`; to terminate the node, use `kill`",
             )
         } else {
+            if !tight.is_empty() {
+                let (room, names) = (format_size(MIN_FREE_MEMORY), check.list(&tight));
+                let message =
+                    format!("less than {room} of `memory_limit` is left for the node and its supervisor: {names}");
+                let problem = Problem::new(code::STRESS, &memory.at, message).label("may cause an OOM kill");
+                check.warn(problem.help("reduce `memory` or raise `memory_limit`"));
+            }
             return;
         };
         check.report(code::STRESS, &memory.at, message, label, help);
     }
 }
+
+/// The memory that even a small node needs together with its supervisor.
+const MIN_FREE_MEMORY: u64 = 32 << 20;
 
 /// Maximum number of stressor threads per container.
 const MAX_THREADS: u64 = 64;

@@ -206,15 +206,6 @@ async fn assert_ends_after(run: &mut Run, cause: impl Fn(&Run) -> bool) -> Value
     verdict["findings"][0].clone()
 }
 
-/// Returns the concatenated logs of a component on all nodes.
-fn component_logs(run: &Run, component: &str) -> String {
-    let logs = std::fs::read_dir(run.run_dir().join("logs"));
-    let logs = logs.into_iter().flatten().flatten().map(|file| file.path());
-    let of = format!(".{component}.log");
-    let logs = logs.filter(|path| path.to_string_lossy().ends_with(&of));
-    logs.filter_map(|path| std::fs::read_to_string(path).ok()).collect()
-}
-
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn a_binary_that_exits_at_startup_fails_fast() {
@@ -232,7 +223,7 @@ async fn a_binary_that_exits_at_startup_fails_fast() {
 
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn an_oom_killed_container_fails_fast() {
+async fn an_exit_at_the_memory_limit_names_the_limit() {
     let api = cluster().await;
     require_binary("cometbft-0.38.17");
     // This application buffers an endless line until it runs out of memory.
@@ -241,14 +232,11 @@ async fn an_oom_killed_container_fails_fast() {
     let scenario = scenario_with_version("binary = \"cometbft-0.38.17\"", "").replace("count = 2", resources);
     let scenario = scenario.replace("[network.groups", app);
     let mut run = Run::start(&api, &scenario);
-    let finding = assert_ends_after(&mut run, |run| {
-        component_logs(run, "app").contains("infra/out-of-memory")
-    })
-    .await;
-    // The second code occurs if the control connection to the supervisor broke at that moment.
-    let codes = ["infra/out-of-memory", "infra/exit-at-start"];
-    assert!(codes.iter().any(|code| finding["code"] == *code), "{finding}");
-    assert!(finding.to_string().contains("OOMKilled"), "{finding}");
+    let code = run.wait_for_exit(RUN_TIMEOUT).await;
+    assert_ne!(code, Some(0), "{}", run.output());
+    let findings = run.verdict()["findings"].to_string();
+    assert!(findings.contains("`memory_limit` of 64Mi"), "{findings}");
+    assert!(!findings.contains("infra/out-of-memory"), "{findings}");
     run.assert_cleaned_up().await;
 }
 

@@ -11,6 +11,7 @@ use trialnet_model::command::Exec;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
+use trialnet_model::oom::OomKill;
 use trialnet_model::record::NodeEvent;
 
 use super::output::{Log, Output};
@@ -151,6 +152,14 @@ impl Container {
         Ok(())
     }
 
+    /// Returns the OOM kill that caused a child's `exit`, if there was one.
+    fn oom_kill(&self, exit: Exit) -> Option<OomKill<'_>> {
+        (exit == Exit::KILLED && host::container_oom_kills() > self.oom_kills).then(|| OomKill {
+            component: &self.spec.component,
+            limit: self.spec.memory_limit.as_deref(),
+        })
+    }
+
     /// Reaps one child, if any has exited.
     fn reap(&self) -> Option<(u32, Exit)> {
         loop {
@@ -198,6 +207,7 @@ impl Platform for Container {
                 continue;
             };
             self.prober.pids.remove(&pid);
+            let stressors = self.stressors.settings();
             if let Some(fault) = self.stressors.forget(pid) {
                 let component = &self.spec.component;
                 let status = match (exit.code, exit.signal) {
@@ -205,7 +215,8 @@ impl Platform for Container {
                     (code, None) => format!("exit code {}", code.unwrap_or_default()),
                 };
                 let message = format!("the stressor process of fault {fault} in {component} ended early with {status}");
-                self.report(InfraError::new(InfraCode::StressEnded, message));
+                let out_of_memory = self.oom_kill(exit).and_then(|kill| kill.infra_error(&stressors));
+                self.report(out_of_memory.unwrap_or_else(|| InfraError::new(InfraCode::StressEnded, message)));
             }
             return (pid, exit);
         }
@@ -227,7 +238,7 @@ impl Platform for Container {
             .collect()
     }
 
-    async fn exit_log(&mut self, _: &str, component: &str, exit: Exit) -> ExitLog {
+    async fn exit_log(&mut self, _: &str, _: &str, exit: Exit) -> ExitLog {
         let mut log = match self.output.take() {
             Some(output) => output.finish().await,
             None => ExitLog::default(),
@@ -237,12 +248,13 @@ impl Platform for Container {
             let message = "the node agent that served the node's home directory has exited";
             self.report(InfraError::new(InfraCode::DiskLost, message));
         }
-        if exit == Exit::KILLED && host::container_oom_kills() > self.oom_kills {
-            let reason = "OOMKilled: the kernel killed the process; increase `memory_limit`";
-            let message = format!("{component} exceeded its container's memory limit: {reason}");
+        if let Some(kill) = self.oom_kill(exit) {
+            log.set_external_cause(kill.cause());
             // This reports the cause before the exit event.
-            self.report(InfraError::new(InfraCode::OutOfMemory, message));
-            log.push(format!("\n{reason}").as_bytes());
+            match kill.infra_error(&self.stressors.settings()) {
+                Some(error) => self.report(error),
+                None => super::log(kill.cause()),
+            }
         }
         log
     }

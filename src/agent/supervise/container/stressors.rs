@@ -71,6 +71,12 @@ impl Stressors {
         Ok(ProcessId::of_child(pid))
     }
 
+    /// Returns the settings of the running stressors, by fault ID.
+    pub(super) fn settings(&self) -> BTreeMap<String, Stress> {
+        let running = self.running.iter();
+        running.map(|(fault, (stress, _))| (fault.clone(), *stress)).collect()
+    }
+
     /// Returns whether any stressor is filling the volume.
     pub(super) fn is_filling(&self) -> bool {
         self.running.values().any(|(stress, _)| stress.fill.is_some())

@@ -289,12 +289,13 @@ fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodEr
     let exits = container.restarts.saturating_sub(container.initial_restarts)
         + u32::from(matches!(container.state, State::Terminated(_)));
     let blocks_start = container.init && exits >= 1 && !pod.has_started();
-    let mut found = if ended.reason == "OOMKilled" {
-        pod.error(
-            InfraCode::OutOfMemory,
-            &format!("ran out of memory: {name} was killed by the kernel: {ended}"),
-        )
-    } else if is_down && (reason == "CrashLoopBackOff" || exits >= 2 || blocks_start) {
+    if let Some(kill) = pod.oom_kill(container) {
+        // A node that reaches its own limit has failed, which the record of its exit tells the judge.
+        let is_nodes_failure = pod.node.is_some() && kill.limit.is_some();
+        let predicate = format!("ran out of memory: the kernel killed {name} (OOMKilled)");
+        return (!is_nodes_failure).then(|| pod.error(InfraCode::OutOfMemory, &predicate));
+    }
+    let mut found = if is_down && (reason == "CrashLoopBackOff" || exits >= 2 || blocks_start) {
         let times = if exits > 1 {
             format!(" {exits} times")
         } else {

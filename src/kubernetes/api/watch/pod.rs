@@ -8,6 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::time::Instant;
 use trialnet_agent::launch;
 use trialnet_model::NodeName;
+use trialnet_model::oom::OomKill;
 use trialnet_model::process::ContainerIdentity;
 
 use crate::objects::NODE;
@@ -56,6 +57,8 @@ pub struct Pod {
     pub restarts_with_data: bool,
     /// The pod's containers, init containers first.
     pub containers: Vec<Container>,
+    /// The memory limit of each non-init container that has one, by container name.
+    pub memory_limits: BTreeMap<String, String>,
 }
 
 impl Pod {
@@ -84,6 +87,14 @@ impl Pod {
     #[must_use]
     pub fn container(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|container| container.name == name)
+    }
+
+    /// Returns the OOM kill with which `container` last exited; `None` if it has not exited, or for another reason.
+    pub(crate) fn oom_kill<'a>(&'a self, container: &'a Container) -> Option<OomKill<'a>> {
+        (container.last_termination()?.reason == "OOMKilled").then(|| OomKill {
+            component: &container.name,
+            limit: self.memory_limits.get(&container.name).map(String::as_str),
+        })
     }
 
     /// Returns the identity of the container with this name, and whether it is running.
@@ -266,6 +277,11 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     };
     let has_persistent_volume = data_volumes().any(|volume| volume.empty_dir.is_none() && volume.ephemeral.is_none());
     let restarts_with_data = data_volumes().next().is_some() && spec.restart_policy.as_deref() != Some("Never");
+    let memory_limit = |container: &v1::Container| {
+        let limit = container.resources.as_ref()?.limits.as_ref()?.get("memory")?;
+        Some((container.name.clone(), limit.0.clone()))
+    };
+    let memory_limits = spec.containers.iter().filter_map(memory_limit).collect();
     let init = spec.init_containers.into_iter().flatten();
     let init = init.map(|spec| container(spec, status.init_container_statuses.as_deref(), true));
     let main = (spec.containers.into_iter()).map(|spec| container(spec, status.container_statuses.as_deref(), false));
@@ -290,6 +306,7 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         has_persistent_volume,
         restarts_with_data,
         containers,
+        memory_limits,
     }
 }
 

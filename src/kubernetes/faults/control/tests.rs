@@ -51,11 +51,15 @@ impl FakeSupervisor {
     }
 
     async fn hello(&mut self, last: u64) -> u64 {
+        self.hello_from(1, last).await
+    }
+
+    async fn hello_from(&mut self, container: u32, last: u64) -> u64 {
         let Call { request, responder } = self.call().await;
         let SupervisorRequest::Hello { after, .. } = request else {
             panic!("the first request must be the handshake");
         };
-        responder.respond(Ok(Hello { last, container: 1 }));
+        responder.respond(Ok(Hello { last, container }));
         self.0.outbox().flush().await;
         after
     }
@@ -78,6 +82,9 @@ fn peer() -> Peer {
         component: "core".into(),
         token: "secret".into(),
         before_exit: None,
+        last_exit: Arc::new(|| None),
+        memory_limit: Some("64Mi".into()),
+        unresponsive: Unresponsive::default(),
     }
 }
 
@@ -130,9 +137,12 @@ fn open_control(connector: &FakeConnector) -> (Control, mpsc::UnboundedReceiver<
 }
 
 async fn event(received: &mut mpsc::UnboundedReceiver<Record>) -> NodeEvent {
-    match received.recv().await {
-        Some(Record::Node { event, .. }) => event,
-        other => panic!("{other:?}"),
+    loop {
+        match received.recv().await {
+            Some(Record::Node { event, .. }) => return event,
+            Some(Record::Supervisor { .. }) => {}
+            other => panic!("{other:?}"),
+        }
     }
 }
 
@@ -188,10 +198,10 @@ async fn error_is_recorded_once_and_acknowledged_each_time() {
     supervisor.send(error_message(9)).await;
     assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(7));
     assert_eq!(supervisor.call().await.request, SupervisorRequest::Acknowledge(9));
-    for _ in 0..2 {
-        assert!(matches!(received.recv().await, Some(Record::InfraError(_))));
-    }
-    assert!(received.try_recv().is_err(), "an error was recorded twice");
+    assert_eq!(
+        drain(&mut received).await,
+        ["infra/lease-lost", "silent", "responds", "infra/lease-lost"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -382,4 +392,118 @@ async fn request_waits_for_busy_cluster_to_connect() {
     assert_eq!(call.request, SupervisorRequest::Pause);
     call.responder.respond(Ok(()));
     pending.await.unwrap().unwrap();
+}
+
+/// Waits a while, and summarizes the records that have arrived.
+async fn drain(received: &mut mpsc::UnboundedReceiver<Record>) -> Vec<&'static str> {
+    tokio::time::sleep(TIMEOUT).await;
+    let summarize = |record| match record {
+        Record::Supervisor { responds: true, .. } => "responds",
+        Record::Supervisor { responds: false, .. } => "silent",
+        Record::InfraError(error) => error.code().as_str(),
+        Record::Node { event, .. } => match event {
+            NodeEvent::Started { .. } => "started",
+            NodeEvent::Exited {
+                cause: Some(cause),
+                requested: false,
+                ..
+            } if cause.contains("`memory_limit` of 64Mi") => "reached limit",
+            _ => "exited",
+        },
+        other => panic!("{other:?}"),
+    };
+    std::iter::from_fn(|| received.try_recv().ok()).map(summarize).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_responds_only_while_all_its_supervisors_do() {
+    let (records, mut received) = mpsc::unbounded_channel();
+    let (node, mut stalled) = (peer(), Vec::new());
+    for component in ["core", "app"] {
+        let connector = fake_connector();
+        let peer = Peer {
+            component: component.into(),
+            ..node.clone()
+        };
+        let control = Control::open(peer, Arc::clone(&connector.connect), records.clone());
+        let mut supervisor = FakeSupervisor::open(&connector, "pod-a");
+        supervisor.hello(0).await;
+        control
+            .request::<()>(SupervisorRequest::Renew, TIMEOUT)
+            .await
+            .unwrap_err();
+        stalled.push((control, supervisor));
+    }
+    for ((_, supervisor), expected) in stalled.iter_mut().zip(["silent", "responds"]) {
+        supervisor.call().await.responder.respond(Ok(()));
+        assert_eq!(drain(&mut received).await, [expected]);
+    }
+}
+
+/// Kills a container whose stressor holds `memory` bytes, and returns the records that follow the kubelet's late
+/// report. If `restarts`, the next container responds before that report.
+async fn report_oom_kill_late(memory: u64, restarts: bool) -> Vec<&'static str> {
+    let (connector, report) = (fake_connector(), watch::channel(None));
+    let (records, mut received) = mpsc::unbounded_channel();
+    let peer = Peer {
+        last_exit: Arc::new(move || report.1.borrow().clone()),
+        ..peer()
+    };
+    let control = Control::open(peer, Arc::clone(&connector.connect), records);
+    let mut first = FakeSupervisor::open(&connector, "pod-a");
+    first.hello(1).await;
+    first.started(1, 1).await;
+    let stress = [(
+        "full".into(),
+        Stress {
+            memory,
+            ..Stress::default()
+        },
+    )];
+    control.shared.remember(&SupervisorRequest::Stress(stress.into()));
+    assert_eq!(drain(&mut received).await, ["started"]);
+    drop(first);
+    let mut second = restarts.then(|| FakeSupervisor::open(&connector, "pod-a"));
+    drop(connector);
+    if let Some(second) = &mut second {
+        second.hello_from(2, 3).await;
+        let event = NodeEvent::Exited {
+            component: "core".into(),
+            pid: 7,
+            generation: 1,
+            code: None,
+            signal: None,
+            requested: false,
+            tail: Vec::new(),
+            cause: None,
+        };
+        let node = "n-0".into();
+        second.send(Event::Node { number: 2, node, event }).await;
+        second.started(3, 2).await;
+    }
+    assert_eq!(drain(&mut received).await, ["silent"]);
+    control.shared.remember(&SupervisorRequest::Stress(BTreeMap::new()));
+    report.0.send_replace(Some(ContainerExit {
+        pod: "pod-a".into(),
+        count: 1,
+        oom_killed: true,
+    }));
+    drain(&mut received).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oom_kill_at_the_limit_is_one_unrequested_exit() {
+    assert_eq!(report_oom_kill_late(0, false).await, ["reached limit"]);
+    assert_eq!(
+        report_oom_kill_late(0, true).await,
+        ["reached limit", "started", "responds"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oom_kill_during_a_stress_is_an_infrastructure_error_even_after_the_revert() {
+    for restarts in [false, true] {
+        let records = report_oom_kill_late(1, restarts).await;
+        assert_eq!(records[..2], ["infra/out-of-memory", "reached limit"]);
+    }
 }

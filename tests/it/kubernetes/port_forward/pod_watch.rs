@@ -17,8 +17,6 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
             ("config", "true", one(json!({ "env": [{ "name": "A", "valueFrom": { "secretKeyRef": { "name": "gone", "key": "a" } } }] })), "infra/container", "gone"),
             ("room", "true", one(json!({ "resources": { "requests": { "cpu": "4000" } } })), "infra/unschedulable", "Insufficient cpu"),
             ("nowhere", "true", json!({ "nodeSelector": { "none": "none" } }), "infra/unschedulable", "affinity"),
-            // A single allocation above the container's limit, which does not endanger the host.
-            ("memory", "dd if=/dev/zero of=/dev/null bs=96M count=1; exit 1", json!({ "containers": [{ "resources": { "limits": { "memory": "24Mi" } } }] }), "infra/out-of-memory", "OOMKilled"),
             ("mount", "true", json!({ "volumes": [{ "name": "state", "secret": { "secretName": "gone" }, "emptyDir": null }] }), "infra/volume", "gone"),
         ];
         let pods = PodWatcher::spawn(&api::Api::new(namespace.client.clone()), &namespace.name, Some("trialnet.dev/node"));

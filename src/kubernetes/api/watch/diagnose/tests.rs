@@ -106,10 +106,22 @@ fn container_states_map_to_error_codes() {
         };
         assert_eq!(error.node.as_deref(), Some("validator-0"));
         assert!(error.message.contains("core"), "{error:?}");
-        let has_log = matches!(code, "infra/crash-loop" | "infra/out-of-memory");
+        let has_log = code == "infra/crash-loop";
         assert_eq!(error.crashed.is_some(), has_log, "{state}");
         assert!(!has_log || error.message.contains("exit code"), "{error:?}");
     }
+}
+
+#[test]
+fn a_node_that_reaches_its_memory_limit_is_not_a_pod_error() {
+    let mut pod = pod(waiting("CrashLoopBackOff"), ended(137, "OOMKilled"), 2);
+    pod.memory_limits.insert("core".into(), "64Mi".into());
+    assert_eq!(diagnose_pod(&pod, &[], Instant::now()), None);
+    pod.node = None;
+    assert_eq!(
+        diagnose_pod(&pod, &[], Instant::now()).unwrap().code,
+        InfraCode::OutOfMemory
+    );
 }
 
 #[test]
