@@ -57,8 +57,11 @@ pub use trialnet_cli::process::run_subcommand;
 pub use trialnet_cli::run::{RunOptions, RunOutcome, load, load_all, run};
 pub use trialnet_engine::{Cancel, Keep};
 pub use trialnet_kubernetes::provider::Flags as ClusterOptions;
+pub use trialnet_model::codes::FindingCode;
 pub use trialnet_model::record::Event;
-pub use trialnet_model::verdict::{Finding, Report, Verdict};
+pub use trialnet_model::verdict::{
+    CheckReport, ExcuseReport, Finding, ObligationReport, ObligationState, Report, Verdict,
+};
 pub use trialnet_model::{BackendKind, Plan};
 pub use trialnet_report::run_dir::RunDirError;
 pub use trialnet_scenario::{Diagnostics, LoadedScenario};

@@ -16,8 +16,9 @@ use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_cli::run;
 use trialnet_judge::Judge;
-use trialnet_model::record::{Record, TimedRecord};
-use trialnet_model::verdict::Report;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Phase, Record, TimedRecord};
+use trialnet_model::verdict::{Finding, Report};
 use trialnet_model::{BackendKind, env};
 use trialnet_report::run_dir::RECORDS;
 use trialnet_scenario::RenderStyle;
@@ -84,6 +85,18 @@ fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
         judge.feed(record);
     }
     let report = judge.report();
+    // A recording from before the closing audit cannot prove a pass. It must still lack nothing but evidence.
+    let has_phase = |phase| records.iter().any(|timed| timed.record == Record::Phase(phase));
+    let predates_audit = has_phase(Phase::Settling) && !has_phase(Phase::Auditing);
+    let lacks_records = |finding: &Finding| {
+        matches!(
+            finding.code,
+            FindingCode::EvidenceNotEvaluated | FindingCode::EvidenceFaultEnded
+        )
+    };
+    if predates_audit && loaded.plan.outcome.is_none() && report.findings.iter().all(lacks_records) {
+        return Ok(report);
+    }
     match trialnet_cli::check_outcome(&loaded.plan, &report) {
         Ok(()) => Ok(report),
         Err(mismatch) => Err(format!("{mismatch}\n{:#?}", report.findings).into()),

@@ -9,36 +9,53 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use trialnet_model::Ms;
+use trialnet_model::record::CpuWait;
 
 use crate::process_table;
 
-/// The total run-queue delay of each thread, by process group and the thread's directory.
-type Delays = BTreeMap<(u32, PathBuf), Duration>;
+/// The total CPU time and run-queue delay of each thread, by process group and the thread's directory.
+type Delays = BTreeMap<(u32, PathBuf), (Duration, Duration)>;
 
 /// Measures the run-queue delay of process groups between successive calls.
 #[derive(Debug, Default)]
 pub struct CpuWaitMeter {
     last: Option<(Instant, Delays)>,
+    /// The CPU time of each process group so far, including that of threads that have exited.
+    used: BTreeMap<u32, Duration>,
 }
 
 impl CpuWaitMeter {
     /// Returns those of the process `groups` in which a thread has waited for a CPU for more than half of the time
-    /// since the last call, each with the longest wait. The first call returns none.
-    pub fn find_starved(&mut self, groups: &[u32]) -> BTreeMap<u32, Ms> {
+    /// since the last call, each with its CPU time. The first call returns none.
+    pub fn find_starved(&mut self, groups: &[u32]) -> BTreeMap<u32, CpuWait> {
         self.update(Instant::now(), read_delays(groups))
     }
 
-    fn update(&mut self, now: Instant, delays: Delays) -> BTreeMap<u32, Ms> {
+    fn update(&mut self, now: Instant, delays: Delays) -> BTreeMap<u32, CpuWait> {
+        let period = self.last.as_ref().map(|(then, _)| now - *then);
+        let before = self.last.take().map(|(_, before)| before).unwrap_or_default();
+        let mut groups: BTreeMap<u32, (Duration, Duration)> = BTreeMap::new();
+        for (thread, (used, waited)) in &delays {
+            let (used_before, waited_before) = before.get(thread).copied().unwrap_or_default();
+            let (sum, longest) = groups.entry(thread.0).or_default();
+            *sum += used.saturating_sub(used_before);
+            *longest = waited.saturating_sub(waited_before).max(*longest);
+        }
+        self.used.retain(|group, _| groups.contains_key(group));
         let mut starved = BTreeMap::new();
-        if let Some((then, before)) = &self.last {
-            for (thread, total) in &delays {
-                let waited = total.saturating_sub(before.get(thread).copied().unwrap_or_default());
-                if waited > (now - *then) / 2 {
-                    let longest = starved.entry(thread.0).or_default();
-                    *longest = Ms::from(waited).max(*longest);
-                }
+        for (group, (used, waited)) in groups {
+            let total = self.used.entry(group).or_default();
+            if period.is_some_and(|period| waited > period / 2) {
+                starved.insert(
+                    group,
+                    CpuWait {
+                        waited: waited.into(),
+                        used: used.into(),
+                        used_before: (*total).into(),
+                    },
+                );
             }
+            *total += used;
         }
         self.last = Some((now, delays));
         starved
@@ -57,8 +74,9 @@ fn read_delays(groups: &[u32]) -> Delays {
             .flatten()
         {
             let text = std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-            if let Some(Ok(nanoseconds)) = text.split(' ').nth(1).map(str::parse) {
-                delays.insert((group, thread.path()), Duration::from_nanos(nanoseconds));
+            let mut fields = text.split(' ').map(|field| field.parse().map(Duration::from_nanos));
+            if let (Some(Ok(used)), Some(Ok(waited))) = (fields.next(), fields.next()) {
+                delays.insert((group, thread.path()), (used, waited));
             }
         }
     }
@@ -67,17 +85,33 @@ fn read_delays(groups: &[u32]) -> Delays {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::Ms;
+
     use super::*;
 
     #[test]
     fn only_a_thread_that_waited_for_most_of_the_period_counts() {
         let delays = |totals: [u64; 3]| {
             let threads = [(1, "a".into()), (1, "b".into()), (2, "c".into())];
-            threads.into_iter().zip(totals.map(Duration::from_millis)).collect()
+            threads
+                .into_iter()
+                .zip(totals.map(Duration::from_millis).map(|waited| (waited / 10, waited)))
+                .collect()
         };
         let (mut meter, start) = (CpuWaitMeter::default(), Instant::now());
         assert_eq!(meter.update(start, delays([9000, 0, 100])), [].into());
         let starved = meter.update(start + Duration::from_secs(2), delays([9900, 900, 1600]));
-        assert_eq!(starved, [(2, Ms(1500))].into());
+        assert_eq!(
+            starved,
+            [(
+                2,
+                CpuWait {
+                    waited: Ms(1500),
+                    used: Ms(150),
+                    used_before: Ms(10)
+                }
+            )]
+            .into()
+        );
     }
 }

@@ -11,8 +11,6 @@ use nix::sys::statvfs::statvfs;
 use tokio::time::{Duration, Instant};
 use trialnet_model::error::{InfraCode, InfraError};
 
-use crate::process_table;
-
 /// A file system counts as full below this many free bytes, because writes usually fail before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;
 /// A process exit is attributed to the OOM killer if an OOM kill was observed at most this long before the exit.
@@ -98,35 +96,32 @@ fn mount_point(path: &Path) -> PathBuf {
     same.last().unwrap_or(&path).to_owned()
 }
 
-/// Returns an error if the file system of one of `directories` is full, or if a process has reached its limit of open
-/// files.
-///
-/// Checks the calling process and, if `supervisor` (a PID and a run ID) is set, that local supervisor and its
-/// descendants.
-pub async fn check(directories: Vec<PathBuf>, supervisor: Option<(u32, String)>) -> Option<InfraError> {
+/// Returns an error if the file system of one of `directories` is full, or if the calling process or the local
+/// `supervisor` (a PID) cannot open more files. A node that reaches its own limit has failed by itself.
+pub async fn check(directories: Vec<PathBuf>, supervisor: Option<u32>) -> Option<InfraError> {
     let measure = move || {
         let disk = directories.iter().find_map(|directory| check_disk(directory));
-        disk.or_else(|| check_descriptors(std::process::id(), || None))
-            .or_else(|| {
-                let (supervisor, run) = supervisor?;
-                let mut processes = std::iter::once(supervisor).chain(process_table::descendants(supervisor));
-                processes.find_map(|pid| check_descriptors(pid, || process_table::node_of(pid, &run)))
-            })
+        disk.or_else(|| {
+            std::iter::once(std::process::id())
+                .chain(supervisor)
+                .find_map(check_descriptors)
+        })
     };
     tokio::task::spawn_blocking(measure).await.ok().flatten()
 }
 
-/// Returns an error if process `pid` has reached its limit of open files. The callback `node` returns the name of the
-/// node that the process belongs to, if any.
-fn check_descriptors(pid: u32, node: impl FnOnce() -> Option<String>) -> Option<InfraError> {
+/// Returns an error if trialnet's process `pid` has reached its limit of open files, or the host has.
+fn check_descriptors(pid: u32) -> Option<InfraError> {
     let details = match reached_descriptor_limit(pid) {
         Ok(limit) => format!("process {pid} has reached its limit of {} open files", limit?),
         // The measurement itself needs a descriptor.
         Err(error) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE)) => error.to_string(),
         Err(_) => return None,
     };
-    let message = |owner: &str| format!("{owner} is out of file descriptors; {details}");
-    let error = exhausted(InfraCode::OutOfFileDescriptors, node().as_deref(), message);
+    let error = InfraError::new(
+        InfraCode::OutOfFileDescriptors,
+        format!("trialnet is out of file descriptors; {details}"),
+    );
     Some(error.with_help("raise the limit with `ulimit -n`"))
 }
 

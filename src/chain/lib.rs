@@ -12,6 +12,7 @@ pub mod devnode;
 pub mod endpoint;
 pub mod ethereum;
 mod genesis;
+pub mod history;
 mod keys;
 pub mod membership;
 pub mod observe;

@@ -1,22 +1,24 @@
 //! The observer: polls each node independently and writes the responses as records. It does not interpret them and
 //! shares no state with the engine.
 //!
-//! Each node has two tasks, each with at most one request in flight: one polls the status, and the other sends all
-//! other queries. A node that hangs therefore does not delay the polls of other nodes. A changed status is recorded
+//! Each node has three tasks, each with at most one request in flight: for its status, its blocks, and its peers and
+//! validators. A node that hangs therefore does not delay the polls of other nodes. A changed status is recorded
 //! immediately, and an unchanged one once per second.
 //!
 //! The observer runs either in trialnet's process or in a pod ([`pod`]), whose records [`mod@stream`] fetches.
 
 mod details;
+mod frequent_error;
 mod hash_history;
 mod head;
 pub mod logs;
+mod membership;
 pub mod pod;
 mod secondary;
 mod spool;
 pub mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,9 +29,10 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{Record, RpcFailure, Sample};
+use trialnet_model::record::{Query, Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
+pub use self::frequent_error::find_frequent_error;
 use self::secondary::SecondaryQuery;
 use crate::clock::Clock;
 use crate::endpoint::Endpoint;
@@ -55,6 +58,9 @@ pub struct Config {
     pub depth: u64,
     /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.
     pub initial_height: Option<u64>,
+    /// The queries that an expectation tests. Their results are recorded even if they have not changed.
+    #[serde(default)]
+    pub tested: BTreeSet<Query>,
 }
 
 /// The largest number of nodes for which the observer polls faster at startup, to detect readiness sooner.
@@ -113,6 +119,32 @@ impl Output {
     }
 }
 
+/// Records the results of the queries to one node.
+#[derive(Clone)]
+struct QueryRecorder {
+    node: NodeName,
+    output: Output,
+    /// The queries for which an invalid response has been recorded. No more are recorded until the query succeeds.
+    failing: BTreeSet<Query>,
+}
+
+impl QueryRecorder {
+    /// Returns the value in `response`, or `None` if the query failed. Records an invalid response, but only the first
+    /// one since `query` last succeeded.
+    async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
+        match response.as_ref().err().map(RpcError::to_failure) {
+            None => drop(self.failing.remove(&query)),
+            Some((RpcFailure::InvalidResponse, detail)) if self.failing.insert(query) => {
+                let node = self.node.clone();
+                let record = Record::InvalidResponse { node, query, detail };
+                self.output.write(record).await?;
+            }
+            Some(_) => {}
+        }
+        Ok(response.ok())
+    }
+}
+
 /// The latest status of a node, passed from the task that polls it to the task that fetches headers and states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NodeView {
@@ -148,7 +180,14 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
         // Stagger the polls, in groups, so that this process wakes up less often.
         let offset = Ms(interval.0 * index / count / OFFSET_STEP.0 * OFFSET_STEP.0).duration();
         let rpc = client.node(target.endpoint, target.client, config.timeout);
-        let details = details::Details::new(target.node.clone(), rpc.clone(), config.clone(), output.clone());
+        let recorder = QueryRecorder {
+            node: target.node.clone(),
+            output: output.clone(),
+            failing: BTreeSet::new(),
+        };
+        let membership = membership::Membership::new(recorder.clone(), rpc.clone(), config.clone());
+        tasks.spawn(membership.run(receiver.clone(), pause, offset));
+        let details = details::Details::new(recorder, rpc.clone(), config.clone(), count);
         tasks.spawn(details.run(receiver, pause, offset));
         let poller = Poller {
             node: target.node,

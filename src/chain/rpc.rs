@@ -382,7 +382,13 @@ impl RpcError {
         Self::Refused { code, message }
     }
 
-    fn no_block(height: u64) -> Self {
+    /// Whether a transaction's lookup has found it in a block that is not final yet.
+    #[must_use]
+    pub fn is_not_final(&self) -> bool {
+        matches!(self, Self::Refused { code: 0, message } if message.ends_with("is not final yet"))
+    }
+
+    pub(crate) fn no_block(height: u64) -> Self {
         Self::refused(0, format!("the node has no block {height}"))
     }
 }

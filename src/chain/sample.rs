@@ -92,6 +92,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             max_lag: 5,
             max_finality_stall: None,
             disabled: BTreeSet::new(),
+            continue_on_failure: false,
         },
         steps: Vec::new(),
         outcome: None,

@@ -116,9 +116,9 @@ mod tests {
         let mut report = trialnet_report::sample::violated();
         report.verdict = Verdict::Infrastructure;
         report.findings.truncate(1);
-        report.findings[0].code = "infra/supervisor-exited".into();
+        report.findings[0].code = InfraCode::SupervisorExited.into();
         assert_eq!(for_report(&report), INFRASTRUCTURE);
-        report.findings[0].code = "infra/internal".into();
+        report.findings[0].code = InfraCode::Internal.into();
         assert_eq!(for_report(&report), INTERNAL_ERROR);
         report.verdict = Verdict::SafetyViolated;
         assert_eq!(for_report(&report), SCENARIO_FAILED, "a proven violation is not masked");

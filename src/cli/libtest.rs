@@ -182,7 +182,7 @@ pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), OutcomeMismatch
 fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> {
     let (code, node, message) = (&outcome.code, &outcome.node, outcome.message_contains.as_ref());
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
-    let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == *code);
+    let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == code.as_str());
     let matches = |finding: &Finding| fits(finding) && message.is_none_or(|text| finding.observed.contains(text));
     if (code.is_some() || node.is_some() || message.is_some()) && !report.findings.iter().any(matches) {
         let (code, node) = (
@@ -193,10 +193,14 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
         return Some(OutcomeMismatch::MissingFinding(format!("{code} on {node}{message}")));
     }
     let allowed_codes = outcome.allowed_codes.as_ref()?;
-    let is_allowed = |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code));
+    let is_allowed =
+        |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code.to_string()));
     if let Some(other) = report.findings.iter().find(|finding| !is_allowed(finding)) {
         let node = other.node.as_deref().unwrap_or("the network");
-        return Some(OutcomeMismatch::AdditionalFinding(other.code.clone(), node.to_owned()));
+        return Some(OutcomeMismatch::AdditionalFinding(
+            other.code.to_string(),
+            node.to_owned(),
+        ));
     }
     let has_finding = |step| report.findings.iter().any(|finding| finding.step == Some(step));
     let step = (report.steps.iter()).find(|step| step.state != StepEnd::Ok && !has_finding(step.index))?;
@@ -220,21 +224,21 @@ mod tests {
         let mut report: Report = from_value(json!({
             "format": 2, "verdict": "expectation-failed", "scenario": "s", "seed": 1, "backend": "local",
             "coverage": { "compared": 1, "total": 1 }, "faults": [], "timings": {},
-            "findings": [finding("first", "a panic"), finding("second", "silence")],
+            "findings": [finding("expect/log", "a panic"), finding("expect/tx", "silence")],
             "steps": [step(0, "failed"), step(1, "ok")],
         }))
         .unwrap();
         let wrong = |report: &Report, message_contains: &str, allowed_codes: Option<&[&str]>| {
-            let outcome = json!({ "verdict": "expectation-failed", "code": "first", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
+            let outcome = json!({ "verdict": "expectation-failed", "code": "expect/log", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
             find_mismatch(&from_value(outcome).unwrap(), report).map_or(String::new(), |mismatch| mismatch.to_string())
         };
         assert_eq!(wrong(&report, "panic", None), "");
-        assert_eq!(wrong(&report, "panic", Some(&["second"])), "");
+        assert_eq!(wrong(&report, "panic", Some(&["expect/tx"])), "");
         assert!(wrong(&report, "silence", None).contains("whose message contains"));
-        assert!(wrong(&report, "panic", Some(&[])).contains("second on a"));
+        assert!(wrong(&report, "panic", Some(&[])).contains("expect/tx on a"));
         report.steps[1].state = StepEnd::NotReached;
-        assert!(wrong(&report, "panic", Some(&["second"])).contains("step 2"));
+        assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("step 2"));
         report.findings[1].node = Some("b".to_owned());
-        assert!(wrong(&report, "panic", Some(&["second"])).contains("second on b"));
+        assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("expect/tx on b"));
     }
 }

@@ -301,13 +301,13 @@ impl EventStore {
     pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.
-        let is_reported = report.findings.iter().any(|finding| is_exhaustion(&finding.code));
+        let is_reported = report.findings.iter().any(|finding| is_exhaustion(finding.code));
         let (code, observed) = match self.disk_full.as_ref().filter(|_| !is_reported) {
             Some(full) => (full.code(), full.to_string()),
             None => (InfraCode::RunDirectory, with_causes(error)),
         };
         let finding = Finding {
-            code: code.to_string(),
+            code: code.into(),
             class: Class::Infrastructure,
             network: None,
             node: None,
@@ -317,6 +317,8 @@ impl EventStore {
             since_ms: 0,
             faults: Vec::new(),
             step: None,
+            diagnosis: Vec::new(),
+            excuse: None,
         };
         report.verdict = report.verdict.min(finding.class);
         let position = report.findings.partition_point(|other| other.class <= finding.class);

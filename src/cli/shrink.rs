@@ -102,7 +102,7 @@ impl Failure {
             return Err(error.with_help("the failure was not caused by faults; inspect the run with `trialnet judge`"));
         }
         Ok(Self {
-            code: finding.code.clone(),
+            code: finding.code.to_string(),
             class: finding.class,
             text: trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text),
             schedule,
@@ -302,7 +302,7 @@ impl Trials<'_> {
 
 /// Runs a scenario, and returns the report if it has a finding with `code` and `class`. Deletes the run directory.
 async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, code: String, class: Class) -> Option<Report> {
-    let is_failure = |finding: &Finding| finding.code == code && finding.class == class;
+    let is_failure = |finding: &Finding| finding.code == code.as_str() && finding.class == class;
     let cancel = options.cancel.clone();
     let stop_at_failure = |_: &Path, event: &Event| {
         if matches!(event, Event::Finding(finding) if is_failure(finding)) {

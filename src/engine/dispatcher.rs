@@ -11,7 +11,7 @@ use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, describe};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
-use trialnet_model::verdict::{Class, Report, Verdict};
+use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, NodeName, Plan};
 
 use self::backlog::{Backlog, Input, State};
@@ -200,7 +200,7 @@ pub(crate) struct Dispatcher<'a> {
     pub(crate) last: Ms,
     sink: &'a mut (dyn FnMut(Event) + Send),
     waiters: Vec<Waiter>,
-    /// The token that ends the run early. The dispatcher cancels it on a safety violation or an infrastructure error.
+    /// The token that ends the run early. The dispatcher cancels it on a failed invariant or an infrastructure error.
     abort: CancellationToken,
     backlog: Backlog,
     /// Whether [`Record::End`] has been processed, or all handles have been dropped.
@@ -276,19 +276,18 @@ impl<'a> Dispatcher<'a> {
         let findings = self.judge.feed(&stamped);
         (self.sink)(Event::Record(stamped));
         for finding in findings {
-            // Safety violations and infrastructure errors are final; a failed expectation ends its own step.
-            if matches!(finding.class, Class::SafetyViolated | Class::Infrastructure) {
-                self.abort.cancel();
-            }
             (self.sink)(Event::Finding(finding));
+        }
+        if self.judge.should_stop() {
+            self.abort.cancel();
         }
         self.waiters.retain_mut(|waiter| !waiter(&self.judge));
     }
 
     /// Describes why the network is not ready.
     pub(crate) fn describe_unready(&self) -> String {
-        let height = self.judge.quorum_height();
-        let nodes = match self.judge.startup_failures() {
+        let height = self.judge.view().quorum_height();
+        let nodes = match self.judge.view().startup_failures() {
             None => format!("every node responds, but the quorum is at height {height}"),
             Some(failures) => format!("{failures}; the quorum is at height {height}"),
         };

@@ -1,4 +1,4 @@
-//! The phases of a run: prepare, start the nodes, run the steps, wait for the network to recover, and tear down.
+//! The phases of a run: prepare, start the nodes, run the steps, wait for recovery, audit the nodes, and tear down.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -13,6 +13,7 @@ use trialnet_chain::endpoint::Dialer;
 use trialnet_chain::observe::stream;
 use trialnet_chain::{Chain, observe};
 use trialnet_judge::Judge;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::service::ServiceStart;
@@ -42,8 +43,6 @@ const RESOURCE_POLL: Ms = Ms::secs(1);
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
-/// The extra time beyond `timeouts.settle` to wait for the network's recovery, because the judge's clock may lag.
-const JUDGE_LAG: Ms = Ms::secs(5);
 
 /// What a run leaves behind: descriptions of the resources that teardown could not remove, and the [`RenderInputs`] of
 /// the network if [`crate::up`] left it running.
@@ -57,7 +56,7 @@ pub(crate) struct RunDriver {
     pub(crate) engine: EngineHandle,
     pub(crate) clock: Clock,
     pub(crate) cancel: Cancel,
-    /// The token that ends the run early. The dispatcher cancels it on a safety violation or an infrastructure error.
+    /// The token that ends the run early. The dispatcher cancels it on a failed invariant or an infrastructure error.
     pub(crate) abort: CancellationToken,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
@@ -113,6 +112,7 @@ impl RunDriver {
         if !matches!(ended, Some(Ok(Ok(()) | Err(Abort::Stopped(_))))) {
             self.coordinator.fail();
         }
+        let is_complete = matches!(ended, Some(Ok(Ok(()))));
         match ended {
             None => self.engine.record(Record::Interrupted {
                 signal: self.cancel.reason(),
@@ -129,14 +129,11 @@ impl RunDriver {
             Some(Ok(_)) => {}
         }
         let before_teardown = async {
-            if let Some(network) = self.network.get() {
-                Box::pin(network.recheck_commits()).await;
-            }
-            self.collect_evidence(resources).await;
+            self.collect_evidence(resources, is_complete).await;
             let _late = timeout(RECHECK_TIMEOUT.duration(), self.recheck_faults()).await;
         };
         self.cancel.stop.run_until_cancelled(Box::pin(before_teardown)).await;
-        (Box::pin(self.tear_down()).await, None)
+        (Box::pin(self.tear_down(is_complete)).await, None)
     }
 
     /// Checks the host's resources periodically until one is exhausted, and records that as an infrastructure error.
@@ -152,21 +149,36 @@ impl RunDriver {
         exhausted.map(|error| self.engine.record(error)).is_some()
     }
 
-    /// Reads the remaining lines of the nodes' logs, and checks one last time before teardown whether a resource of the
-    /// host is exhausted. `watching` is the task that makes this check periodically.
-    async fn collect_evidence(&self, watching: AbortOnDropHandle<()>) {
-        if let Some(logs) = self.network.get().and_then(|network| network.logs.as_ref()) {
-            let timeout = if self.abort.is_cancelled() {
-                ABORTED_READ_TIMEOUT
-            } else {
-                READ_TIMEOUT
-            };
-            logs.read_to_end(None, timeout).await;
+    /// Collects what can explain the failure of a run that ended early, and checks one last time whether a resource of
+    /// the host is exhausted. `watching` is the task that makes this check periodically.
+    async fn collect_evidence(&self, watching: AbortOnDropHandle<()>, is_complete: bool) {
+        if let Some(network) = self.network.get() {
+            if !is_complete {
+                // A node that has lost commits in a power loss may be why the run has failed.
+                if self.plan.every_fault().any(|fault| fault.impact().discards_writes) {
+                    Box::pin(network.audit_transactions()).await;
+                }
+                self.read_logs(if self.abort.is_cancelled() {
+                    ABORTED_READ_TIMEOUT
+                } else {
+                    READ_TIMEOUT
+                })
+                .await;
+            }
+            if self.engine.verdict().await < Verdict::Infrastructure {
+                Box::pin(network.diagnose()).await;
+            }
         }
         watching.abort();
         // A task that has finished has recorded the exhaustion.
         if watching.await.is_err() {
             self.record_exhaustion().await;
+        }
+    }
+
+    async fn read_logs(&self, timeout: Ms) {
+        if let Some(logs) = self.network.get().and_then(|network| network.logs.as_ref()) {
+            logs.read_to_end(None, timeout).await;
         }
     }
 
@@ -216,7 +228,7 @@ impl RunDriver {
             }
             let expected = format!("the last step ends within timeouts.run = {}", timeouts.run);
             let failure = StepFailure::unmet(
-                "run/timeout",
+                FindingCode::RunTimeout,
                 expected,
                 "the steps are still running; raise timeouts.run or shorten the steps",
             );
@@ -238,12 +250,17 @@ impl RunDriver {
             .is_none_or(trialnet_chain::Queries::can_find_tx)
         {
             // The transaction of the last step may still fail in its block.
-            let has_results = |judge: &Judge| !judge.has_pending_txs();
+            let has_results = |judge: &Judge| !judge.view().has_pending_txs();
             engine.wait_until(self.plan.invariants.max_stall, has_results).await;
         }
-        // The judge reports what is missing at the timeout, by its own clock, which may lag.
-        let is_settled = |judge: &Judge| judge.is_settled() || judge.is_settle_over();
-        engine.wait_until(timeouts.settle + JUDGE_LAG, is_settled).await;
+        // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
+        let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
+        engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
+        let _late = timeout(
+            (timeouts.settle + timeouts.run).duration(),
+            Box::pin(network.audit(self.clock)),
+        )
+        .await;
         Ok(())
     }
 
@@ -278,7 +295,9 @@ impl RunDriver {
         // These come first, because the chain may be waiting for one of them.
         Box::pin(network.start_services(ServiceStart::WithNodes)).await?;
         if !engine
-            .wait_until(limit.since(self.clock.now().since(begun)), Judge::is_ready)
+            .wait_until(limit.since(self.clock.now().since(begun)), |judge| {
+                judge.view().is_ready()
+            })
             .await
         {
             let mut error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
@@ -294,7 +313,9 @@ impl RunDriver {
         first_tx.borrow().clone().map_err(no_blocks)?;
         Box::pin(network.faults.check_cluster_links()).await?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
-        engine.wait_until(self.plan.timeouts.settle, Judge::is_caught_up).await;
+        engine
+            .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())
+            .await;
         Box::pin(network.faults.check_peer_ports()).await?;
         Box::pin(network.faults.calibrate_clocks()).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
@@ -333,9 +354,9 @@ impl RunDriver {
         Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))
     }
 
-    /// Reverts the faults and removes the network, without changing the verdict. Returns descriptions of the resources
-    /// that could not be removed.
-    async fn tear_down(&self) -> Vec<String> {
+    /// Reverts the faults and removes the network. If the run `is_complete`, first shuts the nodes down in order. Returns
+    /// descriptions of the resources that could not be removed.
+    async fn tear_down(&self, is_complete: bool) -> Vec<String> {
         let Cancel { stop, kill, .. } = &self.cancel;
         self.engine.record(Record::Phase(Phase::TearingDown));
         // The in-cluster observer is removed with the nodes, so fetch its records first.
@@ -350,16 +371,21 @@ impl RunDriver {
         // The services of another network may use this one for as long as that network is judged.
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
             .await;
+        self.over.cancel();
+        if let Some(network) = self.network.get() {
+            let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
+            kill.run_until_cancelled(release).await;
+            if is_complete {
+                kill.run_until_cancelled(Box::pin(network.shut_down())).await;
+                kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
+            }
+            network.logs.iter().for_each(Logs::stop);
+        }
         let keep_homes = match self.keep {
             Keep::Never => false,
             Keep::Always => true,
             Keep::OnFailure => !matches!(self.engine.verdict().await, Verdict::Passed | Verdict::Interrupted),
         };
-        self.over.cancel();
-        if let Some(network) = self.network.get() {
-            let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
-            kill.run_until_cancelled(release).await;
-        }
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,

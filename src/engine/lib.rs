@@ -7,6 +7,7 @@
 mod access;
 pub mod backend;
 mod blocks;
+mod closing;
 mod coordinator;
 mod dispatcher;
 mod driver;

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use futures::future::join_all;
+use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Window, exhaustion};
+use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Window};
 
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
@@ -19,9 +20,11 @@ use crate::network::Network;
 /// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 
-/// Searches the nodes' logs for expected lines, fatal errors and exhausted resources during a run.
+/// Searches the nodes' logs for expected lines and fatal errors during a run.
 pub(super) struct Logs {
     reader: Reader,
+    /// Ends the search, which outlasts the other background tasks because it covers the shutdown of the nodes.
+    stop: CancellationToken,
     ops: NodeOps,
     engine: EngineHandle,
     /// The nodes whose logs are searched for the text of an `expect.log` step or for the chain's fatal error messages.
@@ -42,8 +45,14 @@ fn expected_patterns<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<It
     })
 }
 
+impl Drop for Logs {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
 impl Logs {
-    /// Starts searching the nodes' logs, until the network is removed.
+    /// Starts searching the nodes' logs, until [`Self::stop`].
     pub(super) fn start(network: &Network, clock: Clock) -> Self {
         let (plan, ops, engine) = (&network.plan, &network.ops, &network.engine);
         // A liveness finding quotes a fatal error if one was found. Only an upgrade needs the search to be complete.
@@ -63,11 +72,7 @@ impl Logs {
             if has_expectation || (has_upgrade && !patterns.is_empty()) {
                 nodes.insert(spec.name.clone());
             }
-            patterns.extend(
-                exhaustion::ERRORS
-                    .iter()
-                    .map(|(text, _)| LogPattern::Contains((*text).into())),
-            );
+
             sources.extend(spec.components.iter().map(|component| Source {
                 node: spec.name.clone(),
                 component: component.name.clone(),
@@ -76,16 +81,24 @@ impl Logs {
             }));
         }
         let expected = nodes.iter().any(|node| expected_patterns(plan, node).next().is_some());
-        if expected {
-            engine.record(Record::LogsFollowed);
-        }
+        let stop = CancellationToken::new();
         Self {
-            reader: Reader::spawn(sources, clock, engine.records.clone(), &network.over),
+            reader: Reader::spawn(sources, clock, engine.records.clone(), &stop),
+            stop,
             ops: ops.clone(),
             engine: engine.clone(),
             nodes,
             expected,
         }
+    }
+
+    pub(super) fn stop(&self) {
+        self.stop.cancel();
+    }
+
+    /// Whether the result of the run depends on the log of this node or service.
+    pub(super) fn is_searched(&self, name: &str) -> bool {
+        self.nodes.contains(name)
     }
 
     /// If `expect` is an `expect.log` with `within`, waits for its deadline and then searches all remaining log lines.

@@ -16,9 +16,10 @@ use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::overrides::ProcessSettings;
+use trialnet_model::record::Query;
 use trialnet_model::spec::{Addresses, Component, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::upgrade::{KeyMove, Upgrade};
-use trialnet_model::{Attach, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
+use trialnet_model::{Action, Attach, Condition, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
@@ -334,6 +335,19 @@ pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<obs
         validators: validators(plan, keys),
         depth: effects::finality_depth(plan),
         initial_height: plan.network.initial_height,
+        tested: plan.steps.iter().filter_map(tested_query).collect(),
+    }
+}
+
+/// Returns the observer's query whose result a step tests, if that is recorded only on request.
+const fn tested_query(step: &trialnet_model::Step) -> Option<Query> {
+    let Action::Expect(expect) = &step.action else {
+        return None;
+    };
+    match expect.condition {
+        Condition::Peers(_) => Some(Query::Peers),
+        Condition::Validators { .. } => Some(Query::Validators),
+        _ => None,
     }
 }
 

@@ -35,10 +35,10 @@ impl Network {
 
     /// Records the signers of each block once the next block exists. `names` holds the nodes by validator address.
     async fn follow_signers(self: Arc<Self>, names: BTreeMap<String, NodeName>) {
-        let mut height = self.engine.query(Judge::quorum_height).await;
+        let mut height = self.engine.query(|judge| judge.view().quorum_height()).await;
         let mut last_source = None;
         loop {
-            let has_grown = move |judge: &Judge| Some(judge.quorum_height()).filter(|tip| *tip > height);
+            let has_grown = move |judge: &Judge| Some(judge.view().quorum_height()).filter(|tip| *tip > height);
             let tip = self.engine.wait_for(has_grown).await;
             height = height.max(tip.saturating_sub(MAX_BACKLOG));
             if let Some((source, addresses)) = self.read_signers(height, last_source.as_ref()).await {
@@ -61,7 +61,7 @@ impl Network {
         let mut nodes = self.clients_without_twins().map(|(node, _)| node.clone()).collect_vec();
         nodes.sort_by_key(|node| Some(node) != preferred);
         let without_lagging = move |judge: &Judge| {
-            nodes.retain(|node| judge.height(node) > Some(height));
+            nodes.retain(|node| judge.view().height(node) > Some(height));
             nodes
         };
         let mut unasked = self.engine.query(without_lagging).await.into_iter();

@@ -27,6 +27,7 @@ use futures::future::{OptionFuture, try_join};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_judge::{Judge, StepOutcome};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::verdict::Class;
@@ -69,8 +70,8 @@ pub(crate) struct StepFailure {
 enum Cause {
     /// Trialnet could not perform the action.
     Infra(InfraCode),
-    /// The chain did not do what the step requires. The string is the finding's code.
-    Chain(&'static str, Class),
+    /// The chain did not do what the step requires.
+    Chain(FindingCode, Class),
 }
 
 impl StepFailure {
@@ -88,7 +89,7 @@ impl StepFailure {
     }
 
     /// Creates the failure for an expectation that was not met.
-    pub(crate) fn unmet(code: &'static str, expected: String, observed: impl ToString) -> Self {
+    pub(crate) fn unmet(code: FindingCode, expected: String, observed: impl ToString) -> Self {
         Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
     }
 
@@ -100,11 +101,11 @@ impl StepFailure {
 impl From<StepFailure> for StepState {
     fn from(failure: StepFailure) -> Self {
         let (code, class) = match failure.cause {
-            Cause::Infra(code) => (code.as_str(), Class::Infrastructure),
+            Cause::Infra(code) => (code.into(), Class::Infrastructure),
             Cause::Chain(code, class) => (code, class),
         };
         Self::Failed {
-            code: code.to_owned(),
+            code,
             class,
             expected: failure.expected,
             observed: failure.observed,
@@ -166,7 +167,7 @@ impl Network {
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
             let failure = StepFailure::unmet(
-                "run/join",
+                FindingCode::RunJoin,
                 format!("{id} ends within {within}"),
                 "the step is still running",
             );
@@ -203,9 +204,15 @@ impl Network {
             return self.fail_step(step, failure);
         }
         self.record_step(step.index, StepState::Ended);
-        // The judge decides the result of a load or a rollout after it has ended.
-        if (matches!(step.action, Action::Load(_)) || step.change.is_some()) && !step.continue_on_failure {
-            passed = self.wait_for_judgment(step.index).await;
+        // The judge decides the result of a load, a rollout or a command.
+        if (matches!(step.action, Action::Load(_) | Action::Run(_) | Action::Resource(_)) || step.change.is_some())
+            && !step.continue_on_failure
+        {
+            let index = step.index;
+            passed = !matches!(
+                self.engine.query(move |judge| judge.step_outcome(index)).await,
+                StepOutcome::Failed(_)
+            );
         }
         let continues = passed || step.continue_on_failure;
         continues.then_some(()).ok_or(Abort::Recorded)
@@ -236,21 +243,21 @@ impl Network {
             StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
             StartCondition::Moved { of, nodes, within } => {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
-                let is_upgraded = move |judge: &Judge| judge.upgraded_count(&of) >= nodes;
+                let is_upgraded = move |judge: &Judge| judge.view().upgraded_count(&of) >= nodes;
                 if !self.engine.wait_until(within, is_upgraded).await {
                     return Err(StepFailure::unmet(
-                        "run/when",
+                        FindingCode::RunWhen,
                         expected,
                         "too few nodes passed the health check",
                     ));
                 }
             }
             StartCondition::Height { height, within } => {
-                let is_reached = move |judge: &Judge| judge.quorum_height() >= height;
+                let is_reached = move |judge: &Judge| judge.view().quorum_height() >= height;
                 if !self.engine.wait_until(within, is_reached).await {
                     let expected = format!("the quorum reaches height {height} within {within}");
                     let observed = format!("the quorum is at height {}", self.quorum_height().await);
-                    let cause = Cause::Chain("run/when", Class::LivenessFailed);
+                    let cause = Cause::Chain(FindingCode::RunWhen, Class::LivenessFailed);
                     return Err(StepFailure::new(cause, expected, observed));
                 }
             }
@@ -259,7 +266,7 @@ impl Network {
     }
 
     async fn quorum_height(&self) -> u64 {
-        self.engine.query(Judge::quorum_height).await
+        self.engine.query(|judge| judge.view().quorum_height()).await
     }
 
     /// Performs the action of a step. Does nothing for `join` and `expect`, which only wait.
@@ -340,7 +347,7 @@ impl Network {
         let expected = format!("the disruption budget blocks the {action}");
         match evicted {
             Ok(()) => Err(StepFailure::unmet(
-                "expect/not-blocked",
+                FindingCode::ExpectNotBlocked,
                 expected,
                 "the pod was evicted",
             )),

@@ -1,294 +1,307 @@
-//! Evaluates `expect` steps: decides whether a condition holds in its time window.
+//! The checks of `expect`, `run` and `expect.resource` steps.
 //!
-//! `conditions` checks and describes a condition at one moment, `metrics` defines the conditions that compare a value
-//! of each node, `halts` evaluates `halt` and `recovery`, and `readings` evaluates `metric` and `rpc`.
+//! A [`Source`](window::Source) turns records into timestamped observations, and `window` judges those of every source by the same
+//! rules. Only `halt`, `recovery` and the goals of a load have rules of their own.
 
+mod attempts;
 pub(crate) mod conditions;
-pub(crate) mod fault_scope;
 mod halts;
 mod load_goals;
-pub(crate) mod metrics;
-pub(crate) mod readings;
+mod metrics;
+mod readings;
+pub(crate) mod window;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use trialnet_model::{Action, Condition, Expect, ExpectScope, Ms, Window};
+use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::record::{Phase, Record, StepState};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Action, Condition, Expect, Ms, Step, Window};
 
-use crate::expect::conditions::{Check, define, describe_condition};
-use crate::expect::metrics::{Comparison, SLOW_READ};
-use crate::findings::DraftFinding;
-use crate::logs::LogStatus;
-use crate::{Judge, MAX_GAP, StepOutcome};
+use crate::checks::Check;
+use crate::checks::steps::unfinished_step_draft;
+use crate::excuses::Excuse;
+use crate::expect::attempts::Attempts;
+use crate::expect::conditions::NodeCondition;
+use crate::expect::halts::{HaltRule, RecoveryRule};
+use crate::expect::load_goals::LoadRule;
+use crate::expect::window::Evaluator;
+use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
+use crate::obligations::{Proof, State, Subject, held_unless};
+use crate::view::View;
 
-/// How long an expectation without a time window waits for a complete observation.
-const NOW_TIMEOUT: Ms = Ms(5000);
+/// The current outcome of a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StepOutcome {
+    /// The step is not decided yet. Holds the latest observation. A `never` expectation stays pending until the
+    /// teardown.
+    Pending(String),
+    /// The step succeeded. Holds what was observed.
+    Met(String),
+    /// The step failed, and a finding refers to it. Holds what was observed.
+    Failed(String),
+    /// The step can be judged neither a success nor a failure. Holds the reason.
+    Inconclusive(String),
+}
 
-/// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
-const POLL_TOLERANCE: Ms = Ms(600);
+/// The result of an expectation, before any excuse is applied.
+#[derive(Clone, Debug)]
+pub(crate) enum Decision {
+    Met,
+    /// The expectation is violated. `when` is its window as text, such as "for 2s".
+    Failed {
+        node: Subject,
+        when: String,
+        symptom: Symptom,
+    },
+    /// Observations of this node are missing, for this reason.
+    Unobserved(Subject, String),
+    /// Trialnet cannot reach this node.
+    Disconnected(usize),
+    /// The expectation is not met, and the finding has another code.
+    Other(Box<DraftFinding>),
+}
 
-impl Judge {
-    /// Evaluates every `expect` step that has started and is undecided. `moment` is when the poll that produced the
-    /// latest record was sent, or the current time for other records.
-    pub(crate) fn evaluate_expectations(&mut self, moment: Ms) {
-        if self.run.infra_lost {
+/// The rule that decides an expectation.
+pub(crate) trait Rule: std::fmt::Debug + dyn_clone::DynClone + Send + Sync {
+    /// Processes a record, and returns the result once it is known.
+    fn evaluate(&mut self, view: &View, record: &Record, findings: &Findings) -> Option<Decision>;
+
+    /// Returns the times after which the result can be known without any new observation.
+    fn deadlines(&self, view: &View) -> Vec<Ms>;
+
+    /// Returns the finding code of a failure, and a description of the condition.
+    fn define(&self) -> (FindingCode, String);
+
+    /// Describes the latest observations.
+    fn describe(&self, view: &View) -> String;
+
+    /// Returns the nodes on which the expectation must hold now.
+    fn subjects(&self, _view: &View) -> Vec<Subject> {
+        vec![None]
+    }
+
+    /// Whether the teardown must wait for an observation.
+    fn awaits_final_reading(&self, _view: &View) -> bool {
+        false
+    }
+}
+
+dyn_clone::clone_trait_object!(Rule);
+
+/// Whether the judge decides the result of this step.
+pub(crate) const fn has_expectation(step: &Step) -> bool {
+    matches!(step.action, Action::Expect(_) | Action::Run(_) | Action::Resource(_))
+}
+
+fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
+    let began = view.steps.get(step)?.began?;
+    Some(match &view.plan.steps[step].action {
+        Action::Expect(expect) => match (&expect.condition, expect.window) {
+            (Condition::Halt { of }, window) => Box::new(HaltRule::new(view, of, began, window)),
+            (Condition::Recovery { of }, window) => Box::new(RecoveryRule::new(of, began, window)),
+            (Condition::Load { of, goal }, Window::For(time)) => Box::new(LoadRule::new(of, *goal, began, time)),
+            (_, window) => Box::new(Evaluator::new(NodeCondition::new(step, expect), step, began, window)),
+        },
+        Action::Run(run) => Box::new(Evaluator::new(Attempts::of_command(step, run), step, began, run.window)),
+        Action::Resource(check) => Box::new(Evaluator::new(
+            Attempts::of_field(step, check),
+            step,
+            began,
+            check.window,
+        )),
+        _ => return None,
+    })
+}
+
+#[derive(Clone, Debug)]
+struct Decided {
+    at: Ms,
+    code: FindingCode,
+    outcome: StepOutcome,
+    obligations: Vec<(Subject, State)>,
+}
+
+/// The expectations that have begun, by step index.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Expectations {
+    open: BTreeMap<usize, Box<dyn Rule>>,
+    decided: BTreeMap<usize, Decided>,
+}
+
+impl Check for Expectations {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        match record {
+            Record::Step {
+                step,
+                state: StepState::Began,
+            } if !self.decided.contains_key(step) && !self.open.contains_key(step) => {
+                self.open.extend(rule_of(view, *step).map(|rule| (*step, rule)));
+            }
+            // The engine could not run the step, which `steps` reports.
+            Record::Step {
+                step,
+                state: StepState::Failed { .. },
+            } => {
+                self.open.remove(step);
+            }
+            // These are frequent, and no expectation reads them.
+            Record::Headers { .. } | Record::AppState { .. } => return,
+            _ => {}
+        }
+        if view.run.infra_lost {
             return;
         }
-        for step in self.open.clone() {
-            self.evaluate(step, moment);
-        }
-        let steps = &self.steps;
-        self.open.retain(|step| steps[*step].decided.is_none());
-    }
-
-    fn evaluate(&mut self, step: usize, moment: Ms) {
-        let plan = Arc::clone(&self.plan);
-        let (Action::Expect(expect), Some(began)) = (&plan.steps[step].action, self.steps[step].began) else {
-            return;
-        };
-        match (&expect.condition, expect.window) {
-            (Condition::Halt { of }, _) => self.evaluate_halt(step, expect, of, began),
-            (Condition::Recovery { of }, _) => self.evaluate_recovery(step, expect, of, began),
-            (Condition::Value(_, test), _) => self.evaluate_readings(step, expect, began, test.same),
-            (Condition::Load { of, goal }, Window::For(time)) => self.evaluate_load_goal(step, expect, of, *goal, time),
-            (_, Window::Now) => self.evaluate_now(step, expect, began),
-            (_, Window::Within(within)) => self.evaluate_within(step, expect, began, within, moment),
-            (_, Window::For(time)) => self.evaluate_for(step, expect, began, time),
-            (_, Window::Never) => {
-                if let Some(node) = self.violator(expect, step, &self.checked_nodes(expect)) {
-                    self.mark_failed(step, expect, node, "never occurs");
-                }
+        let is_teardown = view.run.closed.is_some() && *record != Record::Phase(Phase::TearingDown);
+        self.open.retain(|step, rule| {
+            let forbids_line =
+                |expect: &Expect| matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never;
+            if is_teardown && !view.expectation(*step).is_some_and(forbids_line) {
+                return true;
             }
-        }
-    }
-
-    fn evaluate_now(&mut self, step: usize, expect: &Expect, began: Ms) {
-        let nodes = self.checked_nodes(expect);
-        let unobserved = |i: &usize| self.check_node(expect, step, *i) == Check::Unobserved;
-        match self.check_all(expect, step, &nodes) {
-            check if check == Check::Unobserved || nodes.iter().any(unobserved) => {
-                if self.now > began + NOW_TIMEOUT {
-                    let reason = format!("not every checked node was observed within {NOW_TIMEOUT}");
-                    self.mark_unobserved(step, expect, &reason);
-                }
-            }
-            Check::Holds => self.mark_met(step, expect),
-            _ => self.mark_failed(step, expect, self.failing_node(expect, step, &nodes), "now"),
-        }
-    }
-
-    fn evaluate_within(&mut self, step: usize, expect: &Expect, began: Ms, within: Ms, moment: Ms) {
-        let deadline = began + within;
-        let nodes = self.checked_nodes(expect);
-        let check = self.check_all(expect, step, &nodes);
-        // A line that was written in time may be read after the deadline.
-        match self.log_status(expect, Some(step), &nodes) {
-            LogStatus::Pending if check == Check::Holds => return self.mark_met(step, expect),
-            LogStatus::Pending => return,
-            LogStatus::Incomplete(reason) => return self.mark_unobserved(step, expect, &reason),
-            LogStatus::Complete => {}
-        }
-        if check == Check::Holds && moment <= deadline && self.is_in_scope(step) {
-            return self.mark_met(step, expect);
-        }
-        if check != Check::Impossible && (self.decide_if_fault_ended(step, expect) || self.now <= deadline) {
-            return;
-        }
-        if check != Check::Impossible
-            && let Some(node) = self.disconnected_node(expect, step, &nodes, deadline)
-        {
-            return self.mark_disconnected(step, expect, node);
-        }
-        // Missing reports do not show that funds were lost.
-        if matches!(expect.condition, Condition::Balances) && check != Check::Impossible {
-            let reason = format!("not every node reported its balances within {within}");
-            return self.mark_unobserved(step, expect, &reason);
-        }
-
-        let observed = if nodes.is_empty() {
-            expect.scope() == ExpectScope::Network && self.has_sample_since(began)
-        } else {
-            nodes.iter().any(|i| self.nodes[*i].was_polled_since(began))
-        };
-        if check != Check::Impossible && !observed {
-            return self.mark_unobserved(step, expect, "no node was observed before the deadline");
-        }
-        if check != Check::Impossible
-            && let Some(cause) = self.describe_starvation(began, within)
-        {
-            return self.mark_starved(step, expect, &cause, began);
-        }
-        let unattributed = match expect.condition {
-            Condition::Progress { blocks } if nodes.is_empty() => self.has_unattributed_progress(step, blocks),
-            _ => check == Check::Holds && !self.is_in_scope(step),
-        };
-        if unattributed {
-            let reason = format!("the condition was met within {within}, but possibly only after a fault had ended");
-            return self.mark_unobserved(step, expect, &reason);
-        }
-        let node = self.failing_node(expect, step, &nodes);
-        self.mark_failed(step, expect, node, &format!("within {within}"));
-    }
-
-    fn evaluate_for(&mut self, step: usize, expect: &Expect, began: Ms, time: Ms) {
-        let end = began + time;
-        let nodes = self.checked_nodes(expect);
-        match self.check_all(expect, step, &nodes) {
-            Check::Holds => {}
-            Check::Fails | Check::Impossible => {
-                let node = self.failing_node(expect, step, &nodes);
-                return self.mark_failed(step, expect, node, &format!("for {time}"));
-            }
-            Check::Unobserved if self.now > end + MAX_GAP => {
-                return self.mark_unobserved(
-                    step,
-                    expect,
-                    "the nodes were not observed at the end of the `for` period",
-                );
-            }
-            Check::Unobserved => return,
-        }
-        // A network-wide condition is observed on the nodes that must respond.
-        let nodes = match expect.scope() {
-            ExpectScope::Network => self.nodes_where(|i| !self.is_rpc_excused(i)),
-            ExpectScope::Nodes(_) | ExpectScope::Unaffected => nodes,
-        };
-        let observed_to_end = |i: &usize| match self.is_service(*i) {
-            true => self.has_sample_since(end),
-            false => self.nodes[*i].sample_since(end).is_some(),
-        };
-        if self.now < end || !(nodes.iter().all(observed_to_end) || self.now > end + MAX_GAP) {
-            return;
-        }
-        // Nodes that the step names must respond throughout, even under a fault.
-        let named = matches!(expect.scope(), ExpectScope::Nodes(_));
-        let needs_rpc = match Comparison::of(&expect.condition) {
-            Some(comparison) => comparison.metric.needs_rpc(),
-            None => !matches!(expect.condition, Condition::Log(_) | Condition::Tx { .. }),
-        };
-        let gap = |i: &&usize| {
-            let node = &self.nodes[**i];
-            let unresponsive = needs_rpc && node.had_outage(began, named);
-            unresponsive || node.gap.is_some_and(|gap| gap > began) || !observed_to_end(i)
-        };
-        if let Some(&i) = nodes.iter().find(gap) {
-            let reason = format!("{} was not observed continuously", self.nodes[i].name);
-            return self.mark_unobserved(step, expect, &reason);
-        }
-        self.mark_met(step, expect);
-    }
-
-    fn mark_met(&mut self, step: usize, expect: &Expect) {
-        let observed = self.describe(expect, step);
-        self.decide(step, StepOutcome::Met(observed));
-    }
-
-    /// Marks the expectation as failed on `node`, or on the whole network if `node` is `None`. `when` is the time
-    /// window as text for the finding, such as "for 2s".
-    fn mark_failed(&mut self, step: usize, expect: &Expect, node: Option<usize>, when: &str) {
-        let (code, condition) = define(self.steps[step].condition.as_ref().unwrap_or(&expect.condition));
-        let height = node.map_or(Some(self.heights.quorum), |i| self.nodes[i].height());
-        let observed = self.describe(expect, step);
-        let draft = DraftFinding::new(code, self.began(step), format!("{condition} {when}"), &observed);
-        self.add_finding(draft.on_node(node).at_height(height).in_step(step));
-        self.decide(step, StepOutcome::Failed(observed));
-    }
-
-    /// Marks the expectation as inconclusive, and adds `draft` as the finding that gives the reason.
-    fn mark_inconclusive(&mut self, step: usize, draft: DraftFinding) {
-        let outcome = StepOutcome::Inconclusive(draft.observed.clone());
-        self.add_finding(draft.in_step(step));
-        self.decide(step, outcome);
-    }
-
-    /// Marks the expectation as inconclusive because observations are missing.
-    fn mark_unobserved(&mut self, step: usize, expect: &Expect, reason: &str) {
-        let expected = format!(
-            "enough observations to check the expectation ({})",
-            describe_condition(expect)
-        );
-        let observed = format!("{reason}; {}", self.describe(expect, step));
-        let draft = DraftFinding::new("evidence/not-evaluated", self.began(step), expected, observed);
-        self.mark_inconclusive(step, draft);
-    }
-
-    /// Returns a node that trialnet cannot observe because its port-forward is down, which leaves the expectation
-    /// undecided. `None` if there is no such node, or if the reachable nodes already prove that the expectation failed.
-    fn disconnected_node(&self, expect: &Expect, step: usize, nodes: &[usize], deadline: Ms) -> Option<usize> {
-        let is_disconnected = |i: &usize| self.nodes[*i].is_disconnected();
-        match expect.condition {
-            Condition::Height(_) | Condition::Progress { .. } if nodes.is_empty() => {
-                // The reachable nodes may be enough to prove a stall, if there is no quorum without them.
-                let until = self.stall_confirmed_until();
-                let certain = until.is_some_and(|until| until + POLL_TOLERANCE >= deadline);
-                (0..self.nodes.len()).find(is_disconnected).filter(|_| !certain)
-            }
-            _ if matches!(expect.condition, Condition::Progress { .. } | Condition::Finality(_))
-                || Comparison::of(&expect.condition).is_some_and(|comparison| comparison.metric.needs_rpc()) =>
-            {
-                let (lost, reached): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(is_disconnected);
-                let lost = lost.first().copied();
-                lost.filter(|_| self.failing_node(expect, step, &reached).is_none())
-            }
-            _ => None,
-        }
-    }
-
-    /// Marks the expectation as inconclusive because trialnet's port-forward to `node` is down.
-    fn mark_disconnected(&mut self, step: usize, expect: &Expect, node: usize) {
-        let condition = describe_condition(expect);
-        let expected = format!("a connection from trialnet to the node, to check the expectation ({condition})");
-        let observed = self.describe(expect, step);
-        let draft = DraftFinding::new("infra/port-forward", self.began(step), expected, observed);
-        self.mark_inconclusive(step, draft.on_node(node));
-    }
-
-    fn mark_starved(&mut self, step: usize, expect: &Expect, cause: &str, since: Ms) {
-        let expected = format!(
-            "enough CPU time to check the expectation ({})",
-            describe_condition(expect)
-        );
-        let observed = format!("{cause}; {}", self.describe(expect, step));
-        self.mark_inconclusive(step, DraftFinding::new("evidence/starved", since, expected, observed));
-    }
-
-    pub(crate) fn decide(&mut self, step: usize, outcome: StepOutcome) {
-        let now = self.now;
-        self.steps[step].decided.get_or_insert((now, outcome));
-    }
-
-    /// Decides the pending expectations that a condition `never` occurs. Called at the start of the teardown.
-    pub(crate) fn finish_expectations(&mut self) {
-        for step in std::mem::take(&mut self.open) {
-            let Some(expect) = self.expectation(step).cloned() else {
-                continue;
+            let Some(decision) = rule.evaluate(view, record, findings) else {
+                return true;
             };
-            if expect.window != Window::Never
-                || matches!(expect.condition, Condition::Halt { .. } | Condition::Recovery { .. })
-            {
-                continue;
-            }
-            match self.log_status(&expect, None, &self.checked_nodes(&expect)) {
-                LogStatus::Incomplete(reason) => self.mark_unobserved(step, &expect, &reason),
-                LogStatus::Pending => self.mark_unobserved(step, &expect, "the logs were not read to their end"),
-                _ if matches!(expect.condition, Condition::Value(..)) => self.decide_by_coverage(step, &expect),
-                LogStatus::Complete if self.has_sample_since(self.began(step)) => self.mark_met(step, &expect),
-                LogStatus::Complete => self.mark_unobserved(step, &expect, "no node responded during the step"),
-            }
-        }
+            self.decided
+                .insert(*step, conclude(view, *step, rule.as_ref(), decision, findings));
+            false
+        });
     }
 
-    /// Returns the deadlines at which pending expectations can be decided without a new record.
-    pub(crate) fn expectations_due(&self) -> impl Iterator<Item = Ms> + '_ {
-        let expectation = |step: &usize| Some((self.began(*step), self.expectation(*step)?));
-        let open = self.open.iter().filter_map(expectation);
-        let dues = open.flat_map(|(began, expect)| match (&expect.condition, expect.window) {
-            (Condition::Recovery { of }, _) => vec![self.recovery_due(expect, of, began)],
-            (Condition::Halt { of }, _) => self.halt_dues(expect, of, began),
-            (_, Window::Now) => vec![began + SLOW_READ, began + NOW_TIMEOUT],
-            (_, Window::Within(time)) => vec![began + time],
-            (_, Window::For(time)) => vec![began + time, began + time + MAX_GAP],
-            (_, Window::Never) => Vec::new(),
-        });
-        dues.map(|due| due + Ms(1))
+    fn judges_teardown(&self) -> bool {
+        true
     }
+
+    fn deadlines(&self, view: &View) -> Vec<Ms> {
+        self.open.values().flat_map(|rule| rule.deadlines(view)).collect()
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        let decided = self.decided.iter().map(|(step, decided)| {
+            let obligations = match self.find_failed_fault(view, *step) {
+                Some(_) => Vec::new(),
+                None => decided.obligations.clone(),
+            };
+            Proof::new(decided.code.as_str(), &[], obligations).in_step(*step)
+        });
+        let open = self.open.iter().map(|(step, rule)| {
+            let missing = vec![unfinished_step_draft(view, &view.plan.steps[*step])];
+            Proof::new(rule.define().0.as_str(), &[], held_unless(missing)).in_step(*step)
+        });
+        decided.chain(open).chain(self.prove_activity(view)).collect()
+    }
+}
+
+impl Expectations {
+    /// Returns the outcome of a step; `None` if it has no expectation that has begun.
+    pub(crate) fn outcome(&self, view: &View, step: usize) -> Option<StepOutcome> {
+        let outcome = match (self.decided.get(&step), self.open.get(&step)) {
+            (Some(decided), _) => decided.outcome.clone(),
+            (None, Some(_)) if view.run.infra_lost => {
+                StepOutcome::Inconclusive("the infrastructure that ran the nodes is gone".to_owned())
+            }
+            (None, Some(rule)) => StepOutcome::Pending(rule.describe(view)),
+            (None, None) => return None,
+        };
+        Some(
+            self.find_failed_fault(view, step)
+                .map_or(outcome, |excuse| StepOutcome::Inconclusive(excuse.description)),
+        )
+    }
+
+    pub(crate) fn decided_at(&self, step: usize) -> Option<Ms> {
+        self.decided.get(&step).map(|decided| decided.at)
+    }
+
+    pub(crate) fn awaits_final_readings(&self, view: &View) -> bool {
+        self.open.values().any(|rule| rule.awaits_final_reading(view))
+    }
+
+    /// Returns a fault that did not work as declared during `step`. Even an expectation that was met is then invalid.
+    fn find_failed_fault(&self, view: &View, step: usize) -> Option<Excuse> {
+        let until = self.decided_at(step).or(view.run.closed).unwrap_or(view.now);
+        let mut failed = (0..view.faults.len()).filter_map(|at| Excuse::of_fault(view, at));
+        failed.find(|excuse| excuse.overlaps(view.began(step), until))
+    }
+
+    /// Returns an unchecked obligation for a run in which nothing has happened that could have failed.
+    fn prove_activity(&self, view: &View) -> Option<Proof> {
+        let ready = view
+            .run
+            .ready
+            .filter(|_| view.nodes.iter().any(|node| node.last.is_some()))?;
+        let is_met = |decided: &Decided| matches!(decided.outcome, StepOutcome::Met(_));
+        if view.heights.quorum > view.run.ready_height || self.decided.values().any(is_met) {
+            return None;
+        }
+        let expected = "at least one expectation is met or one block is committed";
+        let observed = format!(
+            "no expectation was met and no block was committed; {}",
+            view.describe_heights()
+        );
+        let draft = DraftFinding::new(FindingCode::EvidenceNoProgress, ready, expected, observed)
+            .at_height(view.heights.quorum);
+        Some(Proof::new("progress", &[], held_unless(vec![draft])))
+    }
+}
+
+/// Reports the finding of a decision, if it has one, and returns the step's outcome.
+fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findings: &mut Findings) -> Decided {
+    let (code, condition) = rule.define();
+    let observed = rule.describe(view);
+    let began = view.began(step);
+    let decided = |outcome, obligations| Decided {
+        at: view.now,
+        code,
+        outcome,
+        obligations,
+    };
+    let draft = match decision {
+        Decision::Met => {
+            let mut subjects = rule.subjects(view);
+            if subjects.is_empty() {
+                subjects.push(None);
+            }
+            return decided(
+                StepOutcome::Met(observed),
+                subjects.into_iter().map(|subject| (subject, State::Held)).collect(),
+            );
+        }
+        Decision::Failed { node, when, symptom } => {
+            let height = node.map_or(Some(view.heights.quorum), |i| view.nodes[i].height());
+            let draft = DraftFinding::new(code, began, format!("{condition} {when}").trim_end(), &observed);
+            draft
+                .on_node(node)
+                .at_height(height.filter(|_| view.is_expect(step)))
+                .with_symptom(symptom)
+        }
+        Decision::Unobserved(node, reason) => {
+            let expected = format!("enough observations to check the expectation ({condition})");
+            DraftFinding::new(
+                FindingCode::EvidenceNotEvaluated,
+                began,
+                expected,
+                format!("{reason}; {observed}"),
+            )
+            .on_node(node)
+        }
+        Decision::Disconnected(node) => {
+            let expected = format!("a connection from trialnet to the node, to check the expectation ({condition})");
+            DraftFinding::new(FindingCode::Infra(InfraCode::PortForward), began, expected, &observed).on_node(node)
+        }
+        Decision::Other(draft) => *draft,
+    };
+    let mut entry = FindingEntry::new(draft.in_step(step), Vec::new());
+    // An invariant may have reported the same safety violation already.
+    let is_known =
+        entry.draft.class == Class::SafetyViolated && findings.assign_to_step(entry.draft.code, entry.draft.node, step);
+    if !is_known {
+        entry.excuse = findings.add(view, entry.draft.clone());
+    }
+    let outcome = match (&entry.excuse, entry.state()) {
+        (Some(excuse), _) => StepOutcome::Inconclusive(format!("{}; {observed}", excuse.description)),
+        (None, State::Failed(_)) => StepOutcome::Failed(observed),
+        (None, _) => StepOutcome::Inconclusive(entry.draft.observed.clone()),
+    };
+    decided(outcome, vec![(entry.draft.node, entry.state())])
 }

@@ -19,6 +19,7 @@ mod initial_height;
 mod invariants;
 mod load_goals;
 mod logs;
+mod obligations;
 mod properties;
 mod readings;
 mod rollouts;
@@ -33,7 +34,7 @@ use std::collections::BTreeMap;
 use trialnet_model::error::InfraError;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
-    FaultState, Header, NodeEvent, Phase, Record, RpcFailure, Sample, StepState, TimedRecord,
+    FaultState, Header, NodeEvent, Phase, Query, Record, RpcFailure, Sample, StepState, TimedRecord,
 };
 use trialnet_model::verdict::{Class, Finding, Report, Verdict};
 use trialnet_model::*;
@@ -76,6 +77,8 @@ struct Sim {
     states: bool,
     /// The finalized height that every node reports, up to its own height.
     finalized: Option<u64>,
+    /// The last peers and validators of each node, which the observer records again if an expectation tests them.
+    repeated: BTreeMap<(String, Query), Record>,
     records: Vec<TimedRecord>,
     judge: Judge,
     findings: Vec<Finding>,
@@ -132,6 +135,7 @@ fn plan(nodes: usize) -> Plan {
             max_lag: 5,
             max_finality_stall: None,
             disabled: std::collections::BTreeSet::new(),
+            continue_on_failure: false,
         },
         steps: Vec::new(),
         outcome: None,
@@ -225,6 +229,7 @@ impl PlanExt for Plan {
                 condition,
                 nodes,
                 window,
+                any_node: false,
             }),
         )
     }
@@ -266,6 +271,7 @@ impl Sim {
             understate_by: vec![0; nodes],
             states: true,
             finalized: None,
+            repeated: BTreeMap::new(),
             records: Vec::new(),
             judge: Judge::new(plan),
             findings: Vec::new(),
@@ -291,12 +297,21 @@ impl Sim {
 
     fn ready(&mut self) {
         self.run(400);
-        assert!(self.judge.is_ready(), "{:?}", self.judge.waiting_for_ready());
+        assert!(
+            self.judge.view().is_ready(),
+            "{:?}",
+            self.judge.view().waiting_for_ready()
+        );
         self.push(Record::Ready);
         self.push(Record::Phase(Phase::Running));
     }
 
     fn push(&mut self, record: Record) {
+        match &record {
+            Record::Peers { node, .. } => self.repeated.insert((node.clone(), Query::Peers), record.clone()),
+            Record::Validators { node, .. } => self.repeated.insert((node.clone(), Query::Validators), record.clone()),
+            _ => None,
+        };
         let record = TimedRecord {
             at: Ms(self.at),
             record,
@@ -319,7 +334,19 @@ impl Sim {
             for i in 0..self.height.len() {
                 self.poll(i);
             }
+            self.repeat_tested_queries();
             self.push(Record::Tick);
+        }
+    }
+
+    fn repeat_tested_queries(&mut self) {
+        let is_tested = |step: &Step| matches!(&step.action, Action::Expect(expect) if matches!(expect.condition, Condition::Peers(_) | Condition::Validators { .. }));
+        if !self.at.is_multiple_of(1000) || !self.plan.steps.iter().any(is_tested) {
+            return;
+        }
+        for mut record in self.repeated.clone().into_values() {
+            record.map_sent_time(|_| Ms(self.at));
+            self.push(record);
         }
     }
 
@@ -532,6 +559,10 @@ impl Sim {
     fn expect(&mut self, step: usize, time: u64) -> StepOutcome {
         self.began(step);
         self.run(time);
+        self.push(Record::LogsRead {
+            step: Some(step),
+            gaps: BTreeMap::new(),
+        });
         let answer = self.judge.step_outcome(step);
         self.ended(step);
         answer
@@ -544,8 +575,69 @@ impl Sim {
         self.tear_down()
     }
 
+    /// Describes what the final recovery still needs from the nodes.
+    fn describe_unsettled(&self) -> String {
+        let view = self.judge.view();
+        let nodes = view.settling().into_iter().flatten().enumerate();
+        crate::join_list(nodes.filter_map(|(i, state)| view.describe_settling(i, state)))
+    }
+
+    /// Answers the audit's requests to the nodes that respond.
+    fn audit(&mut self) {
+        self.push(Record::Phase(Phase::Auditing));
+        for request in self.judge.audit_requests() {
+            let i = self.plan.node_index(&request.node).unwrap();
+            if !matches!(self.mode[i], Mode::Follows | Mode::Stalled) {
+                continue;
+            }
+            for height in request.heights {
+                match request.query {
+                    Query::Headers => self.headers(i, height, height),
+                    _ if self.states => self.state(i, height, &format!("S{height}")),
+                    _ => {}
+                }
+            }
+        }
+        for node in names(&Vec::from_iter(0..self.mode.len())) {
+            for (id, ..) in self.judge.view().commits_of(&node) {
+                self.push(Record::CommitsRechecked {
+                    id,
+                    node: node.clone(),
+                    confirmed: 1,
+                    lost: Vec::new(),
+                    unanswered: 0,
+                });
+            }
+        }
+    }
+
+    /// Records that a node has exited with `code` after SIGTERM.
+    fn stopped(&mut self, i: usize, code: i32) {
+        self.node(
+            i,
+            NodeEvent::Exited {
+                component: "node".to_owned(),
+                pid: 101,
+                generation: 1,
+                code: Some(code),
+                signal: None,
+                requested: true,
+                tail: Vec::new(),
+                cause: None,
+            },
+        );
+    }
+
+    /// Ends the run as the engine does: with an audit and a shutdown if it has reached the final recovery.
     fn tear_down(&mut self) -> Report {
+        let run = &self.judge.view().run;
+        if run.settling.is_some() && run.auditing.is_none() && !self.judge.should_stop() {
+            self.audit();
+        }
         self.push(Record::Phase(Phase::TearingDown));
+        for node in self.judge.awaited_shutdowns() {
+            self.stopped(self.plan.node_index(&node).unwrap(), 0);
+        }
         self.at += 100;
         self.push(Record::End);
         self.report()
@@ -568,9 +660,9 @@ impl Sim {
         // Every finding in the report was also returned by `feed`.
         for finding in &report.findings {
             let is_same = |found: &&Finding| found.code == finding.code && found.step == finding.step;
-            let cut_off = finding.code == "run/incomplete";
+            let is_derived = finding.code == "run/incomplete" || finding.code == "liveness/fatal-error";
             assert!(
-                cut_off || self.findings.iter().any(|found| is_same(&found)),
+                is_derived || self.findings.iter().any(|found| is_same(&found)),
                 "not announced: {finding:?}"
             );
         }
@@ -655,4 +747,8 @@ fn infra_record(code: &str, node: Option<usize>, message: &str) -> Record {
         Some(i) => error.on_node(format!("validator-{i}")).into(),
         None => error.into(),
     }
+}
+
+fn parse_code(code: &str) -> trialnet_model::codes::FindingCode {
+    serde_json::from_value(code.into()).unwrap()
 }

@@ -160,7 +160,7 @@ impl Deployer for Local {
         let mut directories = vec![options.run_dir.clone(), options.logs(), options.homes()];
         directories.extend(lock(&self.shared.nodes).keys().map(|node| options.homes().join(node)));
         let supervisor = self.shared.supervisor.get().map(Helper::pid);
-        host::check(directories, supervisor.map(|pid| (pid, options.run_id.clone()))).await
+        host::check(directories, supervisor).await
     }
 
     async fn destroy(&self, Teardown { grace, keep_homes }: Teardown) -> Vec<String> {

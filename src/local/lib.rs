@@ -261,9 +261,9 @@ impl Shared {
                     .map(|(_, process)| (process.pid, name.clone())),
             );
         }
-        for (group, waited) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
+        for (group, wait) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
             let node = nodes[&group].clone();
-            self.record(Record::CpuWait { node, waited });
+            self.record(Record::CpuWait { node, wait });
         }
     }
     fn on_node_event(&self, node: &str, event: NodeEvent) {

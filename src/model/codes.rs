@@ -7,6 +7,7 @@ mod infra;
 mod run_directory;
 pub mod scenario;
 
+pub use findings::FindingCode;
 pub use infra::InfraCode;
 
 /// A code, its one-line title, and an explanation with the remedy.

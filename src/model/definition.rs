@@ -40,6 +40,9 @@ pub struct Definition {
     pub data_files: Vec<String>,
     /// The substrings that mark a fatal error in a node's log.
     pub fatal_log_patterns: Vec<String>,
+    /// The exit codes, besides 0 and 143, that do not report an error after SIGTERM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clean_exit_codes: Vec<u64>,
     /// How trialnet reads the nodes.
     pub queries: Queries,
     /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.

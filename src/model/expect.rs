@@ -17,6 +17,9 @@ pub struct Expect {
     pub nodes: Option<Vec<NodeName>>,
     /// When the condition must hold.
     pub window: Window,
+    /// Whether it is enough that the condition holds on one of the nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_node: bool,
 }
 
 /// The nodes that an expectation applies to.
@@ -207,6 +210,9 @@ pub struct Invariants {
     pub max_finality_stall: Option<Ms>,
     /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.
     pub disabled: BTreeSet<Invariant>,
+    /// Whether the steps continue after an invariant has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continue_on_failure: bool,
 }
 
 crate::keywords! {
@@ -234,7 +240,9 @@ crate::keywords! {
         MaxLag = "max-lag",
         /// Liveness: a node's process exits or restarts only if a step causes it.
         Restarts = "restarts",
-        /// Evidence: at least two nodes report each height, so that a fork would be noticed.
+        /// Liveness: a node neither crashes nor exits with an error code after SIGTERM.
+        CleanShutdown = "clean-shutdown",
+        /// Evidence: every node reports each height of the run, so that a fork would be noticed.
         Coverage = "coverage",
     }
 }

@@ -27,6 +27,9 @@ pub struct Network {
     /// Whether the chain jails validators automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jails: bool,
+    /// Whether the chain's blocks hold evidence of double signs that trialnet can read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commits_evidence: bool,
     /// Explanations for the exit of a node, by a text that its last output contains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exit_hints: BTreeMap<String, String>,

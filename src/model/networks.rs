@@ -79,6 +79,7 @@ impl Report {
             coverage,
             finality: None,
             findings,
+            checks: Vec::new(),
             steps: Vec::new(),
             faults: Vec::new(),
             load: Vec::new(),

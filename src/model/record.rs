@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::FindingCode;
 use crate::error::InfraError;
 use crate::reading::Reading;
 use crate::verdict::{Finding, Report};
@@ -100,7 +101,7 @@ pub enum Record {
         /// The response, and what is wrong with it.
         detail: String,
     },
-    /// Headers that a node returned. Each is recorded once per node, unless it changes.
+    /// Headers that a node returned. The observer records each once per node, unless it changes.
     Headers {
         /// The node that returned the headers.
         node: NodeName,
@@ -147,7 +148,7 @@ pub enum Record {
         /// The state hash, in upper-case hex.
         hash: String,
     },
-    /// A node's peers, recorded when they change.
+    /// A node's peers, recorded when they change, or at each poll if an expectation tests them.
     Peers {
         /// The node that reported its peers.
         node: NodeName,
@@ -158,7 +159,7 @@ pub enum Record {
         /// The peers' names (monikers), sorted.
         names: Vec<String>,
     },
-    /// The validator set that a node reports, recorded when it changes.
+    /// The validator set that a node reports, recorded when it changes, or at each poll if an expectation tests it.
     Validators {
         /// The node that reported the validator set.
         node: NodeName,
@@ -190,8 +191,27 @@ pub enum Record {
     CpuWait {
         /// The node that waited.
         node: NodeName,
-        /// How long the node's most delayed thread waited in that period.
-        waited: Ms,
+        /// The measurement.
+        #[serde(flatten)]
+        wait: CpuWait,
+    },
+    /// The closing audit has found that a node serves its latest data of some kind, but none below a height.
+    Pruned {
+        /// The node that has pruned its data, or never had it.
+        node: NodeName,
+        /// The kind of data: headers or application states.
+        query: Query,
+        /// The lowest height that the node serves.
+        below: u64,
+    },
+    /// What a node shows about itself after the run has failed. It does not affect the verdict.
+    Diagnosis {
+        /// The node that was examined.
+        node: NodeName,
+        /// The node's current consensus round, if it reports one.
+        round: Option<u64>,
+        /// The most frequent error at the end of the node's logs, and how often it occurs there.
+        error: Option<(String, u64)>,
     },
     /// A supervisor in a node's pod has stopped responding, or all of them respond again. In between, an exit of the
     /// node's process may go unreported.
@@ -210,7 +230,7 @@ pub enum Record {
         /// connection was lost.
         detail: String,
     },
-    /// A log line that matches an `expect.log` step, one of the chain's fatal errors, or an error such as a full disk.
+    /// A log line that matches an `expect.log` step or one of the chain's fatal errors.
     Log {
         /// The node that wrote the line.
         node: NodeName,
@@ -224,9 +244,7 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         written: Option<Ms>,
     },
-    /// The engine has begun to search the nodes' logs for the texts that `expect.log` steps look for. A
-    /// [`Record::LogsRead`] will follow.
-    LogsFollowed,
+
     /// The logs have been read to their end, and every matching line has been recorded.
     LogsRead {
         /// The index of the `expect.log` step whose deadline triggered the read; `None` at the end of the run.
@@ -325,6 +343,29 @@ pub enum Record {
         node: NodeName,
         /// The value, or why there is none.
         reading: Reading,
+        /// How long ago the request was sent.
+        #[serde(default)]
+        took: Ms,
+    },
+    /// The test of a `run` or `expect.resource` step, with its templates rendered. Precedes the attempts.
+    Test {
+        /// The step's index in the plan.
+        step: usize,
+        /// What the step requires, as text.
+        expected: String,
+        /// The test of each attempt's value.
+        predicate: Box<crate::reading::Predicate>,
+    },
+    /// One execution of the command of a `run` step, or one read of the object of an `expect.resource` step.
+    Attempt {
+        /// The step's index in the plan.
+        step: usize,
+        /// How long ago the attempt began.
+        took: Ms,
+        /// The exit code or the field's value, or why there is none.
+        reading: Reading,
+        /// The result as text, with the cause that the command printed.
+        observed: String,
     },
     /// A periodic scrape of a node's metrics. The HTML report plots it, and the judge ignores it.
     Metrics {
@@ -390,7 +431,7 @@ pub enum Record {
         /// ms late.
         after: Ms,
     },
-    /// At the end of a run with a power loss, the engine has again looked up the transactions of a `load` step that a
+    /// At the end of a run, the engine has again looked up the transactions of a `load` step that a
     /// node had reported as committed.
     CommitsRechecked {
         /// The ID of the `load` step that sent the transactions.
@@ -448,7 +489,10 @@ impl Record {
             | Self::Supervisor { .. }
             | Self::Observer { .. }
             | Self::Log { .. }
-            | Self::LogsFollowed
+            | Self::Pruned { .. }
+            | Self::Diagnosis { .. }
+            | Self::Test { .. }
+            | Self::Attempt { .. }
             | Self::LogsRead { .. }
             | Self::Step { .. }
             | Self::Fault { .. }
@@ -474,6 +518,18 @@ impl Record {
             | Self::End => {}
         }
     }
+}
+
+/// The CPU time of a component's processes in a period in which one of its threads mostly waited for a CPU.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CpuWait {
+    /// How long the most delayed thread waited in the period.
+    pub waited: Ms,
+    /// The CPU time that all threads received in the period.
+    pub used: Ms,
+    /// The CPU time that all threads had received from the component's start until the period.
+    pub used_before: Ms,
 }
 
 /// The total balances that a node reports.
@@ -506,7 +562,9 @@ pub enum Phase {
     Running,
     /// The last step has ended: the engine reverts the remaining faults, and the judge checks that the nodes recover.
     Settling,
-    /// The network is being removed. Later observations are not judged.
+    /// The engine reads the run's blocks, application states and transactions from every node, for comparison.
+    Auditing,
+    /// The nodes are being stopped and removed. From here on, only their logs and exit codes are judged.
     TearingDown,
 }
 
@@ -676,7 +734,7 @@ pub enum StepState {
     /// The step failed.
     Failed {
         /// The code of the finding that reports this failure, such as `run/when`.
-        code: String,
+        code: FindingCode,
         /// The class of the resulting finding, which is the verdict that this failure alone would give.
         class: crate::verdict::Class,
         /// What the step required, as text.
@@ -756,7 +814,7 @@ pub enum UpgradeState {
     /// The upgrade failed.
     Failed {
         /// The code of the finding that reports this failure, such as `upgrade/version`.
-        code: String,
+        code: FindingCode,
         /// What the upgrade required, as text.
         expected: String,
         /// What happened instead, as text.
@@ -813,9 +871,29 @@ pub enum TxEvent {
         /// The height, the result code and the application's log.
         reason: String,
     },
+    /// A node's lookups of the transaction have begun to fail, or work again.
+    Lookup {
+        /// The node that was asked.
+        node: NodeName,
+        /// The error; `None` if the node answers again.
+        error: Option<String>,
+    },
     /// A node that had reported the transaction as committed no longer has it.
     Lost {
         /// The node that lost the transaction.
         node: NodeName,
     },
+}
+
+/// The data that the closing audit still needs from one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditRequest {
+    /// The node to read.
+    pub node: NodeName,
+    /// The kind of data: headers or application states.
+    pub query: Query,
+    /// The first height of the run. A node that still serves it has pruned nothing.
+    pub first: u64,
+    /// The heights to read, in ascending order.
+    pub heights: Vec<u64>,
 }

@@ -1,5 +1,6 @@
 //! Verdicts and findings: the schema of `verdict.json`.
 
+use crate::codes::FindingCode;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -34,7 +35,7 @@ pub type Class = Verdict;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// A stable identifier, for example `safety/fork`; `trialnet explain` describes it.
-    pub code: String,
+    pub code: FindingCode,
     /// The verdict that this finding alone would give.
     pub class: Class,
     /// The name of the affected network; set only in the report of a whole scenario with several networks.
@@ -55,6 +56,68 @@ pub struct Finding {
     /// The index of the step that the finding is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<usize>,
+    /// Why the chain is not blamed for this finding, if an excuse has changed its class.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excuse: Option<ExcuseReport>,
+    /// For a missed deadline: lines that describe the state of the nodes, and the fault that ended last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diagnosis: Vec<String>,
+}
+
+/// A condition outside the chain that accounts for a finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExcuseReport {
+    /// The code that the finding would have without the excuse.
+    pub code: FindingCode,
+    /// What was measured, as text.
+    pub cause: String,
+    /// The affected nodes; empty for the whole network.
+    pub nodes: Vec<NodeName>,
+    /// When the condition began, in milliseconds since the network became ready.
+    pub from_ms: i64,
+    /// When the condition ended; `None` if it lasted to the end of the run.
+    pub to_ms: Option<i64>,
+}
+
+crate::keywords! {
+    /// The final state of an obligation, from worst to best. An obligation is one check on one node, or on the network.
+    pub enum ObligationState {
+        /// Evidence contradicts the obligation.
+        Failed = "failed",
+        /// Evidence is missing, so the run cannot pass.
+        Unchecked = "unchecked",
+        /// The scenario disables the check, or the chain does not have the data.
+        Waived = "waived",
+        /// Evidence covers the whole interval or height range.
+        Held = "held",
+    }
+}
+
+/// The result of one invariant or expectation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckReport {
+    /// The name of the invariant, such as `fork`, or the finding code of the expectation.
+    pub name: String,
+    /// The index of the expectation's step; `None` for an invariant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<usize>,
+    /// What the evidence covers, such as `heights 1-212`; may be empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub extent: String,
+    /// The check's obligations, worst first. Nodes with the same state and reason share an entry.
+    pub obligations: Vec<ObligationReport>,
+}
+
+/// The state of a check on some nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObligationReport {
+    /// The final state.
+    pub state: ObligationState,
+    /// The nodes in this state; empty for the network as a whole.
+    pub nodes: Vec<NodeName>,
+    /// What waived the obligation, which evidence is missing, or the code of the finding; empty if it held.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 /// The content of `verdict.json`. All points in time are milliseconds since the network became ready.
@@ -77,6 +140,9 @@ pub struct Report {
     pub finality: Option<FinalityReport>,
     /// All findings, worst first and then by time.
     pub findings: Vec<Finding>,
+    /// What was checked, on which nodes. A run passes only if no obligation is failed or unchecked.
+    #[serde(default)]
+    pub checks: Vec<CheckReport>,
     /// The result of each step.
     pub steps: Vec<StepReport>,
     /// The timeline of each fault.

@@ -48,17 +48,38 @@ pub(crate) fn first_label(report: &Report) -> String {
 /// Returns a finding's message as (label, text) rows: `expected` and `observed`, or `error` if nothing was expected.
 pub(crate) fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
     let observed = finding.observed.clone();
-    match finding.expected.as_str() {
+    let mut rows = match finding.expected.as_str() {
         "" => vec![("error", observed)],
         expected => vec![("expected", expected.to_owned()), ("observed", observed)],
-    }
+    };
+    rows.extend(finding.excuse.iter().map(|excuse| {
+        let nodes = prefixed(
+            " on ",
+            (!excuse.nodes.is_empty()).then(|| format_node_names(&excuse.nodes)),
+        );
+        (
+            "excuse",
+            format!(
+                "{} (from {}{nodes}), so {} is not blamed on the chain",
+                excuse.cause,
+                from_ready(excuse.from_ms),
+                excuse.code
+            ),
+        )
+    }));
+    rows
 }
+
+/// The most lines about the state of the nodes. `verdict.json` and the HTML report have all of them.
+const MAX_DIAGNOSIS_LINES: usize = 5;
 
 /// Returns a finding's message, start time and active faults, as labeled rows.
 pub(crate) fn evidence_rows(report: &Report, finding: &Finding) -> Vec<(&'static str, String)> {
     let mut rows = message_rows(finding);
     rows.push(("since", from_ready(finding.since_ms)));
     rows.push(("faults", fault_names(report, &finding.faults)));
+    let labels = std::iter::once("state").chain(std::iter::repeat(""));
+    rows.extend(labels.zip(finding.diagnosis.iter().take(MAX_DIAGNOSIS_LINES).cloned()));
     rows
 }
 

@@ -102,7 +102,7 @@ fn findings_status(report: &Report, findings: &[&Finding]) -> Option<TestCaseSta
         format!("{} ({})\n{rows}", finding::label(finding), finding.class)
     };
     let more = (findings.len() > MAX_FINDINGS).then(|| format!("and {} more", findings.len() - MAX_FINDINGS));
-    let mut status = non_success(worst.class, &worst.code, &finding::one_line(worst, usize::MAX));
+    let mut status = non_success(worst.class, worst.code.as_str(), &finding::one_line(worst, usize::MAX));
     status.set_description(
         findings
             .iter()

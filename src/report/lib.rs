@@ -2,6 +2,7 @@
 //!
 //! All of them consume one stream of events and can be tested by feeding events. None of them decides the verdict.
 
+mod checks;
 pub mod compare;
 pub mod describe;
 pub mod finding;

@@ -85,6 +85,7 @@ pub fn plan() -> Plan {
             max_lag: 5,
             max_finality_stall: None,
             disabled: [Invariant::AppState].into(),
+            continue_on_failure: false,
         },
         repeats: Vec::new(),
         services: Vec::new(),
@@ -203,6 +204,7 @@ fn expect(what: Condition, within: u64) -> Action {
         condition: what,
         nodes: None,
         window: Window::Within(Ms::secs(within)),
+        any_node: false,
     })
 }
 
@@ -339,7 +341,7 @@ pub fn events() -> Vec<Event> {
 
 pub fn fork() -> Finding {
     Finding {
-        code: "safety/fork".into(),
+        code: trialnet_model::codes::FindingCode::SafetyFork,
         class: Verdict::SafetyViolated,
         network: None,
         node: Some("validator-2".into()),
@@ -349,6 +351,8 @@ pub fn fork() -> Finding {
         since_ms: 9_250,
         faults: vec!["victim".into()],
         step: None,
+        diagnosis: Vec::new(),
+        excuse: None,
     }
 }
 
@@ -361,7 +365,7 @@ fn finding(
     observed: &str,
 ) -> Finding {
     Finding {
-        code: code.into(),
+        code: serde_json::from_value(code.into()).expect("the sample uses known codes"),
         class,
         network: None,
         node: node.map(str::to_owned),
@@ -371,6 +375,8 @@ fn finding(
         since_ms: 3_400,
         faults: Vec::new(),
         step,
+        diagnosis: Vec::new(),
+        excuse: None,
     }
 }
 
@@ -427,6 +433,7 @@ pub fn passed() -> Report {
         finality: None,
         disabled_invariants: Vec::new(),
         networks: std::collections::BTreeMap::new(),
+        checks: Vec::new(),
     }
 }
 
@@ -560,10 +567,10 @@ pub fn oversized() -> Report {
         finding.step = Some(60);
     }
     for index in 0..200 {
-        let code = format!("liveness/kind-{}", index % 20);
+        let code = trialnet_model::codes::FindingCode::ALL[index % 20].as_str();
         report
             .findings
-            .push(finding(Verdict::LivenessFailed, &code, Some("full-3"), None, "x", "y"));
+            .push(finding(Verdict::LivenessFailed, code, Some("full-3"), None, "x", "y"));
     }
     report.steps = (0..100)
         .map(|index| StepReport {

@@ -1,18 +1,19 @@
 //! The one-screen summary of a run: at most 40 lines of 100 columns, except that paths and commands are never wrapped.
 //!
-//! A passed run shows its coverage, steps and faults. Any other run shows the most severe finding with its evidence,
+//! A passed run shows its checks, steps and faults. Any other run shows the most severe finding with its evidence,
 //! the relevant files, and the command to reproduce it. A failed revert always comes first, followed by an exhausted
 //! host resource.
 
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::error::InfraCode;
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::{
-    FaultReport, FinalityReport, Finding, MoveReport, Report, StepEnd, UpgradeReport, Verdict,
+    FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
 use trialnet_model::{Action, BackendKind, Condition, Invariant, Plan, StepQuorum};
 
@@ -20,11 +21,11 @@ use crate::describe::{
     count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, keyword, prefixed, step_result,
     strip_controls, table, wrap, wrap_indented,
 };
-use crate::finding;
 use crate::logs::{self, Excerpt};
 use crate::page;
 use crate::run_dir::{RECORDS, network_path};
 use crate::ui::paint;
+use crate::{checks, finding};
 
 /// Maximum line width of the run summary, in columns. Lines with a path or a command may be longer.
 const WIDTH: usize = 100;
@@ -36,6 +37,8 @@ const TEXT: usize = WIDTH - LABEL - 4;
 const MAX_STEPS: usize = 8;
 /// Maximum number of faults listed in the run summary.
 const MAX_FAULTS: usize = 9;
+/// Maximum number of reasons for waived or unchecked invariants in the run summary.
+const MAX_REASONS: usize = 4;
 /// Maximum number of chain halts, and of migrations, listed in the run summary.
 const MAX_LIST_LINES: usize = 2;
 /// Number of lines from the end of a node's logs that the summary of a failed run shows.
@@ -161,6 +164,16 @@ impl Summary<'_> {
         self.lines.push(format!("  {label:<LABEL$}  {text}"));
     }
 
+    /// Adds the invariants that are in `state`, with the reasons.
+    fn push_reasons(&mut self, label: &str, state: ObligationState) {
+        let lines = checks::reason_lines(self.report, state);
+        let more = lines.len().saturating_sub(MAX_REASONS);
+        self.push_list(label, lines.into_iter().take(MAX_REASONS));
+        if more > 0 {
+            self.push_row("", &format!("and {more} more in verdict.json"), 1);
+        }
+    }
+
     fn push_revert_failure(&mut self) {
         let is_revert_failure = |finding: &&Finding| finding.code == InfraCode::RevertFailed.as_str();
         let mut failures = self.report.findings.iter().filter(is_revert_failure);
@@ -201,7 +214,8 @@ impl Summary<'_> {
         }
         self.lines.push(String::new());
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
-        self.push_row("heights", &format_coverage(report), 2);
+        self.push_list("checked", checks::held_lines(report).into_iter());
+        self.push_reasons("waived", ObligationState::Waived);
         self.push_list("finality", report.finality.map(format_finality).into_iter());
         let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
         self.push_row("steps", &format!("{succeeded} of {} passed", report.steps.len()), 1);
@@ -226,7 +240,7 @@ impl Summary<'_> {
         let report = self.report;
         let first = report.findings.first();
         let mut suffix = ellipsize(&prefixed(": ", first.map(finding::label)), WIDTH - 40);
-        let exhausted = (report.findings.iter()).find_position(|finding| is_exhaustion(&finding.code));
+        let exhausted = (report.findings.iter()).find_position(|finding| is_exhaustion(finding.code));
         if let Some((index, finding)) = exhausted {
             // Not truncated, because it contains a path.
             let cause = strip_controls(finding.observed.split([';', '\n']).next().unwrap_or_default());
@@ -241,7 +255,7 @@ impl Summary<'_> {
         let has_label = |label| first.is_some_and(|finding| finding.observed.contains(label));
         let has_cause = has_label(CAUSE_LABEL) || has_label(FATAL_LINE_LABEL);
         // A fork shows two block headers, which take some of those lines.
-        let header_lines = if !has_cause && first.is_some_and(|finding| finding.code == "safety/fork") {
+        let header_lines = if !has_cause && first.is_some_and(|finding| finding.code == FindingCode::SafetyFork) {
             2
         } else {
             0
@@ -251,6 +265,9 @@ impl Summary<'_> {
         }
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
         self.push_row("heights", &format_coverage(report), 1);
+        if report.verdict == Verdict::Inconclusive {
+            self.push_reasons("unchecked", ObligationState::Unchecked);
+        }
         self.push_list("finality", report.finality.map(format_finality).into_iter());
         self.push_upgrades();
         self.push_other_findings();
@@ -290,7 +307,7 @@ impl Summary<'_> {
     fn push_other_findings(&mut self) {
         let others = self.report.findings.iter().skip(1);
         let counts = others
-            .map(|other| (other.class, &other.code))
+            .map(|other| (other.class, other.code.as_str()))
             .sorted()
             .dedup_with_count();
         let text = counts
@@ -308,10 +325,7 @@ impl Summary<'_> {
         let moves_key = |index| (plan.upgrades()).any(|(step, upgrade)| step.index == index && upgrade.keys.is_some());
         let begun = (report.upgrades.iter()).filter(|upgrade| !upgrade.nodes.is_empty() && !moves_key(upgrade.step));
         self.push_list("upgrades", begun.take(MAX_FAULTS).map(format_upgrade));
-        // Nodes that are upgraded together still start one after another.
-        let periods = report.mixed_versions.iter();
-        let periods = periods.filter(|mixed| mixed.to_ms.is_none_or(|to| to.abs_diff(mixed.from_ms) >= 100));
-        let mixed = Vec::from_iter(periods.map(|mixed| {
+        let mixed = Vec::from_iter(report.mixed_versions.iter().map(|mixed| {
             let versions = mixed.versions.join(" and ");
             match mixed.to_ms {
                 Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
@@ -537,7 +551,7 @@ mod tests {
     #[test]
     fn an_exhausted_resource_is_in_the_first_line() {
         let full = Finding {
-            code: "infra/disk-full".to_owned(),
+            code: InfraCode::DiskFull.into(),
             class: Verdict::Infrastructure,
             node: None,
             height: None,

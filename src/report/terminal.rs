@@ -145,7 +145,10 @@ impl Terminal {
         if let Some(live) = &self.live {
             live.show(self.view.frame());
             self.next_status = now + REDRAW;
-        } else if matches!(self.view.phase, Some(Phase::Running | Phase::Settling)) {
+        } else if matches!(
+            self.view.phase,
+            Some(Phase::Running | Phase::Settling | Phase::Auditing)
+        ) {
             self.print(&self.view.heights());
             self.next_status = now + HEARTBEAT_INTERVAL;
         }
@@ -361,6 +364,7 @@ fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
             format!("committed at height {height} on {node}, result code {code}")
         }
         TxEvent::Failed { reason } => format!("{} {}", paint::warn("FAILED"), ellipsize(reason, DETAIL_WIDTH)),
+        TxEvent::Lookup { .. } => return None,
         TxEvent::Lost { node } => format!("{} on {node}", paint::bad("LOST")),
     })
 }

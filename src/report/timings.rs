@@ -47,6 +47,7 @@ impl Timings {
             Record::Phase(Phase::Starting) => "readiness",
             Record::Phase(Phase::Running) => "steps",
             Record::Phase(Phase::Settling) => "settle",
+            Record::Phase(Phase::Auditing) => "audit",
             Record::Phase(Phase::TearingDown) => "teardown",
             Record::End => "",
             _ => return,

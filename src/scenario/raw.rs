@@ -153,6 +153,8 @@ tables! {
         max_finality_stall: Ms,
         /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,
+        /// If true, the steps continue after an invariant has failed. By default, the run ends at once.
+        r#continue: bool,
     }
 
     /// The result that a test runner expects from a scenario that is meant to fail.

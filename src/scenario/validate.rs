@@ -114,6 +114,7 @@ fn check<'a>(
     check.check_quorum_input(|check| check.timeouts(raw.timeouts.as_ref()));
     check.observe(raw);
     check.check_quorum_input(|check| check.invariants(raw.invariants.as_ref()));
+    check.plan.network.commits_evidence = check.reads_evidence();
     let uncheckable = check.plan.network.uncheckable_invariants();
     check.plan.invariants.disabled.extend(uncheckable);
     check.outcome(raw.outcome.as_ref());
@@ -329,6 +330,7 @@ impl<'a> Checker<'a> {
             self.plan.invariants.max_lag = lag;
         }
         self.plan.invariants.disabled = raw::values(raw.disabled.as_ref()).into_iter().collect();
+        self.plan.invariants.continue_on_failure = raw.r#continue.value() == Some(true);
     }
 
     fn outcome(&mut self, raw: Option<&At<raw::Outcome>>) {

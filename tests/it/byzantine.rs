@@ -381,7 +381,8 @@ impl FinishedRun {
     /// Returns the number of polls from the start of the misbehavior to its detection, excluding poll delays.
     fn polls_to_detect(&self, row: &Row, found: &ExpectedFinding) -> Option<u64> {
         let mut judge = Judge::new(&self.plan);
-        let is_expected = |finding: &Finding| found.has_code(&finding.code) && finding.node.as_deref() == found.node;
+        let is_expected =
+            |finding: &Finding| found.has_code(finding.code.as_str()) && finding.node.as_deref() == found.node;
         let known = self
             .records
             .iter()
@@ -511,7 +512,7 @@ fn check_row(case: &Case, row: &Row, run: &FinishedRun) -> (String, Option<Strin
     };
     let fits = |finding: &&Finding| {
         let height = finding.height.unwrap_or(0);
-        found.has_code(&finding.code)
+        found.has_code(finding.code.as_str())
             && finding.class == found.class
             && finding.node.as_deref() == found.node
             && found.heights.contains(&height)
@@ -559,7 +560,7 @@ fn unexpected_finding(case: &Case, run: &FinishedRun) -> Option<String> {
         Some(node) => misbehaving.contains(node) || expected.iter().any(|found| found.node == Some(node)),
         None => expected
             .iter()
-            .any(|found| found.node.is_none() && found.code == finding.code),
+            .any(|found| found.node.is_none() && finding.code == found.code),
     };
     let wrong = run.report.findings.iter().find(|finding| !explained(finding))?;
     Some(format!(
@@ -680,6 +681,8 @@ fn peak_memory(mut child: Child) -> u64 {
 /// Codes that no misbehavior of a local devnode causes, with the file and the test that cover each.
 #[rustfmt::skip]
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
+    ("liveness/shutdown", "src/judge/tests/obligations.rs", "an_error_code_in_a_stop_step_is_a_failure"),
+    ("liveness/fatal-error", "src/judge/tests/obligations.rs", "a_stall_is_timed_from_the_revert_and_says_why"),
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
     ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
     ("expect/evidence", "src/judge/tests/twins.rs", "expected_evidence_needs_a_tombstone_on_a_chain_that_jails"),
@@ -788,7 +791,7 @@ fn pausing_trialnet_makes_the_run_inconclusive() {
         run.report
             .findings
             .iter()
-            .all(|finding| finding.code.starts_with("evidence/")),
+            .all(|finding| finding.code.family() == "evidence"),
         "{}",
         run.summary()
     );

@@ -242,6 +242,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             max_lag: 5,
             max_finality_stall: None,
             disabled: BTreeSet::new(),
+            continue_on_failure: false,
         },
         steps: Vec::new(),
         outcome: None,
@@ -425,6 +426,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         validators: names.iter().map(key).collect(),
         depth: 0,
         initial_height: Some(1),
+        tested: Default::default(),
     };
     let (out, mut records) = tokio::sync::mpsc::channel(64);
     let cancel = CancellationToken::new();

@@ -106,6 +106,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             max_lag: 20,
             max_finality_stall: None,
             disabled: BTreeSet::new(),
+            continue_on_failure: false,
         },
         steps: actions.into_iter().enumerate().map(step).collect(),
         outcome: None,
@@ -123,6 +124,7 @@ fn expect(what: Condition, window: Window) -> Action {
         condition: what,
         nodes: None,
         window,
+        any_node: false,
     })
 }
 

@@ -128,8 +128,12 @@ fn the_code_table_lists_exactly_the_codes_in_use() {
 
     let unknown: Vec<_> = used.iter().filter(|code| codes::find(code).is_none()).collect();
     assert!(unknown.is_empty(), "add these to src/model/codes: {unknown:?}");
-    let findings = codes::findings::CODES.iter().map(|(code, ..)| *code);
-    let unused: Vec<_> = findings.filter(|code| !used.contains(code)).collect();
+    let findings = codes::FindingCode::ALL
+        .iter()
+        .map(|code| format!("FindingCode::{code:?}"));
+    let unused: Vec<_> = findings
+        .filter(|code| !sources.iter().any(|(_, text)| text.contains(code)))
+        .collect();
     assert!(unused.is_empty(), "remove these from src/model/codes: {unused:?}");
 }
 

@@ -6,6 +6,7 @@
 
 mod bypass;
 mod initial_height;
+mod laws;
 mod script;
 
 use std::collections::BTreeSet;
@@ -209,20 +210,17 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
                 |finding: &Finding| finding.code == "evidence/fault-ended" && finding.observed.contains(&missing);
             any(&on(node, &["safety/tx-lost", "expect/tx"])) || any(&is_inconclusive)
         }
-        Defect::Dies(node) => any(&on(node, &["liveness/exit"])),
-        Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.starts_with("upgrade/")),
+        Defect::Dies(node) | Defect::NodeExhausted(_, node) => any(&on(node, &["liveness/exit"])),
+        Defect::Stall => any(&|finding| finding.class == Class::LivenessFailed || finding.code.family() == "upgrade"),
         Defect::GrowsWithoutQuorum => any(&|finding| finding.class == Class::SafetyViolated),
         Defect::Bypassed(bypass) if bypass.defeats_a_fault => bypass::is_reported(report),
         Defect::Bypassed(_) => report.findings.iter().all(lost_a_race),
-        Defect::Tampered(_)
-        | Defect::Node(
-            _,
-            NodeDefect::RejectsTxs | NodeDefect::WithholdsTxs | NodeDefect::NeverSigns | NodeDefect::WithholdsSigners,
-        ) => report.verdict == Verdict::Infrastructure,
-        Defect::Exhausted(resource, _) | Defect::NodeExhausted(resource, _) => {
+        Defect::Tampered(_) => report.verdict == Verdict::Infrastructure,
+        Defect::Node(_, other) => unreachable!("{other:?} is not generated"),
+        Defect::Exhausted(resource, _) => {
             report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code().as_str()
         }
-        Defect::Flawed(_) => any(&|finding| finding.code.starts_with("upgrade/")),
+        Defect::Flawed(_) => any(&|finding| finding.code.family() == "upgrade"),
         Defect::Planted(Planted { codes, class, node }) => {
             let is_it = |finding: &Finding| {
                 codes.contains(&finding.code.as_str()) && finding.class == class && finding.node.as_deref() == node
@@ -286,6 +284,17 @@ async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Ti
         bypass.configure(&mut plan);
     }
     let first_height = initial_height::draw(&mut plan);
+    run_disturbed(plan, first_height, defect, after, |_, _| Vec::new()).await
+}
+
+/// Like [`run_trial`]. After each record, `disturb` gets the time since the first step, and returns records to add.
+async fn run_disturbed(
+    plan: Plan,
+    first_height: u64,
+    defect: Defect,
+    after: Ms,
+    mut disturb: impl FnMut(&Memory, Ms) -> Vec<Record> + Send,
+) -> (Report, Vec<TimedRecord>) {
     let plan = Arc::new(plan);
     let tamper = match defect {
         Defect::Tampered(tamper) => tamper,
@@ -337,6 +346,12 @@ async fn run_trial(mut plan: Plan, defect: Defect, after: Ms) -> (Report, Vec<Ti
                 | Defect::Flawed(_)
                 | Defect::Planted(_) => {}
             }
+        }
+        for record in running
+            .map(|at| disturb(&memory, stamped.at.since(at)))
+            .unwrap_or_default()
+        {
+            log.send(record).unwrap();
         }
         written.lock().unwrap().push(stamped);
     };

@@ -132,6 +132,8 @@ pub enum NodeDefect {
     Stalls,
     /// It reports no blocks until the others reach this height.
     Late(u64),
+    /// One of its queries is degraded, independently of the others.
+    Degraded(Request, Degradation),
     /// It has lost all transactions.
     LosesTxs,
     /// The node reports that every transaction has failed in its block, with the log `no funds`.
@@ -142,8 +144,42 @@ pub enum NodeDefect {
     WithholdsTxs,
     /// The node follows the chain, but no block has its signature. Its power still counts toward the simulated quorum.
     NeverSigns,
-    /// The node never responds to a request for a block's signers.
-    WithholdsSigners,
+}
+
+/// A query of a simulated node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// The height.
+    Status,
+    /// Block headers.
+    Headers,
+    /// The application state at a height.
+    AppState,
+    /// The peers.
+    Peers,
+    /// The validator set.
+    Validators,
+    /// The signers of a block.
+    Signers,
+    /// The lookup of a transaction.
+    Tx,
+}
+
+/// A way in which a query provides less evidence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Degradation {
+    /// The node returns an error.
+    Fails,
+    /// The request times out.
+    Hangs,
+    /// Trialnet's port-forward is down.
+    Disconnected,
+    /// The node answers as it did at this height.
+    Stale(u64),
+    /// The node answers as if it had no block.
+    Empty,
+    /// The node keeps the data of only this many blocks.
+    Pruned(u64),
 }
 
 /// How long the simulated kubelet takes to restart a node.

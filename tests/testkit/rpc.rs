@@ -1,5 +1,7 @@
 //! The RPC of a simulated node.
 
+use std::ops::RangeInclusive;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sha2::{Digest as _, Sha256};
@@ -12,7 +14,7 @@ use trialnet_model::process::RunState;
 use trialnet_model::record::{Header, RpcFailure};
 
 use crate::world::MemoryNode;
-use crate::{Memory, NodeDefect};
+use crate::{Degradation, Memory, NodeDefect, Request};
 
 /// The RPC of one node.
 pub(crate) struct Rpc {
@@ -39,6 +41,27 @@ impl Rpc {
     /// Returns the node's height, or an error after the request timeout. Every request starts with this.
     async fn height(&self) -> Result<u64, RpcError> {
         self.connection.with_timeout(self.wait_for_height()).await
+    }
+
+    /// Returns the heights that the node serves for `request`, or the error of a degraded query.
+    async fn served(&self, request: Request) -> Result<RangeInclusive<u64>, RpcError> {
+        let height = self.height().await?;
+        let degradation = self.memory.lock().defects(self.index).find_map(|defect| match defect {
+            NodeDefect::Degraded(degraded, how) if degraded == request => Some(how),
+            _ => None,
+        });
+        match degradation {
+            None => Ok(0..=height),
+            Some(Degradation::Fails) => Err(RpcError::Refused {
+                code: 500,
+                message: "internal error".to_owned(),
+            }),
+            Some(Degradation::Hangs) => self.connection.with_timeout(std::future::pending()).await,
+            Some(Degradation::Disconnected) => Err(rpc_failure(RpcFailure::PortForward, "the stream was closed")),
+            Some(Degradation::Stale(last)) => Ok(0..=height.min(last)),
+            Some(Degradation::Empty) => Ok(0..=0),
+            Some(Degradation::Pruned(kept)) => Ok(height.saturating_sub(kept)..=height),
+        }
     }
 
     /// Waits while the node is paused, then returns its height.
@@ -109,7 +132,7 @@ fn hash(height: u64) -> String {
 impl NodeClient for Rpc {
     fn status(&self) -> BoxFuture<'_, Result<Status, RpcError>> {
         async {
-            let height = self.height().await?;
+            let height = *self.served(Request::Status).await?.end();
             let world = self.memory.lock();
             let MemoryNode { name, version, .. } = &world.nodes[self.index];
             let known = world.plan.versions.get(version);
@@ -136,7 +159,11 @@ impl NodeClient for Rpc {
 
     fn headers(&self, from: u64, to: u64) -> BoxFuture<'_, Result<Vec<Header>, RpcError>> {
         async move {
-            let last = self.height().await?.min(to);
+            let served = self.served(Request::Headers).await?;
+            if from < *served.start() {
+                return Ok(Vec::new());
+            }
+            let last = to.min(*served.end());
             let first = from
                 .max((last + 1).saturating_sub(MAX_HEADERS))
                 .max(self.memory.lock().first);
@@ -154,7 +181,12 @@ impl NodeClient for Rpc {
 
     fn app_state(&self, height: u64) -> BoxFuture<'_, Result<Option<String>, RpcError>> {
         async move {
-            self.height().await?;
+            if !self.served(Request::AppState).await?.contains(&height) {
+                return Err(RpcError::Refused {
+                    code: 404,
+                    message: "no such state".to_owned(),
+                });
+            }
             Ok(Some(self.state(height)))
         }
         .boxed()
@@ -167,12 +199,10 @@ impl NodeClient for Rpc {
 
     fn signers(&self, height: u64) -> BoxFuture<'_, Result<Vec<String>, RpcError>> {
         async move {
-            if self.height().await? <= height {
+            if *self.served(Request::Signers).await?.end() <= height {
                 return Err(refused("the node does not have the next block"));
             }
-            if self.memory.lock().has(self.index, NodeDefect::WithholdsSigners) {
-                return self.connection.with_timeout(std::future::pending()).await;
-            }
+
             let world = self.memory.lock();
             let signers = world.signers.get(&height).into_iter().flatten();
             Ok(signers.map(|node| world.keys[*node].1.clone()).collect())
@@ -182,7 +212,7 @@ impl NodeClient for Rpc {
 
     fn peers(&self) -> BoxFuture<'_, Result<Peers, RpcError>> {
         async {
-            self.height().await?;
+            self.served(Request::Peers).await?;
             let names = self.memory.lock().peers(self.index);
             let count = names.len() as u64;
             Ok(Peers { count, names })
@@ -195,7 +225,7 @@ impl NodeClient for Rpc {
             if at.is_some() {
                 return Err(refused("the double has only the latest validator set"));
             }
-            let height = self.height().await?;
+            let height = *self.served(Request::Validators).await?.end();
             let world = self.memory.lock();
             if world.keys.is_empty() {
                 return Err(refused("the double has no validator keys"));
@@ -275,7 +305,7 @@ impl NodeClient for Rpc {
 
     fn tx<'a>(&'a self, hash: &'a str) -> BoxFuture<'a, Result<Option<Committed>, RpcError>> {
         async move {
-            let height = self.height().await?;
+            let height = *self.served(Request::Tx).await?.end();
             let world = self.memory.lock();
             let forgotten = world.has(self.index, NodeDefect::LosesTxs);
             let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
@@ -283,7 +313,7 @@ impl NodeClient for Rpc {
             Ok(known.map(|at| Committed {
                 height: *at,
                 code: fails.into(),
-                confirmations: 0,
+                confirmations: height - at,
                 log: if fails { "no funds" } else { "" }.to_owned(),
             }))
         }

@@ -243,7 +243,11 @@ impl ContainerSupervisor {
             SupervisorRequest::Renew => {
                 core.renew_lease();
                 let groups = Vec::from_iter(self.node().groups());
-                return responder.respond(Ok(self.cpu_wait.find_starved(&groups).into_values().max()));
+                return responder.respond(Ok(self
+                    .cpu_wait
+                    .find_starved(&groups)
+                    .into_values()
+                    .max_by_key(|wait| wait.waited)));
             }
             SupervisorRequest::Crash => {
                 self.exit_container();

@@ -1,22 +1,22 @@
-//! Polls the headers, application states, peers and validators of one node.
+//! Polls the headers and application states of one node.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
-use trialnet_model::record::{Query, Record, RpcFailure};
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::Ms;
+use trialnet_model::record::{Header, Query, Record, RpcFailure};
 
 use super::hash_history::HashHistory;
 use super::head::HeadBranch;
-use super::{Closed, Config, NodeView, Output};
-use crate::rpc::{MAX_HEADERS, Peers, Rpc, RpcError};
+use super::{Closed, Config, NodeView, QueryRecorder};
+use crate::history::{find_pruning_boundary, read_double_signs};
+use crate::rpc::{MAX_HEADERS, Rpc, RpcError};
 
-/// The polling interval for peers, validators and application states.
+/// The polling interval for application states.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many polls of the peers, the latest headers and some older ones are fetched again to detect changes.
+/// After this many polls of the states, the latest headers and some older ones are fetched again to detect changes.
 const REREAD_ROUNDS: u32 = 5;
 /// The number of headers that are fetched again at a time, to detect changed blocks.
 const REREAD_COUNT: u64 = MAX_HEADERS;
@@ -28,16 +28,21 @@ const STATE_ATTEMPTS: u32 = 3;
 const INFO_INTERVAL: Duration = Duration::from_millis(500);
 /// How many blocks from before the run are read if the chain's initial height is unknown.
 const HISTORY: u64 = 1000;
+/// How many application states are read per second from all nodes together. The closing audit reads the others.
+const STATE_BUDGET: u64 = 100;
+/// The same limit for one node, so that its headers do not wait for long.
+const MAX_STATES_PER_NODE: u64 = 25;
 
 pub(super) struct Details {
-    node: NodeName,
+    recorder: QueryRecorder,
+    /// The most application states that are read per second.
+    state_budget: u64,
+    /// When a search for heights that the node has pruned last found none.
+    last_pruning_search: Option<Instant>,
     rpc: Rpc,
     config: Arc<Config>,
     /// The height from which on the node's headers are fetched; `None` until [`Self::find_first`] has determined it.
     first: Option<u64>,
-    /// The queries for which an invalid response has been recorded. No more are recorded until the query succeeds.
-    failing: BTreeSet<Query>,
-    output: Output,
     epoch: u32,
     /// The lowest height whose header has not been read.
     next: u64,
@@ -55,19 +60,17 @@ pub(super) struct Details {
     /// first). `None` while application hashes are requested by height.
     latest_state_height: Option<u64>,
     latest_state_due: Instant,
-    last_peers: Option<Peers>,
-    last_powers: Option<BTreeMap<String, u64>>,
 }
 
 impl Details {
-    pub(super) fn new(node: NodeName, rpc: Rpc, config: Arc<Config>, output: Output) -> Self {
+    pub(super) fn new(recorder: QueryRecorder, rpc: Rpc, config: Arc<Config>, nodes: u64) -> Self {
         Self {
-            node,
+            recorder,
+            state_budget: (STATE_BUDGET / nodes).clamp(2, MAX_STATES_PER_NODE),
+            last_pruning_search: None,
             rpc,
             first: config.initial_height,
             config,
-            failing: BTreeSet::new(),
-            output,
             epoch: 0,
             next: 1,
             evidence_read: 0,
@@ -79,12 +82,10 @@ impl Details {
             refusals: 0,
             latest_state_height: None,
             latest_state_due: Instant::now(),
-            last_peers: None,
-            last_powers: None,
         }
     }
 
-    /// Fetches the node's details, such as headers and peers, whenever its status changes and at least once per second.
+    /// Fetches the node's details, which are its headers and states, whenever its status changes and at least once per second.
     /// `pause` is the minimum time between two rounds of queries. `offset` delays the start of the once-per-second
     /// timer.
     pub(super) async fn run(
@@ -116,8 +117,11 @@ impl Details {
         if let Some(head) = view.head
             && let Some((height, depth)) = self.branch.follow(&self.rpc, view.height, head).await
         {
-            let node = self.node.clone();
-            self.output.write(Record::Reorg { node, height, depth }).await?;
+            let node = self.recorder.node.clone();
+            self.recorder
+                .output
+                .write(Record::Reorg { node, height, depth })
+                .await?;
         }
         view.height = view.height.saturating_sub(self.config.depth);
         if view.epoch != self.epoch {
@@ -142,8 +146,6 @@ impl Details {
         self.poll_latest_state(view).await?;
         if slow_due {
             self.poll_states(view).await?;
-            self.poll_peers().await?;
-            self.poll_validators().await?;
         }
         Ok(())
     }
@@ -156,7 +158,7 @@ impl Details {
         let mut high = view.height;
         let mut low = high.saturating_sub(HISTORY).max(view.earliest).max(1);
         let response = self.rpc.headers(high, high).await;
-        let latest = self.check(Query::Headers, response).await?;
+        let latest = self.recorder.check(Query::Headers, response).await?;
         if latest.is_none_or(|headers| headers.is_empty()) {
             return Ok(None);
         }
@@ -169,21 +171,6 @@ impl Details {
             }
         }
         Ok(Some(high))
-    }
-
-    /// Returns the value in `response`, or `None` if the query failed. Records an invalid response, but only the first
-    /// one since `query` last succeeded.
-    async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
-        match response.as_ref().err().map(RpcError::to_failure) {
-            None => drop(self.failing.remove(&query)),
-            Some((RpcFailure::InvalidResponse, detail)) if self.failing.insert(query) => {
-                let node = self.node.clone();
-                let record = Record::InvalidResponse { node, query, detail };
-                self.output.write(record).await?;
-            }
-            Some(_) => {}
-        }
-        Ok(response.ok())
     }
 
     /// After a possible restart of the node, now at `height`, makes the next polls fetch its recent headers and
@@ -210,62 +197,72 @@ impl Details {
             }
             let to = view.height.min(from.saturating_add(MAX_HEADERS - 1));
             let Some(last) = self.fetch_headers(from, to).await? else {
+                if self.skip_pruned(from).await {
+                    continue;
+                }
                 return Ok(());
             };
             self.next = last.saturating_add(1);
         }
         if let Some((from, to)) = self.older.take() {
             let from = from.max(view.earliest);
-            if from <= to && self.fetch_headers(from, to).await?.is_none() {
+            if from <= to && self.fetch_headers(from, to).await?.is_none() && !self.skip_pruned(from).await {
                 self.older = Some((from, to));
             }
         }
         Ok(())
     }
 
+    /// If the node has pruned the header at `height`, continues with its oldest one. Returns whether it has.
+    async fn skip_pruned(&mut self, height: u64) -> bool {
+        if self.last_pruning_search.is_some_and(|at| at.elapsed() < SLOW_INTERVAL) {
+            return false;
+        }
+        let boundary = find_pruning_boundary(&self.rpc, Query::Headers, height).await;
+        self.last_pruning_search = boundary.is_none().then(Instant::now);
+        self.next = self.next.max(boundary.unwrap_or(0));
+        boundary.is_some()
+    }
+
     /// Fetches the headers `from..=to` and records the new or changed ones. Returns the last height received, if any.
     async fn fetch_headers(&mut self, from: u64, to: u64) -> Result<Option<u64>, Closed> {
-        let sent = self.output.now();
+        let sent = self.recorder.output.now();
         let response = self.rpc.headers(from, to).await;
-        let Some(mut headers) = self.check(Query::Headers, response).await? else {
+        let Some(mut headers) = self.recorder.check(Query::Headers, response).await? else {
             return Ok(None);
         };
         let last = headers.last().map(|header| header.height);
         // Before the headers are marked as read, so that a failed request is retried with them.
         for header in headers.iter().filter(|header| header.has_evidence) {
-            if header.height > self.evidence_read && !self.fetch_double_signs(header.height).await? {
+            if header.height > self.evidence_read && !self.fetch_double_signs(header).await? {
                 return Ok(None);
             }
         }
         headers.retain(|header| self.hashes.is_new(header.height, &header.hash));
         if !headers.is_empty() {
-            let node = self.node.clone();
-            self.output.write(Record::Headers { node, sent, headers }).await?;
+            let node = self.recorder.node.clone();
+            self.recorder
+                .output
+                .write(Record::Headers { node, sent, headers })
+                .await?;
         }
         Ok(last)
     }
 
-    /// Fetches and records the evidence in the block at `height`. Returns whether the node sent it.
-    async fn fetch_double_signs(&mut self, height: u64) -> Result<bool, Closed> {
-        let response = self.rpc.double_signs(height).await;
-        let Some(found) = self.check(Query::Headers, response).await? else {
+    /// Fetches and records the evidence in the block with this header. Returns whether the node sent it.
+    async fn fetch_double_signs(&mut self, header: &Header) -> Result<bool, Closed> {
+        let response = read_double_signs(&self.rpc, &self.recorder.node, header, &self.config.validators).await;
+        let Some(records) = self.recorder.check(Query::Headers, response).await? else {
             return Ok(false);
         };
-        for signed in found {
-            let name = self.config.validators.get(&signed.address).cloned();
-            let record = Record::DoubleSign {
-                node: self.node.clone(),
-                height,
-                validator: name.unwrap_or(signed.address),
-                signed_height: signed.height,
-            };
-            self.output.write(record).await?;
+        for record in records {
+            self.recorder.output.write(record).await?;
         }
-        self.evidence_read = height;
+        self.evidence_read = header.height;
         Ok(true)
     }
 
-    /// Fetches and records the node's application hash at up to two of the heights added since the last call.
+    /// Fetches and records the node's application hash at the heights added since the last call, up to the budget.
     ///
     /// The chosen heights are multiples of a power of two, which is larger when there are more new blocks. A node that
     /// is catching up is thus sampled at heights at which other nodes were sampled too, so their hashes can be
@@ -275,13 +272,13 @@ impl Details {
             return Ok(());
         }
         let done = self.state.max(view.earliest.saturating_sub(1));
-        let stride = stride(view.height.saturating_sub(done));
+        let stride = stride(view.height.saturating_sub(done), self.state_budget);
         let mut next = (done / stride * stride).checked_add(stride);
         while let Some(height) = next.filter(|height| *height <= view.height) {
-            let sent = self.output.now();
+            let sent = self.recorder.output.now();
             let response = self.rpc.app_state(height).await;
             if self.refusals + 1 == STATE_ATTEMPTS || !matches!(response, Err(RpcError::Refused { .. })) {
-                self.check(Query::AppState, response.clone()).await?;
+                self.recorder.check(Query::AppState, response.clone()).await?;
             }
             match response {
                 Ok(Some(hash)) => {
@@ -293,7 +290,9 @@ impl Details {
                     return Ok(());
                 }
                 // A block is stored before it is executed, so its results are briefly missing.
-                Err(RpcError::Refused { .. }) if self.refusals + 1 < STATE_ATTEMPTS => {
+                Err(RpcError::Refused { .. })
+                    if self.refusals + 1 < STATE_ATTEMPTS && view.height - height < 2 * stride =>
+                {
                     self.refusals += 1;
                     self.state = height - 1;
                     return Ok(());
@@ -319,7 +318,7 @@ impl Details {
             return Ok(());
         }
         self.latest_state_due = Instant::now() + INFO_INTERVAL;
-        let sent = self.output.now();
+        let sent = self.recorder.output.now();
         if let Ok(Some(info)) = self.rpc.latest_app_state().await {
             self.latest_state_height = Some(info.height);
             if info.height != last && info.height > 0 {
@@ -330,69 +329,21 @@ impl Details {
     }
 
     async fn write_state(&self, sent: Ms, height: u64, hash: String) -> Result<(), Closed> {
-        let node = self.node.clone();
+        let node = self.recorder.node.clone();
         let record = Record::AppState {
             node,
             sent,
             height,
             hash,
         };
-        self.output.write(record).await
-    }
-
-    async fn poll_peers(&mut self) -> Result<(), Closed> {
-        let sent = self.output.now();
-        let response = self.rpc.peers().await;
-        let Some(peers) = self.check(Query::Peers, response).await? else {
-            return Ok(());
-        };
-        if self.last_peers.as_ref() == Some(&peers) {
-            return Ok(());
-        }
-        self.last_peers = Some(peers.clone());
-        let Peers { count, names } = peers;
-        let node = self.node.clone();
-        let record = Record::Peers {
-            node,
-            sent,
-            count,
-            names,
-        };
-        self.output.write(record).await
-    }
-
-    async fn poll_validators(&mut self) -> Result<(), Closed> {
-        let sent = self.output.now();
-        let response = self.rpc.validators(None).await;
-        let Some(set) = self.check(Query::Validators, response).await? else {
-            return Ok(());
-        };
-        let named = set.validators.into_iter().map(|validator| {
-            let name = self.config.validators.get(&validator.address).cloned();
-            (name.unwrap_or(validator.key), validator.power)
-        });
-        let powers: BTreeMap<String, u64> = named.collect();
-        if self.last_powers.as_ref() == Some(&powers) {
-            return Ok(());
-        }
-        self.last_powers = Some(powers.clone());
-        let node = self.node.clone();
-        let height = set.height;
-        self.output
-            .write(Record::Validators {
-                node,
-                sent,
-                height,
-                powers,
-            })
-            .await
+        self.recorder.output.write(record).await
     }
 }
 
 /// Returns the distance between sampled heights when there are `heights` new blocks: the smallest power of two that has
-/// at most two multiples among them.
-fn stride(heights: u64) -> u64 {
-    heights.clamp(1, 1 << 32).div_ceil(2).next_power_of_two()
+/// at most `budget` multiples among them.
+fn stride(heights: u64, budget: u64) -> u64 {
+    heights.clamp(1, 1 << 32).div_ceil(budget).next_power_of_two()
 }
 
 #[cfg(test)]
@@ -402,16 +353,16 @@ mod tests {
     #[test]
     fn strides_leave_at_most_two_requests() {
         for heights in 1..2_000_u64 {
-            let stride = stride(heights);
+            let stride = stride(heights, 2);
             assert!(stride.is_power_of_two());
             for from in 0..50 {
                 let requests = (from + heights) / stride - from / stride;
                 assert!(requests <= 2, "{requests} of {heights} from {from}");
             }
         }
-        assert_eq!(stride(1), 1);
-        assert_eq!(stride(2), 1);
-        assert_eq!(stride(5), 4);
-        assert_eq!(stride(u64::MAX), 1 << 31);
+        assert_eq!(stride(1, 2), 1);
+        assert_eq!(stride(2, 2), 1);
+        assert_eq!(stride(5, 2), 4);
+        assert_eq!(stride(u64::MAX, 2), 1 << 31);
     }
 }

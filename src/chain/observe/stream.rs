@@ -384,6 +384,7 @@ mod tests {
                 validators: BTreeMap::new(),
                 depth: 0,
                 initial_height: Some(1),
+                tested: Default::default(),
             };
             let stop = CancellationToken::new();
             let (pod, writer) = PodObserver::start(config, dir, stop.clone()).unwrap();

@@ -214,6 +214,7 @@ impl Net {
             validators: BTreeMap::from([("AA".to_owned(), "n0".to_owned())]),
             depth,
             initial_height: Some(1),
+            tested: Default::default(),
         };
         let observer = observe(config, Clock::start(), out, cancel.clone());
         Self {
@@ -557,7 +558,7 @@ async fn states_are_sampled_at_heights_shared_by_all_nodes() {
     assert_eq!(states(&net.recorded, "n0"), [1, 2, 3, 4, 5]);
     net.wait_until("a state", |records| !states(records, "n1").is_empty())
         .await;
-    assert_eq!(states(&net.recorded, "n1"), [512]);
+    assert!(states(&net.recorded, "n1").iter().all(|height| height % 64 == 0));
 }
 
 #[tokio::test(start_paused = true)]

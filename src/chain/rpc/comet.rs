@@ -189,7 +189,11 @@ impl NodeClient for CometClient {
 
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
         Box::pin(async move {
-            let result: BlockResults = self.get("block_results", &[("height", height.to_string())]).await?;
+            let result: BlockResults = match self.get("block_results", &[("height", height.to_string())]).await {
+                // With `discard_abci_responses`, the node has only its latest state.
+                Err(RpcError::Refused { message, .. }) if message.contains("not persisting") => return Ok(None),
+                result => result?,
+            };
             check_height("the results of block", height, result.height.0)?;
             result.app_hash.map(bytes_as_hex).transpose()
         })

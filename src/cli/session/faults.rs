@@ -232,7 +232,7 @@ fn format_record(record: &Record) -> Option<String> {
             )),
             TxEvent::Refused { node, reason } => Some(format!("transaction rejected by {node}: {reason}")),
             TxEvent::Failed { reason } => Some(format!("transaction failed {reason}")),
-            TxEvent::Lost { .. } => None,
+            TxEvent::Lookup { .. } | TxEvent::Lost { .. } => None,
         },
         Record::InfraError(error) => Some(format!("{}: {error}", error.code())),
         _ => None,

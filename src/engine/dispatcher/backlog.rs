@@ -104,7 +104,7 @@ impl Dispatcher<'_> {
             _ if self.backlog.state != State::Buffering => self.handle(input, at),
             Input::ReleaseObserver => self.freeze(),
             // The observer may have been deleted too. Waiting for it would delay the cause and report its loss instead.
-            Input::Record(Record::InfraError(error)) if self.judge.ends_with_deletion(error.code()) => {
+            Input::Record(Record::InfraError(error)) if self.judge.view().ends_with_deletion(error.code()) => {
                 self.backlog.waiting.push_front((at, input));
                 self.freeze();
             }

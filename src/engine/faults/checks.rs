@@ -441,7 +441,7 @@ impl FaultController {
         tokio::select! {
             biased;
             probed = self.prober.wait_for_rpc(node, self.plan.timeouts.start, on_down) => probed,
-            height = self.engine.wait_for(move |judge| judge.halted_at_start(&name)) => {
+            height = self.engine.wait_for(move |judge| judge.view().halted_at_start(&name)) => {
                 Ok(vec![Evidence::HaltedAtStart { node: node.to_owned(), height }])
             }
         }

@@ -211,8 +211,8 @@ impl FaultController {
         let watch = |node: NodeName| {
             let mut before = None;
             self.engine.wait_for(move |judge| {
-                let restarts = judge.restarts(&node);
-                (restarts > *before.get_or_insert(restarts) && judge.has_exited(&node)).then(|| node.clone())
+                let restarts = judge.view().restarts(&node);
+                (restarts > *before.get_or_insert(restarts) && judge.view().has_exited(&node)).then(|| node.clone())
             })
         };
         let restarted = state

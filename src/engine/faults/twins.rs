@@ -45,7 +45,7 @@ impl FaultController {
     /// this also waits for that, unless other faults separate it from a quorum.
     pub(super) async fn verify_twin(&self, validator: &str) -> Probed {
         let twin = Node::twin_name(validator);
-        let goal = self.engine.query(|judge| judge.quorum_height()).await;
+        let goal = self.engine.query(|judge| judge.view().quorum_height()).await;
         self.prober
             .wait_for_rpc(&twin, self.plan.timeouts.start, |_| {})
             .await?;

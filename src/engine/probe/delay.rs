@@ -166,7 +166,7 @@ impl DelayTracker {
         Some((least().min()?, least().max()?, Ms(most.0 * 2)))
     }
 
-    /// Returns the links to probe next: those that have never been in time, and the delayed ones until `enough`
+    /// Returns the links to probe next: those that never met their latency bound, and the delayed ones until `enough`
     /// attempts have confirmed the delays. Probing more would add load, which keeps a link slow on a busy host.
     fn links_to_probe(&self, enough: usize) -> Vec<LinkId> {
         let is_unconfirmed = |link: &LinkId| self.slow < enough && self.delays.iter().any(|delay| delay.link == *link);

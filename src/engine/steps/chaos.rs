@@ -18,7 +18,7 @@ impl Network {
         for ScheduledFault { at, fault } in &chaos.schedule {
             tokio::time::sleep_until(ready + at.duration()).await;
             let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
-            if let Some(reason) = self.engine.query(move |judge| judge.budget_conflict(&id)).await {
+            if let Some(reason) = self.engine.query(move |judge| judge.view().budget_conflict(&id)).await {
                 self.engine
                     .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
             } else if fault.impact().restarts {
@@ -35,7 +35,9 @@ impl Network {
         for restart in restarts {
             wait_for_injection(restart).await;
         }
-        self.engine.wait_for(|judge| judge.is_chaos_idle().then_some(())).await;
+        self.engine
+            .wait_for(|judge| judge.view().is_chaos_idle().then_some(()))
+            .await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
 use trialnet_model::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record};
@@ -61,7 +62,7 @@ impl Network {
         let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
         passed.map(|()| height).map_err(|error| match error.is_infra(height) {
             true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
-            false => StepFailure::unmet("upgrade/plan", expected, error),
+            false => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
         })
     }
 

@@ -6,7 +6,8 @@ use futures::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{ChainError, MembershipMethod, ValidatorKey, ValidatorVotes, power_tx, validator_key};
-use trialnet_judge::Judge;
+
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
@@ -88,10 +89,14 @@ impl Network {
             let Some(height) = height else {
                 let (within, change) = (membership.within, describe_change(change));
                 let expected = format!("within {within}, the chain's validator set shows that {change}");
-                let validators = self.engine.query(Judge::describe_validators).await;
+                let validators = self.engine.query(|judge| judge.view().describe_validators()).await;
                 let height = self.quorum_height().await;
                 let observed = format!("the validators are {validators}; the quorum is at height {height}");
-                return Err(StepFailure::unmet("membership/not-in-force", expected, observed));
+                return Err(StepFailure::unmet(
+                    FindingCode::MembershipNotInForce,
+                    expected,
+                    observed,
+                ));
             };
             // This supersedes any earlier request, even if the chain has jailed the node since.
             lock(&self.pending_powers).remove(&change.validator);
@@ -123,7 +128,7 @@ impl Network {
     async fn wait_for_power(&self, node: &str, power: u64, timeout: Ms) -> Option<u64> {
         let node = node.to_owned();
         self.engine
-            .wait_within(timeout, move |judge| judge.power_applied_at(&node, power))
+            .wait_within(timeout, move |judge| judge.view().power_applied_at(&node, power))
             .await
     }
 
@@ -178,7 +183,7 @@ impl Network {
         if self.is_malformed(&reason) {
             return StepFailure::infra(InfraCode::InvalidTx, expected, reason);
         }
-        StepFailure::unmet("membership/refused", expected, reason)
+        StepFailure::unmet(FindingCode::MembershipRefused, expected, reason)
     }
 
     fn record_change(&self, membership: &Membership, change: &PowerChange, state: MembershipState) {

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use futures::future::{select_ok, try_join_all};
 use serde_json::Value;
 use tokio::time::Instant;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::objects::{ResourceCheck, StepChange};
-use trialnet_model::reading::{Predicate, Reading};
+use trialnet_model::reading::Reading;
 use trialnet_model::record::FaultState;
-use trialnet_model::{Action, Fault, Ms, NodeName, Step, Window};
+use trialnet_model::record::Record;
+use trialnet_model::{Action, Fault, Ms, NodeName, Step};
 
 use super::StepFailure;
 use super::readings::{render_predicate, select_value};
@@ -151,21 +153,21 @@ impl Network {
         };
         let invalid = |error| StepFailure::infra(InfraCode::Render, format!("a valid test that {check}"), error);
         let (network, check) = (Arc::clone(self), Arc::new(render().map_err(invalid)?));
-        let (window, expected) = (check.window, check.to_string());
+        let window = check.window;
+        self.engine.record(Record::Test {
+            step,
+            expected: check.to_string(),
+            predicate: Box::new(check.predicate.clone()),
+        });
         let attempt = move || {
             let (network, check) = (Arc::clone(&network), Arc::clone(&check));
             async move {
                 let object = async { network.ops.objects()?.read(&check.object).await }.await;
                 let object = object.map_err(|error| StepFailure::infra(error.code(), check.to_string(), error))?;
-                let tested = test_field(object.as_ref(), &check.pointer, &check.predicate, window);
-                tested.map_err(|observed| StepFailure::unmet("expect/resource", check.to_string(), observed))
+                Ok(read_field(object.as_ref(), &check.pointer))
             }
         };
-        let late = |observed: Option<String>| match observed {
-            Some(observed) => StepFailure::unmet("expect/resource", expected, observed),
-            None => StepFailure::infra(InfraCode::ClusterBusy, expected, "the API server has not responded"),
-        };
-        self.check_in_window(step, window, attempt, late).await
+        self.record_attempts(step, window, attempt).await
     }
 }
 
@@ -192,49 +194,20 @@ fn find_ended_removals<'a>(steps: &'a [Step], step: &Step) -> Vec<&'a Fault> {
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.
 fn rollout_failure(expected: String, failure: &ProbeFailure) -> StepFailure {
     match failure.state() {
-        Some(_) => StepFailure::unmet("expect/rollout", expected, failure),
+        Some(_) => StepFailure::unmet(FindingCode::ExpectRollout, expected, failure),
         None => StepFailure::infra(InfraCode::FaultFailed, expected, failure),
     }
 }
 
-/// Tests the field of `object` at `pointer`, and describes it if it fails the step. A missing field fails even `never`,
-/// so that a misspelled pointer cannot pass.
-fn test_field(object: Option<&Value>, pointer: &str, predicate: &Predicate, window: Window) -> Result<(), String> {
-    match select_value(object.ok_or("the object does not exist")?, pointer) {
-        Reading::Value(value) | Reading::Counter(value) | Reading::Counters { sum: value, .. } => {
-            match predicate.test(&value) {
-                Some(holds) if holds != (window == Window::Never) => Ok(()),
-                Some(_) => Err(format!("{:.300}", value.to_string())),
-                None => Err(format!("{:.300}, which is not a number", value.to_string())),
-            }
-        }
-        Reading::Missing(reason) | Reading::Failed(_, reason) => Err(reason),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_field_is_tested_in_each_window_and_a_missing_one_never_passes() {
-        let object = json!({ "status": { "ready": 3, "phase": "Complete" } });
-        let predicate = Predicate {
-            at_least: Some(3.into()),
-            ..Predicate::default()
-        };
-        let test = |object, pointer, window| test_field(object, pointer, &predicate, window);
-        assert_eq!(test(Some(&object), "/status/ready", Window::Now), Ok(()));
-        assert_eq!(test(Some(&object), "/status/ready", Window::Never), Err("3".into()));
-        let low = json!({ "ready": 2 });
-        assert_eq!(test(Some(&low), "/ready", Window::Now), Err("2".into()));
-        assert_eq!(test(Some(&low), "/ready", Window::Never), Ok(()));
-        for window in [Window::Now, Window::Never] {
-            assert!(test(Some(&object), "/status/redy", window).is_err());
-            assert!(test(Some(&object), "/status/phase", window).is_err());
-            assert!(test(None, "/status/ready", window).is_err());
-        }
-    }
+/// Returns the field of `object` at `pointer`, and its description.
+fn read_field(object: Option<&Value>, pointer: &str) -> (Reading, String) {
+    let reading = match object {
+        Some(object) => select_value(object, pointer),
+        None => Reading::Missing("the object does not exist".to_owned()),
+    };
+    let text = match &reading {
+        Reading::Missing(reason) | Reading::Failed(_, reason) => reason.clone(),
+        found => format!("{:.300}", found.value().map(Value::to_string).unwrap_or_default()),
+    };
+    (reading, text)
 }

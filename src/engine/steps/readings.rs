@@ -47,10 +47,15 @@ impl Network {
     async fn poll_node(&self, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
         let connection = self.connection(node);
         loop {
-            let (node, next) = (node.to_owned(), Instant::now() + POLL_INTERVAL.duration());
+            let sent = Instant::now();
             let reading = Box::pin(read(&connection, source, variables)).await;
-            self.engine.record(Record::Reading { step, node, reading });
-            sleep_until(next).await;
+            self.engine.record(Record::Reading {
+                step,
+                node: node.to_owned(),
+                reading,
+                took: sent.elapsed().into(),
+            });
+            sleep_until(sent + POLL_INTERVAL.duration()).await;
         }
     }
 

@@ -60,7 +60,7 @@ impl Network {
         );
         let ended = self
             .engine
-            .wait_until(max_delay, move |judge| judge.is_fault_over(&previous));
+            .wait_until(max_delay, move |judge| judge.view().is_fault_over(&previous));
         let targets = match healed.run_until_cancelled(ended).await {
             _ if healed.is_cancelled() => {
                 let reason = "the repeated fault was healed before this occurrence";

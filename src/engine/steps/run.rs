@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use trialnet_chain::template::{NetworkVariables, TemplateError, Variables, placeholder_addresses};
 use trialnet_chain::{RPC, chain_id};
 use trialnet_model::command::{Exec, Exit, Place, Run, format_command};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::RpcFailure;
+use trialnet_model::reading::{Predicate, Reading};
+use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::spec::Addresses;
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, Start, Step, Window};
@@ -68,56 +69,75 @@ impl Network {
                 network.attempt(step, run, exec).await
             }
         };
-        let late = |observed: Option<String>| {
-            let observed = observed.unwrap_or_else(|| "the command was still running".to_owned());
-            self.blame(run, &exec, observed)
-        };
-        self.check_in_window(step.index, run.window, attempt, late).await
+        self.engine.record(Record::Test {
+            step: step.index,
+            expected: format!("`{}` {}", format_command(&exec.args), run.describe_outcome()),
+            predicate: Box::new(Predicate {
+                equals: Some(run.exit_code.into()),
+                ..Predicate::default()
+            }),
+        });
+        self.record_attempts(step.index, run.window, attempt).await
     }
 
-    /// Repeats the `attempt` of a step as its window requires. With `never`, the attempts continue in the background,
-    /// and each must succeed. If `within` expires, `late` gets what the last completed attempt observed.
-    pub(super) async fn check_in_window<Attempt>(
+    /// Records the results of `attempt` until the judge has decided the step. With `never`, the attempts after the first
+    /// run in the background. An error means that trialnet could not make an attempt.
+    pub(super) async fn record_attempts<Attempt>(
         self: &Arc<Self>,
         step: usize,
         window: Window,
         attempt: impl Fn() -> Attempt + Send + Sync + 'static,
-        late: impl FnOnce(Option<String>) -> StepFailure,
     ) -> Result<(), StepFailure>
     where
-        Attempt: Future<Output = Result<(), StepFailure>> + Send,
+        Attempt: Future<Output = Result<(Reading, String), StepFailure>> + Send,
     {
+        match window {
+            Window::Now => self.record_attempt(step, attempt()).await,
+            Window::Within(_) | Window::For(_) => self.repeat_attempts(step, &attempt).await,
+            Window::Never => {
+                self.record_attempt(step, attempt()).await?;
+                let network = Arc::clone(self);
+                self.spawn(async move {
+                    sleep(REPEAT_INTERVAL.duration()).await;
+                    if let Err(failure) = network.repeat_attempts(step, &attempt).await {
+                        network.record_step(step, failure.into());
+                    }
+                });
+                Ok(())
+            }
+        }
+    }
+
+    async fn repeat_attempts<Attempt>(&self, step: usize, attempt: impl Fn() -> Attempt) -> Result<(), StepFailure>
+    where
+        Attempt: Future<Output = Result<(Reading, String), StepFailure>>,
+    {
+        let repeat = async {
+            loop {
+                self.record_attempt(step, attempt()).await?;
+                sleep(REPEAT_INTERVAL.duration()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.wait_for_judgment(step) => Ok(()),
+            failed = repeat => failed,
+        }
+    }
+
+    async fn record_attempt(
+        &self,
+        step: usize,
+        attempt: impl Future<Output = Result<(Reading, String), StepFailure>>,
+    ) -> Result<(), StepFailure> {
         let began = Instant::now();
-        if let Window::Within(within) = window {
-            let mut observed = None;
-            let retry = async {
-                loop {
-                    match attempt().await {
-                        Err(failure) if !failure.is_infra() => observed = Some(failure.observed),
-                        result => return result,
-                    }
-                    sleep(REPEAT_INTERVAL.duration()).await;
-                }
-            };
-            let result = timeout(within.duration(), retry).await;
-            return result.unwrap_or_else(|_| Err(late(observed)));
-        }
-        attempt().await?;
-        while matches!(window, Window::For(time) if began.elapsed() < time.duration()) {
-            sleep(REPEAT_INTERVAL.duration()).await;
-            attempt().await?;
-        }
-        if window == Window::Never {
-            let network = Arc::clone(self);
-            self.spawn(async move {
-                loop {
-                    sleep(REPEAT_INTERVAL.duration()).await;
-                    if let Err(failure) = attempt().await {
-                        return network.record_step(step, failure.into());
-                    }
-                }
-            });
-        }
+        let (reading, observed) = attempt.await?;
+        self.engine.record(Record::Attempt {
+            step,
+            took: began.elapsed().into(),
+            reading,
+            observed,
+        });
         Ok(())
     }
 
@@ -174,8 +194,8 @@ impl Network {
         }
     }
 
-    /// Runs a step's command once, saves its output, and checks its exit code.
-    async fn attempt(&self, step: &Step, run: &Run, exec: &Exec) -> Result<(), StepFailure> {
+    /// Runs a step's command once, and saves its output. Returns its exit code, and a description of the result.
+    async fn attempt(&self, step: &Step, run: &Run, exec: &Exec) -> Result<(Reading, String), StepFailure> {
         let output = match &run.place {
             Place::Host { directory } => self.ops.nodes.exec_on_host(exec, directory).await,
             Place::Node { node, component } => self.ops.nodes.exec(node, component, exec).await,
@@ -189,16 +209,23 @@ impl Network {
         let printed = json!({ "stdout": output.stdout.trim(), "stderr": output.stderr.trim() });
         lock(&self.step_outputs).extend(step.id.clone().map(|id| (id, printed)));
         let is_match = output.exit == Exit::Code(run.exit_code.into());
-        if is_match && run.window != Window::Never {
-            return Ok(());
+        let mut observed = format!("the command {}", output.exit.describe(run.timeout));
+        if is_match == (run.window == Window::Never) {
+            observed += &output.explain();
         }
-        let observed = format!("the command {}{}", output.exit.describe(run.timeout), output.explain());
-        let failure = self.blame(run, exec, observed);
-        // Only another exit code is evidence for `never`; a timeout, a signal or a lost port-forward is not.
-        let has_other_code = !is_match && matches!(output.exit, Exit::Code(_)) && !failure.is_infra();
-        (run.window == Window::Never && has_other_code)
-            .then_some(())
-            .ok_or(failure)
+        if !is_match && let Some(lost) = self.find_needed_port_forward(run) {
+            let expected = format!("`{}` reaches the nodes", format_command(&exec.args));
+            return Err(StepFailure::infra(
+                InfraCode::PortForward,
+                expected,
+                format!("{observed}; but {lost}"),
+            ));
+        }
+        let reading = match output.exit {
+            Exit::Code(code) => Reading::Value(code.into()),
+            _ => Reading::Missing("no exit code".to_owned()),
+        };
+        Ok((reading, observed))
     }
 
     /// Returns the error of a port-forward to any port of this network, if one is down.
@@ -211,15 +238,11 @@ impl Network {
         lost.map(|(_, error)| error)
     }
 
-    /// Returns the failure of a command. It is trialnet's if the command ran on the host while a port-forward was down.
-    fn blame(&self, run: &Run, exec: &Exec, observed: String) -> StepFailure {
-        let expected = format!("`{}` {}", format_command(&exec.args), run.describe_outcome());
+    /// Returns the error of a port-forward that is down, if the command of `run` may have needed it.
+    fn find_needed_port_forward(&self, run: &Run) -> Option<String> {
         let networks = self.coordinator.networks();
         let networks = std::iter::once(self).chain(networks.iter().map(|(_, network)| &**network));
         let mut used = networks.filter(|_| matches!(run.place, Place::Host { .. }));
-        match used.find_map(Self::find_lost_port_forward) {
-            Some(lost) => StepFailure::infra(InfraCode::PortForward, expected, format!("{observed}; but {lost}")),
-            None => StepFailure::unmet("expect/command", expected, observed),
-        }
+        used.find_map(Self::find_lost_port_forward)
     }
 }

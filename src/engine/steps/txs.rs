@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio::time::Instant;
+use trialnet_chain::history::find_pruning_boundary;
 use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::{Balances, tx_bytes};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
+use trialnet_model::record::{BalancesResult, Query, Record, RpcFailure, TxEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{Condition, Expect, Ms, NodeName, Tx, TxBody, effects};
 
@@ -36,7 +38,7 @@ impl Network {
     /// Sends a transaction to one node, and starts polling every node for its commit.
     pub(super) async fn submit_tx(self: &Arc<Self>, tx: &Tx) -> Result<(), StepFailure> {
         let expected = || format!("{} accepts the transaction", tx.node);
-        let refused = |refusal: Refusal| StepFailure::unmet("expect/tx-refused", expected(), refusal);
+        let refused = |refusal: Refusal| StepFailure::unmet(FindingCode::ExpectTxRefused, expected(), refusal);
         let (rpc, bytes) = if let TxBody::Messages(messages) = &tx.body {
             let failed = |error: InfraError| StepFailure::infra(error.code(), expected(), error);
             let signed = Box::pin(self.sign_messages(tx, messages)).await.map_err(failed)?;
@@ -120,6 +122,7 @@ impl Network {
     async fn track_tx(self: Arc<Self>, id: String, hash: String, node: NodeName, rpc: Rpc) {
         let has_own_lookup = self.plan.network.queries().is_some_and(|queries| queries.tx.is_some());
         let (mut committed, mut unusable_since) = (None, None);
+        let mut is_failing = false;
         loop {
             let node = node.clone();
             let found = rpc.tx(&hash).await;
@@ -136,6 +139,22 @@ impl Network {
                 let help = "correct `tx` in the definition's `[queries]`";
                 return self.engine.record(failure.on_node(node).with_help(help));
             }
+            // A lookup that fails does not show that the transaction is uncommitted.
+            let error = found
+                .as_ref()
+                .err()
+                .filter(|error| !error.is_not_final())
+                .map(RpcError::to_string);
+            if error.is_some() != is_failing {
+                is_failing = error.is_some();
+                self.record_tx(
+                    &id,
+                    TxEvent::Lookup {
+                        node: node.clone(),
+                        error,
+                    },
+                );
+            }
             match found {
                 Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && self.is_final(&tx) => {
                     committed = Some(height);
@@ -146,6 +165,7 @@ impl Network {
                 Ok(None) => {
                     if let Some(height) = committed
                         && self.is_lost(&rpc, &hash, height).await
+                        && find_pruning_boundary(&rpc, Query::Headers, height).await.is_none()
                     {
                         committed = None;
                         self.record_tx(&id, TxEvent::Lost { node });
@@ -165,9 +185,13 @@ impl Network {
         if matches!(expect.condition, Condition::Balances) {
             let depth = effects::finality_depth(&self.plan);
             // Wait for a final block after the genesis.
-            let final_height = self
-                .engine
-                .wait_for(move |judge| judge.quorum_height().checked_sub(depth).filter(|height| *height > 0));
+            let final_height = self.engine.wait_for(move |judge| {
+                judge
+                    .view()
+                    .quorum_height()
+                    .checked_sub(depth)
+                    .filter(|height| *height > 0)
+            });
             let height = final_height.await;
             let nodes = self.rpc.iter();
             join_all(nodes.map(|(node, rpc)| self.record_balances(step, node, rpc, height))).await;
@@ -186,7 +210,10 @@ impl Network {
     async fn refresh_tx(&self, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
         loop {
             let tx = (id.to_owned(), node.clone());
-            if let Some(hash) = self.engine.query(move |judge| judge.stale_tx(&tx.0, &tx.1)).await
+            if let Some(hash) = self
+                .engine
+                .query(move |judge| judge.view().stale_tx(&tx.0, &tx.1))
+                .await
                 && let Ok(Some(tx @ Committed { height, code, .. })) = rpc.tx(&hash).await
                 && self.is_final(&tx)
             {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use trialnet_chain::validator_key;
-use trialnet_judge::{GateStatus, HaltStatus, Judge};
+use trialnet_judge::{GateStatus, HaltStatus, Judge, View};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::spec::NodeSpec;
@@ -24,10 +25,6 @@ use crate::probe::poll_until;
 
 /// How long to wait for a node's exit record, with its last log lines, after a probe has found that the node exited.
 const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
-/// The finding code for an upgraded node whose process exited unexpectedly.
-const EXITED: &str = "upgrade/exited";
-/// The finding code for any check that fails during the rollback of an upgrade.
-const ROLLBACK_FAILED: &str = "upgrade/rollback-failed";
 
 /// The versions that the nodes run, and ran before their upgrades.
 #[derive(Default)]
@@ -105,7 +102,7 @@ fn require_none(failures: impl IntoIterator<Item = FailedCheck>) -> Result<(), B
 /// A check that failed during the upgrade of a batch of nodes.
 #[derive(Clone, Debug)]
 pub(super) struct FailedCheck {
-    code: &'static str,
+    code: FindingCode,
     /// The node that failed the check; `None` for the whole batch.
     node: Option<NodeName>,
     expected: String,
@@ -228,9 +225,9 @@ impl Network {
             Err(BatchError::Failed(failures)) => failures,
         };
         for failure in &mut failures {
-            let exited = failure.code == EXITED;
+            let exited = failure.code == FindingCode::UpgradeExited;
             if rollback {
-                failure.code = ROLLBACK_FAILED;
+                failure.code = FindingCode::UpgradeRollbackFailed;
             }
             for node in &nodes {
                 if failure.node.as_ref().is_some_and(|failed| *failed != node.node) {
@@ -240,11 +237,11 @@ impl Network {
                     // Wait for the supervisor's exit record, which includes the last log lines.
                     let name = node.node.clone();
                     self.engine
-                        .wait_until(EXIT_RECORD_TIMEOUT, move |judge| judge.has_exited(&name))
+                        .wait_until(EXIT_RECORD_TIMEOUT, move |judge| judge.view().has_exited(&name))
                         .await;
                 }
                 let state = UpgradeState::Failed {
-                    code: failure.code.to_owned(),
+                    code: failure.code,
                     expected: failure.expected.clone(),
                     observed: failure.observed.clone(),
                 };
@@ -308,7 +305,7 @@ impl Network {
         // Wait for nodes that concurrent faults keep down.
         let (names, timeout) = (fault.targets.nodes().to_vec(), self.plan.timeouts.start);
         let unaffected = names.clone();
-        let are_free = move |judge: &Judge| judge.are_free(&unaffected);
+        let are_free = move |judge: &Judge| judge.view().are_free(&unaffected);
         if !self.engine.wait_until(timeout, are_free).await {
             let message = format!("{} did not recover from other faults in time", names.join(", "));
             return Err(InfraError::new(InfraCode::FaultFailed, message).into());
@@ -338,14 +335,14 @@ impl Network {
             Err(error) => format!("the node does not report its genesis: {error}"),
         };
         let expected = format!("runs with the new genesis: {configured}");
-        Some(node.failure("upgrade/genesis", expected, observed))
+        Some(node.failure(FindingCode::UpgradeGenesis, expected, observed))
     }
 
     /// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
     /// blocks. Returns the height that a quorum of validators has then reached.
     async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
         let (id, from) = (fault.id.clone(), self.quorum_height().await);
-        let status = move |judge: &Judge| judge.gate_status(&id, from.saturating_add(blocks));
+        let status = move |judge: &Judge| judge.view().gate_status(&id, from.saturating_add(blocks));
         let current = status.clone();
         let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
         let decided = move |judge: &Judge| Some(status(judge)).filter(is_final);
@@ -355,8 +352,12 @@ impl Network {
         };
         let (code, node, observed) = match status {
             GateStatus::Passed(height) => return Ok(height),
-            GateStatus::Exited(node) => (EXITED, Some(node), "the node's process exited".to_owned()),
-            GateStatus::Waiting(node, observed) => ("upgrade/gate", node, observed),
+            GateStatus::Exited(node) => (
+                FindingCode::UpgradeExited,
+                Some(node),
+                "the node's process exited".to_owned(),
+            ),
+            GateStatus::Waiting(node, observed) => (FindingCode::UpgradeGate, node, observed),
         };
         let nodes = fault.targets.nodes().join(", ");
         let expected =
@@ -383,7 +384,7 @@ impl NodeUpgrade {
     }
 
     /// Returns a failed check of this node. `expected` is prefixed with the node's name.
-    fn failure(&self, code: &'static str, expected: String, observed: String) -> FailedCheck {
+    fn failure(&self, code: FindingCode, expected: String, observed: String) -> FailedCheck {
         FailedCheck {
             code,
             node: Some(self.node.clone()),
@@ -409,11 +410,11 @@ impl ExpectedHalt {
         let check_node = |node: NodeName| async move {
             let name = node.clone();
             let check = if configured {
-                Judge::check_configured_halt
+                View::check_configured_halt
             } else {
-                Judge::check_plan_halt
+                View::check_plan_halt
             };
-            let decided = move |judge: &Judge| match check(judge, &name, height) {
+            let decided = move |judge: &Judge| match check(judge.view(), &name, height) {
                 HaltStatus::Waiting => None,
                 HaltStatus::Halted => Some(None),
                 HaltStatus::Deviated(observed) => Some(Some(observed)),
@@ -422,12 +423,12 @@ impl ExpectedHalt {
                 Some(deviation) => deviation?,
                 None => format!(
                     "the node did not halt; the quorum is at height {}",
-                    engine.query(Judge::quorum_height).await
+                    engine.query(|judge| judge.view().quorum_height()).await
                 ),
             };
             let expected = format!("{node} {how} at height {height}, within {within}");
             Some(FailedCheck {
-                code: "upgrade/halt",
+                code: FindingCode::UpgradeHalt,
                 node: Some(node),
                 expected,
                 observed,
@@ -443,6 +444,8 @@ impl ExpectedHalt {
 pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
     let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
     let first = failures.into_iter().next();
-    let (code, expected) = first.map(|first| (first.code, first.expected)).unwrap_or_default();
+    let (code, expected) = first.map_or((FindingCode::UpgradeGate, String::new()), |first| {
+        (first.code, first.expected)
+    });
     StepFailure::unmet(code, expected, observed.join("; "))
 }

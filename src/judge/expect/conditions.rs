@@ -1,54 +1,53 @@
-//! Checks and describes the condition of an expectation at one moment.
+//! The readings of an `expect` step: tests and describes its condition on each node.
 
+use std::collections::BTreeMap;
+
+use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::load::LoadGoal;
 use trialnet_model::reading::ValueSource;
-use trialnet_model::record::BalancesResult;
-use trialnet_model::{Condition, Expect, ExpectScope, SyncMode, Window};
+use trialnet_model::record::{BalancesResult, Record, RpcFailure};
+use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window};
 
-use crate::expect::metrics::{Comparison, SLOW_READ, in_bounds};
-use crate::nodes::NodeTrack;
-use crate::{Judge, join_list};
+use crate::expect::Decision;
+use crate::expect::metrics::{Comparison, in_bounds};
+use crate::expect::readings::Readings;
+use crate::expect::window::{Missing, Observation, Source, Truth, met_after_fault};
+use crate::findings::{DraftFinding, Symptom};
+use crate::join_list;
+use crate::obligations::Subject;
+use crate::view::View;
+use crate::view::nodes::NodeTrack;
 
-/// The result of checking an expectation's condition against the observations so far. Ordered from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Check {
-    Holds,
-    /// There are not enough observations to tell whether the condition holds.
-    Unobserved,
-    Fails,
-    /// The condition can no longer become true.
-    Impossible,
-}
-
-impl From<Option<bool>> for Check {
-    fn from(holds: Option<bool>) -> Self {
-        match holds {
-            Some(true) => Self::Holds,
-            Some(false) => Self::Fails,
-            None => Self::Unobserved,
-        }
-    }
-}
+/// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
+const POLL_TOLERANCE: Ms = Ms(600);
 
 /// Returns the finding code to use if this condition is not met, and a description of the condition.
-pub(crate) fn define(condition: &Condition) -> (&'static str, String) {
+pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
     match condition {
-        Condition::Progress { blocks } => ("expect/progress", format!("{blocks} more blocks")),
-        Condition::Finality(finality) => ("expect/finality", finality.to_string()),
-        Condition::Halt { of } => ("expect/halt", format!("no new blocks during \"{of}\"")),
-        Condition::Recovery { of } => ("expect/recovery", format!("recovery from \"{of}\"")),
-        Condition::Log(pattern) => ("expect/log", format!("a log line with \"{pattern}\"")),
-        Condition::Value(source @ ValueSource::Response(_), test) => ("expect/rpc", format!("{source} {test}")),
-        Condition::Value(source, test) => ("expect/metric", format!("{source} {test}")),
-        Condition::Tx { of } => ("expect/tx", format!("transaction \"{of}\" committed on every node")),
-        Condition::Evidence { against } => ("expect/evidence", format!("evidence against {}", against.join(", "))),
+        Condition::Progress { blocks } => (FindingCode::ExpectProgress, format!("{blocks} more blocks")),
+        Condition::Finality(finality) => (FindingCode::ExpectFinality, finality.to_string()),
+        Condition::Halt { of } => (FindingCode::ExpectHalt, format!("no new blocks during \"{of}\"")),
+        Condition::Recovery { of } => (FindingCode::ExpectRecovery, format!("recovery from \"{of}\"")),
+        Condition::Log(pattern) => (FindingCode::ExpectLog, format!("a log line with \"{pattern}\"")),
+        Condition::Value(source @ ValueSource::Response(_), test) => {
+            (FindingCode::ExpectRpc, format!("{source} {test}"))
+        }
+        Condition::Value(source, test) => (FindingCode::ExpectMetric, format!("{source} {test}")),
+        Condition::Tx { of } => (
+            FindingCode::ExpectTx,
+            format!("transaction \"{of}\" committed on every node"),
+        ),
+        Condition::Evidence { against } => (
+            FindingCode::ExpectEvidence,
+            format!("evidence against {}", against.join(", ")),
+        ),
         Condition::Load {
             goal: goal @ LoadGoal::Throughput(_),
             ..
-        } => ("expect/throughput", goal.to_string()),
-        Condition::Load { goal, .. } => ("expect/latency", goal.to_string()),
+        } => (FindingCode::ExpectThroughput, goal.to_string()),
+        Condition::Load { goal, .. } => (FindingCode::ExpectLatency, goal.to_string()),
         Condition::Balances => (
-            "expect/balances",
+            FindingCode::ExpectBalances,
             "balances sum to the total supply on every node".into(),
         ),
         _ => {
@@ -63,165 +62,152 @@ pub(crate) fn describe_condition(expect: &Expect) -> String {
     define(&expect.condition).1
 }
 
-impl Judge {
-    /// Returns the nodes that an expectation checks; empty if it is about the network as a whole.
-    pub(crate) fn checked_nodes(&self, expect: &Expect) -> Vec<usize> {
-        match expect.scope() {
-            ExpectScope::Network => Vec::new(),
-            ExpectScope::Nodes(names) => self.node_indices(names),
-            ExpectScope::Unaffected => {
-                // A node that state-synced does not have earlier transactions.
-                let knows = |i: &usize| match &expect.condition {
-                    Condition::Tx { of } if self.plan.network.nodes[*i].sync == SyncMode::State => {
-                        self.txs.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
-                    }
-                    _ => true,
-                };
-                let started = || (0..self.nodes.len()).filter(|i| self.nodes[*i].started).filter(knows);
-                // A forbidden line may be read only after its node has been stopped permanently.
-                if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
-                    return started().collect();
+#[derive(Clone, Debug)]
+pub(super) struct NodeCondition {
+    step: usize,
+    /// The expectation, with its templates rendered once the engine has recorded them.
+    expect: Expect,
+    readings: Readings,
+    /// For an `expect.balances`, by node: the height that was read, and the sum of balances and total supply.
+    balances: BTreeMap<usize, (u64, BalancesResult)>,
+}
+
+impl Source for NodeCondition {
+    fn observe(&mut self, view: &View, record: &Record) {
+        match record {
+            Record::Condition { step, condition } if *step == self.step => self.expect.condition = condition.clone(),
+            Record::Reading {
+                step,
+                node,
+                reading,
+                took,
+            } if *step == self.step => {
+                if let Some(i) = view.node_index(node) {
+                    self.readings
+                        .add(i, &self.expect.condition, reading, view.now.since(*took), view.now);
                 }
-                let free: Vec<usize> = started().filter(|i| !self.is_under_fault(*i)).collect();
-                // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
-                if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
-                    return free;
-                }
-                started().filter(|i| !self.is_taken_out(*i)).collect()
             }
+            Record::Balances {
+                step,
+                node,
+                height,
+                result,
+            } if *step == self.step => {
+                self.balances
+                    .extend(view.node_index(node).map(|i| (i, (*height, result.clone()))));
+            }
+            _ => {}
         }
     }
 
-    pub(crate) fn check_all(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Check {
-        if expect.scope() == ExpectScope::Network {
-            return self.check_network(expect, step);
-        }
-        let mut checks = nodes.iter().map(|i| self.check_node(expect, step, *i));
-        match (&expect.condition, &expect.nodes) {
-            // Without `nodes`, a log line on one node is enough.
-            (Condition::Log(_), None) => Some(checks.any(|check| check == Check::Holds)).into(),
-            _ => checks.max().unwrap_or(Check::Unobserved),
-        }
-    }
-
-    /// Returns the node to blame for a failed expectation, preferring a node that can never meet the condition over one
-    /// that has not met it yet. `None` if no single node can be blamed.
-    pub(crate) fn failing_node(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<usize> {
-        let check = |i: &usize| self.check_node(expect, step, *i);
-        // Every node is wrong, or no sum has a majority, so no single node can be named.
-        if expect.condition == Condition::Balances && nodes.iter().all(|i| check(i) == Check::Impossible) {
-            return None;
-        }
-        let impossible = nodes.iter().copied().find(|i| check(i) == Check::Impossible);
-        impossible.or_else(|| nodes.iter().copied().find(|i| check(i) != Check::Holds))
-    }
-
-    /// Checks a `never` expectation: `None` if the condition has not occurred, `Some(Some(node))` if it has on a node,
-    /// and `Some(None)` if it has on the network as a whole.
-    pub(crate) fn violator(&self, expect: &Expect, step: usize, nodes: &[usize]) -> Option<Option<usize>> {
-        if expect.scope() == ExpectScope::Network {
-            return (self.check_network(expect, step) == Check::Holds).then_some(None);
-        }
-        let holds = |i: &&usize| self.check_node(expect, step, **i) == Check::Holds;
-        nodes.iter().find(holds).map(|i| Some(*i))
-    }
-
-    fn check_network(&self, expect: &Expect, step: usize) -> Check {
-        let track = &self.steps[step];
-
-        let holds = match &expect.condition {
-            Condition::Height(bounds) => in_bounds(*bounds, self.heights.quorum),
-            Condition::Progress { blocks } => match &track.scope {
-                Some(scope) => scope.blocks >= *blocks,
-                None => self.heights.quorum >= track.start_height.saturating_add(*blocks),
-            },
-            Condition::Finality(finality) => self.meets_finality(*finality, step, self.finality.height),
-            Condition::Evidence { against } => against.iter().all(|name| self.has_evidence_against(name)),
-            _ => return Check::Unobserved,
+    fn subjects(&self, view: &View) -> Vec<Subject> {
+        let nodes = match (self.expect.scope(), self.expect.window) {
+            // A condition of the network holds over time only if every node that must respond was observed.
+            (ExpectScope::Network, Window::For(_)) => view.nodes_where(|i| !view.is_rpc_excused(i)),
+            (ExpectScope::Network, _) => return vec![None],
+            _ if self.expect.any_node => return vec![None],
+            _ => checked_nodes(view, &self.expect),
         };
-        self.has_sample_since(self.began(step)).then_some(holds).into()
+        nodes.into_iter().map(Some).collect()
     }
 
-    pub(crate) fn check_node(&self, expect: &Expect, step: usize, i: usize) -> Check {
-        let began = self.began(step);
-        let sample = self.nodes[i].sample_since(began);
-        match &expect.condition {
-            Condition::Progress { blocks } => {
-                let start = self.steps[step].start_heights.get(i).copied().unwrap_or(0);
-                sample.map(|last| last.height.saturating_sub(start) >= *blocks).into()
-            }
-            Condition::Finality(finality) => sample
-                .map(|last| self.meets_finality(*finality, step, last.finalized))
-                .into(),
-            Condition::Value(_, predicate) => self.check_reading(expect, step, i, predicate.same).into(),
-            Condition::Log(pattern) => {
-                let found = self.log_line(pattern, step, i).is_some();
-                (found || self.now >= began + SLOW_READ).then_some(found).into()
-            }
-            Condition::Tx { of } => self.check_tx(of, i),
-            Condition::Balances => self.check_balances(expect, step, i),
-            other => {
-                let holds = |comparison: Comparison<'_>| comparison.holds(self, &self.nodes[i], began);
-                Comparison::of(other).and_then(holds).into()
+    fn read(&self, view: &View, subject: Subject) -> Option<Observation> {
+        match subject {
+            _ if self.expect.scope() == ExpectScope::Network => self.read_network(view, subject),
+            Some(i) => self.read_node(view, i),
+            None => {
+                let all = Vec::from_iter(
+                    checked_nodes(view, &self.expect)
+                        .into_iter()
+                        .map(|i| self.read_node(view, i)),
+                );
+                let holding = all
+                    .iter()
+                    .flatten()
+                    .find(|observation| observation.truth == Truth::Holds);
+                holding
+                    .copied()
+                    .or_else(|| all.into_iter().collect::<Option<Vec<_>>>()?.pop())
             }
         }
     }
 
-    /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
-    /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
-    fn check_balances(&self, expect: &Expect, step: usize, i: usize) -> Check {
-        let known = |i: &usize| match self.steps[step].balances.get(i)? {
-            (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
-            (_, BalancesResult::Unknown { .. }) => None,
-        };
-        let checked = self.checked_nodes(expect);
-        let sums: Vec<&String> = checked.iter().filter_map(known).map(|(sum, _)| sum).collect();
-        let alike = |sum: &String| sums.iter().filter(|other| **other == sum).count();
-        let is_majority = |sum: &String| 2 * alike(sum) > checked.len();
-        match known(&i) {
-            Some((sum, supply)) if sum != supply => Check::Impossible,
-            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Check::Holds,
-            Some(_) if sums.len() == checked.len() || sums.iter().any(|sum| is_majority(sum)) => Check::Impossible,
-            _ => Check::Unobserved,
+    fn explain_missing(&self, view: &View, subject: Subject) -> Missing {
+        let nodes = subject.map_or_else(|| view.nodes_where(|i| view.nodes[i].started), |i| vec![i]);
+        if self.is_history() {
+            let gap = self
+                .log_gaps(view)
+                .and_then(|gaps| nodes.iter().find_map(|i| gaps.get_key_value(&view.nodes[*i].name)));
+            let reason = match gap {
+                Some((node, reason)) => format!("the log of {node} is incomplete: {reason}"),
+                None => "the logs were not read to their end".to_owned(),
+            };
+            return Missing::Explained(Decision::Unobserved(subject, reason));
+        }
+        if let Some(i) = nodes.into_iter().find(|i| view.nodes[*i].is_disconnected()) {
+            return Missing::Explained(Decision::Disconnected(i));
+        }
+        let Some(i) = subject else { return Missing::Unexplained };
+        let began = view.began(self.step);
+        match self.readings.failure(i) {
+            Some((RpcFailure::PortForward | RpcFailure::Opening, _)) => Missing::Explained(Decision::Disconnected(i)),
+            // `InvalidResponse` marks one of trialnet's limits here; a wrong response is `Reading::Missing`.
+            Some((RpcFailure::NotSent | RpcFailure::InvalidResponse, detail)) => {
+                let draft = DraftFinding::new(
+                    FindingCode::Infra(InfraCode::Rpc),
+                    began,
+                    "trialnet reads the value",
+                    detail,
+                );
+                Missing::Explained(Decision::Other(Box::new(draft.on_node(i))))
+            }
+            // Missing reports do not show that funds were lost.
+            _ if self.expect.condition == Condition::Balances => Missing::Unexplained,
+            _ if view.nodes[i].rpc_failure.is_some() && view.nodes[i].was_polled_since(began) => Missing::OwnFailure,
+            _ => Missing::Unexplained,
         }
     }
 
-    /// Describes the latest observation that is relevant to an expectation.
-    pub(crate) fn describe(&self, expect: &Expect, step: usize) -> String {
-        let nodes = self.checked_nodes(expect);
+    fn define(&self) -> (FindingCode, String) {
+        define(&self.expect.condition)
+    }
+
+    fn describe(&self, view: &View) -> String {
+        let expect = &self.expect;
+        let step = self.step;
+        let nodes = checked_nodes(view, expect);
         let each = |text: &dyn Fn(&NodeTrack, usize) -> String| {
             if nodes.is_empty() {
                 return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
             }
-            join_list(nodes.iter().map(|i| text(&self.nodes[*i], *i)))
+            join_list(nodes.iter().map(|i| text(&view.nodes[*i], *i)))
         };
         match &expect.condition {
             Condition::Height(_) if expect.nodes.is_none() => {
-                format!("quorum height is {}; {}", self.heights.quorum, self.describe_heights())
+                format!("quorum height is {}; {}", view.heights.quorum, view.describe_heights())
             }
             Condition::Height(_) => each(&|node, _| node.describe()),
-            Condition::Finality(_) => self.describe_finality(step, &nodes),
+            Condition::Finality(_) => view.describe_finality(step, &nodes),
             Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, i| {
-                let start = self.steps[step].start_heights.get(i).unwrap_or(&node.max_height);
+                let start = view.steps[step].start_heights.get(i).unwrap_or(&node.max_height);
                 format!("{} (from {start})", node.describe())
             }),
             Condition::Progress { .. } => {
-                let (track, quorum) = (&self.steps[step], self.heights.quorum);
+                let (track, quorum) = (&view.steps[step], view.heights.quorum);
                 let growth = match &track.scope {
-                    Some(scope) => self.describe_scoped_progress(scope),
+                    Some(scope) => view.describe_scoped_progress(scope),
                     None => format!("quorum height went from {} to {quorum}", track.start_height),
                 };
-                format!("{growth}; {}", self.describe_heights())
+                format!("{growth}; {}", view.describe_heights())
             }
-            Condition::Halt { of } => self.describe_halt(of),
-            Condition::Load { of, goal } => self.describe_load_goal(step, expect, of, *goal).unwrap_or_default(),
-            Condition::Evidence { against } => self.describe_double_signs(against),
-            Condition::Recovery { of } => self.describe_recovery(of),
-            Condition::Log(pattern) => self.describe_log(pattern, step, &nodes),
-            Condition::Value(..) if !nodes.is_empty() => self.describe_readings(step, &nodes),
-            Condition::Tx { of } => self.describe_tx(of, &nodes),
+
+            Condition::Evidence { against } => view.describe_double_signs(against),
+
+            Condition::Log(pattern) => view.describe_log(pattern, step, &nodes),
+            Condition::Value(..) if !nodes.is_empty() => self.readings.describe(view, &nodes),
+            Condition::Tx { of } => view.describe_tx(of, &nodes),
             Condition::Balances => each(&|node, i| {
-                let balance = match self.steps[step].balances.get(&i) {
+                let balance = match self.balances.get(&i) {
                     Some((height, BalancesResult::Known { sum, supply })) if sum == supply => {
                         format!("{sum} at height {height}")
                     }
@@ -235,9 +221,184 @@ impl Judge {
                 };
                 format!("{}: {balance}", node.name)
             }),
-            other => {
-                each(&|node, _| Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(self, node)))
+            other => each(&|_, i| Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(view, i))),
+        }
+    }
+
+    fn is_history(&self) -> bool {
+        matches!(self.expect.condition, Condition::Log(_))
+    }
+
+    fn may_pause(&self, view: &View, subject: Subject) -> bool {
+        // The nodes that a `for` step names must respond throughout, even under a fault.
+        let must_respond = self.is_history() || self.expect.nodes.is_some() && self.expect.window != Window::Never;
+        let all_are_down = || (0..view.chain_nodes().len()).all(|i| view.is_rpc_excused(i));
+        !must_respond && subject.map_or_else(all_are_down, |i| view.is_rpc_excused(i))
+    }
+
+    fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
+        let is_network = self.expect.scope() == ExpectScope::Network;
+        if let Symptom::MissedDeadline { since, timeout } = symptom
+            && is_network
+        {
+            // The reachable nodes may be enough to prove a stall, if there is no quorum without them.
+            let is_proven = view
+                .stall_confirmed_until()
+                .is_some_and(|until| until + POLL_TOLERANCE >= since + timeout);
+            if !is_proven && let Some(i) = view.nodes.iter().position(NodeTrack::is_disconnected) {
+                return Decision::Disconnected(i);
             }
+            let track = &view.steps[self.step];
+            if let Condition::Progress { blocks } = self.expect.condition
+                && track.scope.is_some()
+                && view.find_stall_in_scope(self.step).is_none()
+                && view.heights.quorum >= track.start_height.saturating_add(blocks)
+            {
+                return met_after_fault(&when);
+            }
+        }
+        // If nodes must agree and no value has the majority, no single node can be blamed.
+        let must_agree = match &self.expect.condition {
+            Condition::Value(_, predicate) => predicate.same,
+            other => *other == Condition::Balances,
+        };
+        let is_wrong = |i: usize| {
+            self.read_node(view, i)
+                .is_some_and(|observation| observation.truth != Truth::Holds)
+        };
+        let is_shared = is_network || must_agree && checked_nodes(view, &self.expect).into_iter().all(is_wrong);
+        Decision::Failed {
+            node: subject.filter(|_| !is_shared),
+            when,
+            symptom,
+        }
+    }
+}
+
+impl NodeCondition {
+    pub(super) fn new(step: usize, expect: &Expect) -> Self {
+        Self {
+            step,
+            expect: expect.clone(),
+            readings: Readings::default(),
+            balances: BTreeMap::new(),
+        }
+    }
+
+    /// Tests a condition of the network. It is as fresh as the last sample of `witness`, or of any node.
+    fn read_network(&self, view: &View, witness: Subject) -> Option<Observation> {
+        let track = &view.steps[self.step];
+        let holds = match &self.expect.condition {
+            Condition::Height(bounds) => in_bounds(*bounds, view.heights.quorum),
+            Condition::Progress { blocks } => match &track.scope {
+                Some(scope) => scope.blocks >= *blocks,
+                None => view.heights.quorum >= track.start_height.saturating_add(*blocks),
+            },
+            Condition::Finality(finality) => view.meets_finality(*finality, self.step, view.finality.height),
+            Condition::Evidence { against } => against.iter().all(|name| view.has_evidence_against(name)),
+            _ => return None,
+        };
+        let nodes = witness.map_or(view.chain_nodes(), |i| &view.nodes[i..=i]);
+        let samples = nodes.iter().filter_map(|node| node.sample_since(view.began(self.step)));
+        Some(Observation::of_sample(samples.max_by_key(|sample| sample.sent)?, holds))
+    }
+
+    fn read_node(&self, view: &View, i: usize) -> Option<Observation> {
+        let began = view.began(self.step);
+        let sample = view.nodes[i].sample_since(began);
+        // The engine records each change of a commit, and the balances of one fixed height.
+        let current = |truth| Observation {
+            sent: view.now,
+            received: view.now,
+            truth,
+        };
+        match &self.expect.condition {
+            Condition::Progress { blocks } => {
+                let start = view.steps[self.step].start_heights.get(i).copied().unwrap_or(0);
+                sample.map(|last| Observation::of_sample(last, last.height.saturating_sub(start) >= *blocks))
+            }
+            Condition::Finality(finality) => sample
+                .map(|last| Observation::of_sample(last, view.meets_finality(*finality, self.step, last.finalized))),
+            Condition::Value(_, predicate) if predicate.same => {
+                self.readings.read_same(view.now, i, &checked_nodes(view, &self.expect))
+            }
+            Condition::Value(..) => self.readings.read(i),
+            Condition::Log(pattern) if view.log_line(pattern, self.step, i).is_some() => Some(Observation {
+                sent: began,
+                ..current(Truth::Holds)
+            }),
+            Condition::Log(_) => {
+                (!self.log_gaps(view)?.contains_key(&view.nodes[i].name)).then(|| current(Truth::Fails))
+            }
+            Condition::Tx { of } => view.check_tx(of, i).map(|truth| self.backdate(view, current(truth))),
+            Condition::Balances => self
+                .check_balances(view, i)
+                .map(|truth| self.backdate(view, current(truth))),
+            other => Comparison::of(other)?.read(view, &view.nodes[i], began),
+        }
+    }
+
+    /// Dates a result that has no request time of its own no later than the step's deadline.
+    fn backdate(&self, view: &View, mut observation: Observation) -> Observation {
+        if let Window::Within(timeout) = self.expect.window {
+            observation.sent = observation.sent.min(view.began(self.step) + timeout);
+        }
+        observation
+    }
+
+    /// Returns the logs that could not be searched to the end of the window; `None` until the search has ended.
+    fn log_gaps<'a>(&self, view: &'a View) -> Option<&'a BTreeMap<NodeName, String>> {
+        view.logs
+            .reads
+            .get(&Some(self.step).filter(|_| self.expect.window != Window::Never))
+    }
+
+    /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
+    /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
+    fn check_balances(&self, view: &View, i: usize) -> Option<Truth> {
+        let known = |i: &usize| match self.balances.get(i)? {
+            (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
+            (_, BalancesResult::Unknown { .. }) => None,
+        };
+        let checked = checked_nodes(view, &self.expect);
+        let sums: Vec<&String> = checked.iter().filter_map(known).map(|(sum, _)| sum).collect();
+        let alike = |sum: &String| sums.iter().filter(|other| **other == sum).count();
+        let is_majority = |sum: &String| 2 * alike(sum) > checked.len();
+        match known(&i) {
+            Some((sum, supply)) if sum != supply => Some(Truth::Impossible),
+            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Some(Truth::Holds),
+            Some(_) if sums.len() == checked.len() || sums.iter().any(|sum| is_majority(sum)) => {
+                Some(Truth::Impossible)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns the nodes that an expectation checks; empty if it is about the network as a whole.
+fn checked_nodes(view: &View, expect: &Expect) -> Vec<usize> {
+    match expect.scope() {
+        ExpectScope::Network => Vec::new(),
+        ExpectScope::Nodes(names) => view.node_indices(names),
+        ExpectScope::Unaffected => {
+            // A node that state-synced does not have earlier transactions.
+            let knows = |i: &usize| match &expect.condition {
+                Condition::Tx { of } if view.plan.network.nodes[*i].sync == SyncMode::State => {
+                    view.txs.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
+                }
+                _ => true,
+            };
+            let started = || (0..view.nodes.len()).filter(|i| view.nodes[*i].started).filter(knows);
+            // A forbidden line may be read only after its node has been stopped permanently.
+            if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
+                return started().collect();
+            }
+            let free: Vec<usize> = started().filter(|i| !view.is_under_fault(*i)).collect();
+            // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
+            if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
+                return free;
+            }
+            started().filter(|i| !view.is_taken_out(*i)).collect()
         }
     }
 }

@@ -42,12 +42,12 @@ fn a_node_that_recovers_is_not_reported() {
     let plan = chaos_plan(&[1]);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
-    assert!(sim.judge.is_chaos_idle());
+    assert!(sim.judge.view().is_chaos_idle());
     sim.inject_chaos("chaos-1", 1);
-    assert!(!sim.judge.is_chaos_idle());
+    assert!(!sim.judge.view().is_chaos_idle());
     sim.run(1000);
     sim.restart("chaos-1", 1);
-    assert!(sim.judge.is_chaos_idle());
+    assert!(sim.judge.view().is_chaos_idle());
     sim.run(5000);
     let report = sim.finish();
     assert_passed(&report);
@@ -82,9 +82,9 @@ fn only_recovered_nodes_free_the_budget() {
     let plan = chaos_plan(&[1, 1, 2]);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
-    assert_eq!(sim.judge.budget_conflict("chaos-1"), None);
+    assert_eq!(sim.judge.view().budget_conflict("chaos-1"), None);
     sim.inject_chaos("chaos-1", 1);
-    let why = |sim: &Sim, id: &str| sim.judge.budget_conflict(id).unwrap();
+    let why = |sim: &Sim, id: &str| sim.judge.view().budget_conflict(id).unwrap();
     assert_eq!(why(&sim, "chaos-2"), "kill chaos-1 is still active on validator-1");
     assert!(why(&sim, "chaos-3").contains("20 of 40"));
     sim.run(1000);
@@ -92,8 +92,8 @@ fn only_recovered_nodes_free_the_budget() {
     assert!(why(&sim, "chaos-2").contains("validator-1 has not caught up"));
     assert!(why(&sim, "chaos-3").contains("could halt"));
     sim.run(2000);
-    assert_eq!(sim.judge.budget_conflict("chaos-2"), None);
-    assert_eq!(sim.judge.budget_conflict("chaos-3"), None);
+    assert_eq!(sim.judge.view().budget_conflict("chaos-2"), None);
+    assert_eq!(sim.judge.view().budget_conflict("chaos-3"), None);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_step_fault_counts_against_the_budget() {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(step, 2);
-    assert!(sim.judge.budget_conflict("chaos-1").is_some());
+    assert!(sim.judge.view().budget_conflict("chaos-1").is_some());
 }
 
 #[test]
@@ -115,9 +115,9 @@ fn the_node_limit_applies_even_if_halts_are_allowed() {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject_chaos("chaos-1", 1);
-    assert_eq!(sim.judge.budget_conflict("chaos-2"), None);
+    assert_eq!(sim.judge.view().budget_conflict("chaos-2"), None);
     sim.inject_chaos("chaos-2", 2);
-    let why = sim.judge.budget_conflict("chaos-3").unwrap();
+    let why = sim.judge.view().budget_conflict("chaos-3").unwrap();
     assert!(
         why.contains("3 nodes would be targeted at once, more than the limit of 2"),
         "{why}"

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use trialnet_model::quorum::{Effect, NetworkModel};
 
-use super::super::agreement::AgreementTable;
 use super::super::effects::{Side, holds_quorum, net_of, sides};
 use super::*;
+use crate::checks::agreement::table::AgreementTable;
 
 /// Returns a network in which the nodes have reported these application states, in order.
 fn with_states(nodes: usize, states: &[(usize, u64, &str)]) -> Sim {
@@ -168,8 +168,7 @@ fn two_nodes_are_enough_to_compare() {
         table.insert(node, height, "A", None, Ms(0));
     }
     assert_eq!(table.count_compared(..=u64::MAX), 2);
-    let holes = [1, 2, 3, 4].map(|to| table.uncompared(to));
-    assert_eq!(holes, [None, Some((1, 2)), Some((1, 2)), Some((2, 2))]);
+    assert_eq!([0, 1].map(|node| table.is_compared_from(node, 2)), [true, false]);
 }
 
 #[test]

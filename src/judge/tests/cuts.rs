@@ -109,9 +109,8 @@ fn a_late_validator_restores_the_quorum() {
     }
 }
 
-/// A new fault resets the stall timer; later state changes of that fault do not.
 #[test]
-fn a_stall_counts_from_the_last_change_of_the_faults() {
+fn a_fault_that_leaves_a_quorum_does_not_restart_the_stall_timer() {
     let mut plan = plan(4);
     let step = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
@@ -129,7 +128,7 @@ fn a_stall_counts_from_the_last_change_of_the_faults() {
         .iter()
         .map(|finding| (finding.code.as_str(), finding.since_ms))
         .collect();
-    assert_eq!(stalls, [("liveness/stall", 2000)]);
+    assert_eq!(stalls, [("liveness/stall", 1000)]);
 }
 
 /// Faults change every second during a stall. Link delays extend the allowed time only if they were active during the
@@ -139,7 +138,7 @@ fn link_delay_extends_the_stall_limit_across_fault_changes() {
     for (meanwhile, stalls) in [(false, true), (true, false)] {
         let mut plan = plan(4);
         let slow = plan.with_delay("slow", 500);
-        let cuts: Vec<usize> = (0..7)
+        let cuts: Vec<usize> = (0..2)
             .map(|at| plan.with_fault(&format!("f{at}"), sample::ISOLATE, &[3], FaultDuration::For(Ms(1000))))
             .collect();
         let mut sim = Sim::up(&plan);

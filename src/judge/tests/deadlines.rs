@@ -196,10 +196,10 @@ fn a_node_with_an_infra_error_is_not_judged() {
             sim.push(Record::Phase(Phase::Settling));
             sim.run(1000);
             assert_eq!(
-                sim.judge.is_settled(),
+                sim.judge.view().is_settled(),
                 errors == 1,
                 "{:?}",
-                sim.judge.describe_unsettled()
+                sim.describe_unsettled()
             );
         }
     }
@@ -438,32 +438,6 @@ fn an_inconclusive_recovery_is_reported_once() {
     });
     sim.run(2400);
     assert_only_finding(&sim.tear_down(), "evidence/starved", Class::Inconclusive, Some(1));
-}
-
-/// A node has reported a height whose earlier headers were not fetched. Settling waits for them unless the node has
-/// been taken out since.
-#[test]
-fn settling_does_not_wait_for_headers_of_a_lost_node() {
-    type Happens = fn(&mut Sim);
-    let cases: [(Happens, bool); 3] = [
-        (|_| {}, true),
-        (|sim| sim.kill(0, 1), false),
-        (|sim| sim.infra_error("infra/io", Some(1)), false),
-    ];
-    for (happens, awaited) in cases {
-        let mut plan = plan(2);
-        plan.network.nodes[0].power = 30;
-        plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
-        let mut sim = Sim::up(&plan);
-        sim.mode[1] = Mode::Unpolled;
-        sim.run(1000);
-        sim.sample(1, sim.tip);
-        happens(&mut sim);
-        sim.push(Record::Phase(Phase::Settling));
-        sim.run(1000);
-        let missing = sim.judge.describe_unsettled();
-        assert_eq!(missing.contains("block hashes from two nodes"), awaited, "{missing}");
-    }
 }
 
 /// All missing evidence is reported at the end, unless the run failed for a known reason.

@@ -118,8 +118,8 @@ fn the_recovery_timeout_expires_without_records() {
         due.push(sim.at - from);
     }
     assert_eq!(due, [1, 5001]);
-    assert_eq!(sim.judge.height("validator-1"), Some(2));
-    assert_eq!(sim.judge.height("unknown"), None);
+    assert_eq!(sim.judge.view().height("validator-1"), Some(2));
+    assert_eq!(sim.judge.view().height("unknown"), None);
 }
 
 #[test]
@@ -184,8 +184,8 @@ fn an_expectation_waits_for_missing_observations() {
                 powers(sim, 0, &[0, 0, 0, 0]);
             },
             2200,
-            "failed",
-            &["ExpectationFailed expect/validators of 0 at 13 in step 0"],
+            "inconclusive",
+            &["Inconclusive evidence/not-evaluated of 0 in step 0"],
         ),
         // A node without voting power is not a validator.
         (
@@ -197,7 +197,7 @@ fn an_expectation_waits_for_missing_observations() {
         ),
         // A line that has already appeared decides the expectation at once.
         (
-            plan_expecting(log, None, within(1000)),
+            plan_expecting(log, Some(&[1]), within(1000)),
             &|sim| log_line(sim, 1, "upgrade", "an upgrade is needed"),
             0,
             "met",
@@ -209,7 +209,7 @@ fn an_expectation_waits_for_missing_observations() {
             &|sim| unseen(sim, 2),
             5000,
             "inconclusive",
-            &["Inconclusive evidence/not-evaluated in step 0"],
+            &["Inconclusive evidence/not-evaluated of 2 in step 0"],
         ),
         // A network-wide condition must be observed on all nodes that must respond.
         (
@@ -224,7 +224,7 @@ fn an_expectation_waits_for_missing_observations() {
             &|sim| sim.mode[2] = Mode::Unpolled,
             5400,
             "inconclusive",
-            &["Inconclusive evidence/not-evaluated in step 0"],
+            &["Inconclusive evidence/not-evaluated of 2 in step 0"],
         ),
     ]);
 
@@ -248,7 +248,7 @@ fn a_log_line_counts_across_an_earlier_expectation() {
     let contains = "upgrade".to_owned();
     let log = plan.with_expect(
         Condition::Log(LogPattern::Contains(contains)),
-        None,
+        Some(&[1]),
         Window::Within(Ms(1000)),
     );
     let mut sim = Sim::up(&plan);
@@ -414,7 +414,7 @@ fn each_step_that_fails_is_one_finding() {
         sim.push(Record::Step {
             step,
             state: StepState::Failed {
-                code: code.to_owned(),
+                code: parse_code(code),
                 class: Class::ExpectationFailed,
                 expected: "an end".to_owned(),
                 observed: "none".to_owned(),

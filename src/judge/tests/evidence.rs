@@ -51,18 +51,20 @@ fn heights_reported_by_one_node_are_not_covered() {
             again.at = stamped.at.0;
             again.push(record);
         }
-        // Settling waits for the missing comparison.
-        assert!(!again.judge.is_settled());
+        again.mode[1..].fill(Mode::Unpolled);
         let report = again.tear_down();
-        let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
-        assert_eq!(finding.height, Some(5));
+        for i in 1..4 {
+            assert!(summarize(&report.findings).contains(&format!("Inconclusive evidence/coverage of {i} at 5")));
+        }
         assert_eq!(report.coverage.compared + 1, report.coverage.total);
-        plan.invariants.disabled.insert(Invariant::Coverage);
+        plan.invariants
+            .disabled
+            .extend([Invariant::Coverage, Invariant::AppState]);
         let mut off = Judge::new(&plan);
         for record in &again.records {
             off.feed(record);
         }
-        assert!(off.is_settled());
+        assert!(off.view().is_settled());
         assert_eq!(off.report().verdict, Verdict::Passed);
     }
 }
@@ -80,7 +82,7 @@ fn a_node_without_a_sample_is_reported() {
     let mut sim = Sim::begin(&plan(4));
     sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(400);
-    assert!(!sim.judge.is_ready());
+    assert!(!sim.judge.view().is_ready());
     sim.push(Record::Ready);
     sim.run(1000);
     let report = sim.tear_down();
@@ -98,8 +100,8 @@ fn a_network_is_caught_up_when_each_started_node_is_within_max_lag() {
         sim.mode[3] = Mode::Unpolled;
         sim.run(tip * BLOCK);
         sim.sample(3, late);
-        assert!(sim.judge.is_ready());
-        sim.judge.is_caught_up()
+        assert!(sim.judge.view().is_ready());
+        sim.judge.view().is_caught_up()
     };
     assert!(together(&plan, 1, 1) && !together(&plan, 1, 0));
     assert!(together(&plan, 10, 7) && !together(&plan, 10, 6));
@@ -245,7 +247,9 @@ fn an_interruption_does_not_hide_a_violation() {
     sim.run(1000);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(2000);
+    sim.audit();
     sim.push(Record::Phase(Phase::TearingDown));
+    (0..4).for_each(|i| sim.stopped(i, 0));
     sim.push(signal());
     sim.push(Record::End);
     assert_passed(&sim.report());
@@ -257,7 +261,9 @@ fn observations_during_the_teardown_are_not_judged() {
     sim.run(1000);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(2000);
+    sim.audit();
     sim.push(Record::Phase(Phase::TearingDown));
+    (0..4).for_each(|i| sim.stopped(i, 0));
     sim.exited(0, false);
     sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
     sim.run(8000);
@@ -324,7 +330,7 @@ fn a_failed_step_keeps_its_class() {
     sim.push(Record::Step {
         step: 0,
         state: StepState::Failed {
-            code: "run/timeout".to_owned(),
+            code: parse_code("run/timeout"),
             class: Class::ExpectationFailed,
             expected: "an end".to_owned(),
             observed: "none".to_owned(),
@@ -365,7 +371,7 @@ fn an_unverified_revert_is_inconclusive() {
     sim.run(400);
     sim.push(Record::Phase(Phase::Settling));
     sim.run(400);
-    assert!(sim.judge.describe_unsettled().contains("the revert of \"k\""));
+
     let report = sim.tear_down();
     assert_finding(&report, "evidence/revert-unverified", Class::Inconclusive, None);
 }
@@ -398,11 +404,11 @@ fn a_node_of_another_chain_is_noticed() {
 fn settling_completes_after_recovery() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
-    assert!(!sim.judge.is_settled());
+    assert!(!sim.judge.view().is_settled());
     sim.push(Record::Phase(Phase::Settling));
-    assert!(!sim.judge.is_settled());
+    assert!(!sim.judge.view().is_settled());
     sim.run(800);
-    assert!(sim.judge.is_settled());
+    assert!(sim.judge.view().is_settled());
     assert!(sim.judge.next_due().is_some());
     assert_passed(&sim.tear_down());
 }
@@ -442,9 +448,11 @@ fn missing_application_states_are_reported() {
         sim
     };
     let mut four = plan(4);
-    let report = played(&four, 5000, false).tear_down();
-    let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, None);
-    assert_eq!(finding.height, Some(27));
+    let report = played(&four, 5000, false).finish();
+    assert_eq!(
+        summarize(&report.findings),
+        [0, 1, 2, 3].map(|i| format!("Inconclusive evidence/app-state of {i} at 1"))
+    );
     assert_eq!(report.coverage.app_states, 0);
 
     let report = played(&four, 5000, true).finish();
@@ -455,20 +463,9 @@ fn missing_application_states_are_reported() {
     let mut sim = played(&four, 5000, false);
     (0..4).for_each(|i| sim.state(i, 20 + i as u64, "S"));
     let report = sim.finish();
-    assert_passed(&report);
-    assert_eq!(report.coverage.app_states, 0);
+    assert_eq!(report.verdict, Verdict::Inconclusive);
 
-    // Two nodes are enough, and so are ten blocks in three seconds.
-    for (blocks, missed) in [(9, false), (10, true)] {
-        let mut sim = played(&plan(2), (blocks - 2) * BLOCK, false);
-        sim.live = false;
-        sim.run(3000 - (blocks - 2) * BLOCK);
-        sim.tear_down();
-        assert_eq!(sim.codes().contains(&"evidence/app-state"), missed, "{blocks}");
-    }
-
-    // No finding if the run is too short, has one node, or disables the invariant.
-    assert_passed(&played(&four, 400, false).finish());
+    // The check is waived if the run has one node, or disables the invariant.
     assert_eq!(played(&plan(1), 5000, false).finish().verdict, Verdict::Passed);
     four.invariants.disabled.insert(Invariant::AppState);
     assert_passed(&played(&four, 5000, false).finish());

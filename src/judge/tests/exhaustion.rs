@@ -41,7 +41,7 @@ fn a_safety_violation_keeps_its_rank() {
 }
 
 #[test]
-fn an_error_in_a_log_counts_only_if_the_run_fails() {
+fn an_error_in_a_log_excuses_nothing() {
     for fails in [false, true] {
         let mut sim = Sim::up(&plan(4));
         log_line(&mut sim, 1, "o space left on device", DISK_FULL);
@@ -49,8 +49,7 @@ fn an_error_in_a_log_counts_only_if_the_run_fails() {
         sim.run(8000);
         let report = sim.finish();
         if fails {
-            let finding = assert_finding(&report, "infra/disk-full", Class::Infrastructure, Some(1));
-            assert!(finding.observed.contains(DISK_FULL) && *finding == report.findings[0]);
+            assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
         } else {
             assert_passed(&report);
         }

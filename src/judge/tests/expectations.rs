@@ -195,7 +195,7 @@ fn progress_without_observation_is_not_evaluated() {
     let plan = plan_expecting(Condition::Progress { blocks: 5 }, None, Window::Within(Ms(2000)));
     let (outcome, report) = run_expectation(&plan, 2200, |sim| sim.mode = vec![Mode::Unpolled; 4]);
     assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
-    assert_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
+    assert!(summarize(&report.findings).contains(&"Inconclusive evidence/not-evaluated in step 0".to_owned()));
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn a_log_line_counts_from_the_last_action_step() {
     let condition = || Condition::Log(LogPattern::Contains("upgrade".to_owned()));
     let mut plan = plan(4);
     let wait = plan.step(None, Action::Wait(Ms(200)));
-    let log = plan.with_expect(condition(), None, Window::Within(Ms(2000)));
+    let log = plan.with_expect(condition(), Some(&[1]), Window::Within(Ms(2000)));
     for (before, after, met) in [(false, true, true), (true, false, false)] {
         let mut sim = Sim::up(&plan);
         if before {
@@ -323,7 +323,7 @@ fn a_log_line_counts_from_the_last_action_step() {
         let outcome = sim.expect(log, 2200);
         assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
         if !met {
-            assert_only_finding(&sim.tear_down(), "expect/log", Class::ExpectationFailed, Some(0));
+            assert_only_finding(&sim.tear_down(), "expect/log", Class::ExpectationFailed, Some(1));
         }
     }
     let never = plan_expecting(condition(), None, Window::Never);

@@ -247,8 +247,11 @@ fn only_stopped_processes_may_persist_at_the_end() {
         sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        assert_eq!(sim.judge.is_settled(), settles, "{kind:?} {duration:?} {backend:?}");
-        assert!(settles || sim.judge.describe_unsettled().starts_with("the revert of \"f\""));
+        assert_eq!(
+            sim.judge.view().is_settled(),
+            settles,
+            "{kind:?} {duration:?} {backend:?}"
+        );
     }
 }
 
@@ -276,7 +279,7 @@ fn a_late_node_joins_once_it_is_within_max_lag() {
             (
                 "liveness/hang",
                 Some("validator-4"),
-                Some(sim.judge.height("validator-4").unwrap()),
+                Some(sim.judge.view().height("validator-4").unwrap()),
                 since
             )
         );
@@ -439,7 +442,7 @@ fn a_fault_is_over_in_a_terminal_state() {
         plan.with_fault("other", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         states.iter().for_each(|state| sim.fault("f", *state));
-        assert_eq!(sim.judge.is_fault_over("f"), over, "{states:?}");
+        assert_eq!(sim.judge.view().is_fault_over("f"), over, "{states:?}");
     }
 }
 
@@ -453,7 +456,7 @@ fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
         sim.inject(0);
         sim.push(infra_record("infra/image", Some(node), "it failed"));
         let state = StepState::Failed {
-            code: "infra/fault-failed".to_owned(),
+            code: parse_code("infra/fault-failed"),
             class: Class::Infrastructure,
             expected: String::new(),
             observed: String::new(),
@@ -505,7 +508,7 @@ fn a_failed_step_is_reported_once() {
         sim.push(Record::Step {
             step,
             state: StepState::Failed {
-                code: code.to_owned(),
+                code: parse_code(code),
                 class: Class::Infrastructure,
                 expected: "it is done".to_owned(),
                 observed: "it is not".to_owned(),
@@ -634,7 +637,7 @@ fn an_eviction_explains_an_exit_unless_it_was_blocked() {
             sim.push(Record::Step {
                 step: evict,
                 state: StepState::Failed {
-                    code: "expect/not-blocked".to_owned(),
+                    code: parse_code("expect/not-blocked"),
                     class: Class::ExpectationFailed,
                     expected: "it is refused".to_owned(),
                     observed: "it was not".to_owned(),
@@ -665,7 +668,7 @@ fn a_restarted_node_frees_the_fault_budget() {
     sim.began(start);
     sim.started(1, 2);
     sim.ended(start);
-    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.budget_conflict(id).is_none());
+    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.view().budget_conflict(id).is_none());
     assert_eq!(within_budget(&sim), [false, false]);
     sim.mode[1] = Mode::Follows;
     sim.run(400);

@@ -182,7 +182,7 @@ fn flapping(condition: Condition) -> Sim {
 #[test]
 fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let height = Sim::up(&plan(4)).judge.heights.quorum + 3;
+        let height = Sim::up(&plan(4)).judge.view.heights.quorum + 3;
         let mut sim = flapping(Condition::Height(at_least(height)));
         sim.live = !fragile;
         sim.run(1000);

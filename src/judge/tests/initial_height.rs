@@ -27,16 +27,15 @@ fn coverage_starts_at_the_first_block() {
 }
 
 #[test]
-fn heights_that_were_not_compared_are_still_missing() {
+fn the_audit_reads_the_heights_that_the_observer_missed() {
     for declared in [true, false] {
         let mut sim = started(&mut plan(4), declared, 4);
         sim.tip += 3;
         sim.height.fill(sim.tip);
         sim.run(2000);
         let report = sim.finish();
-        let finding = assert_only_finding(&report, "evidence/coverage", Class::Inconclusive, None);
-        assert_eq!(finding.height, Some(FIRST + 2));
-        assert_eq!((report.coverage.compared, report.coverage.total), (12, 15));
+        assert_passed(&report);
+        assert_eq!((report.coverage.compared, report.coverage.total), (15, 15));
     }
 }
 
@@ -44,7 +43,7 @@ fn heights_that_were_not_compared_are_still_missing() {
 fn a_node_without_a_block_lags_by_the_blocks_that_exist() {
     for declared in [true, false] {
         let mut sim = started(&mut plan(4), declared, 3);
-        assert_eq!(sim.judge.blocks_behind(sim.judge.quorum_height(), 0), 2);
+        assert_eq!(sim.judge.view().blocks_behind(sim.judge.view().quorum_height(), 0), 2);
         sim.run(6000);
         let lag = sim
             .findings
@@ -68,8 +67,8 @@ fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block(
     for (i, height) in [FIRST + 1, FIRST + 1, FIRST + 1, FIRST].into_iter().enumerate() {
         sim.sample(i, height);
     }
-    assert!(sim.judge.waiting_for_ready().unwrap().contains("second block"));
+    assert!(sim.judge.view().waiting_for_ready().unwrap().contains("second block"));
     sim.at += BLOCK;
     sim.sample(3, FIRST + 1);
-    assert!(sim.judge.is_ready());
+    assert!(sim.judge.view().is_ready());
 }

@@ -288,7 +288,7 @@ fn a_run_must_recover_after_the_last_step() {
     sim.restart("k", 1);
     stall_node(&mut sim, 1);
     sim.push(Record::Phase(Phase::Settling));
-    assert!(sim.judge.describe_unsettled().contains("validator-1"));
+    assert!(sim.describe_unsettled().contains("validator-1"));
     sim.run(5200);
     let report = sim.tear_down();
     assert_finding(&report, "liveness/not-recovered", Class::LivenessFailed, Some(1));
@@ -310,7 +310,7 @@ fn settling_does_not_wait_for_a_crashed_node() {
         sim.run(1000);
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
-        assert_eq!(sim.judge.is_settled(), found);
+        assert_eq!(sim.judge.view().is_settled(), found);
         sim.run(5000);
         let code = if found {
             "liveness/exit"
@@ -346,7 +346,7 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
         sim.push(Record::Step {
             step: tx,
             state: StepState::Failed {
-                code: "infra/rpc".to_owned(),
+                code: parse_code("infra/rpc"),
                 class: Class::Infrastructure,
                 expected: "validator-1 accepts the transaction".to_owned(),
                 observed: "request timed out".to_owned(),
@@ -370,7 +370,7 @@ fn a_validator_change_changes_the_quorum() {
         stall_node(&mut sim, i);
     }
     sim.run(600);
-    assert_eq!(sim.judge.quorum_height(), 4);
+    assert_eq!(sim.judge.view().quorum_height(), 4);
     for node in names(&[0, 1]) {
         sim.push(Record::Validators {
             node,
@@ -379,7 +379,7 @@ fn a_validator_change_changes_the_quorum() {
             powers: set([100, 100, 10, 10]),
         });
     }
-    assert_eq!(sim.judge.quorum_height(), 7);
+    assert_eq!(sim.judge.view().quorum_height(), 7);
 }
 
 /// The set that most nodes reported is effective, with ties going to the greater height.
@@ -402,7 +402,7 @@ fn the_most_reported_validator_set_is_effective() {
             });
         }
         assert_eq!(
-            sim.judge.describe_validators(),
+            sim.judge.view().describe_validators(),
             format!("validator-3={counts}"),
             "{sets:?}"
         );
@@ -542,7 +542,7 @@ fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Repor
         sim.revert("k");
     }
     sim.run(1000);
-    let behind = sim.tip - sim.judge.quorum_height();
+    let behind = sim.tip - sim.judge.view().quorum_height();
     (behind, sim.finish())
 }
 

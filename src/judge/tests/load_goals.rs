@@ -87,7 +87,11 @@ fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec
     }
     sim.ended(step);
     sim.ended(load);
-    sim.finish().findings.into_iter().map(|finding| finding.code).collect()
+    sim.finish()
+        .findings
+        .into_iter()
+        .map(|finding| finding.code.to_string())
+        .collect()
 }
 
 #[test]

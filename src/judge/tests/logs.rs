@@ -7,7 +7,6 @@ fn started(window: Window) -> Sim {
     let contains = "broken".to_owned();
     plan.with_expect(Condition::Log(LogPattern::Contains(contains)), None, window);
     let mut sim = Sim::up(&plan);
-    sim.push(Record::LogsFollowed);
     sim.began(0);
     sim.run(3000);
     sim
@@ -46,7 +45,7 @@ fn within_waits_for_the_logs_after_its_deadline() {
         let mut sim = started(Window::Within(Ms(1000)));
         assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
         if line {
-            log_line(&mut sim, 1, "broken", "the state is broken");
+            (0..4).for_each(|i| log_line(&mut sim, i, "broken", "the state is broken"));
         }
         read(&mut sim, Some(0), gap);
         sim.ended(0);
@@ -77,4 +76,24 @@ fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
         written,
     });
     assert!(matches!(sim.expect(log, 2000), StepOutcome::Failed(_)));
+}
+
+#[test]
+fn every_node_must_log_the_line_unless_one_is_enough() {
+    for (any_node, verdict) in [(false, Verdict::ExpectationFailed), (true, Verdict::Passed)] {
+        let mut plan = plan(4);
+        plan.step(
+            None,
+            Action::Expect(Expect {
+                condition: Condition::Log(LogPattern::Contains("ready".to_owned())),
+                nodes: None,
+                window: Window::Within(Ms(1000)),
+                any_node,
+            }),
+        );
+        let mut sim = Sim::up(&plan);
+        log_line(&mut sim, 1, "ready", "ready");
+        sim.expect(0, 1200);
+        assert_eq!(sim.finish().verdict, verdict);
+    }
 }

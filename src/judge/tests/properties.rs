@@ -208,7 +208,7 @@ proptest! {
             let found = judge.feed(record);
             // Growth findings depend on a cut, which may turn out to be ineffective.
             let firm = |code: &str| ["safety/fork", "safety/hash-change", "safety/height-regression"].contains(&code);
-            proved |= found.iter().any(|finding| firm(&finding.code));
+            proved |= found.iter().any(|finding| firm(finding.code.as_str()));
         }
         if proved {
             prop_assert_eq!(judge.report().verdict, Verdict::SafetyViolated);
@@ -351,7 +351,6 @@ proptest! {
             drop(judge.feed(&stamped));
             prop_assert!(judge.next_due().is_none_or(|due| due > stamped.at));
             (0..plan.steps.len()).for_each(|step| drop(judge.step_outcome(step)));
-            drop(judge.describe_unsettled());
         }
         judge.feed(&TimedRecord { at: Ms(0), record: Record::End });
         drop(judge.report());

@@ -53,6 +53,7 @@ fn poll(sim: &mut Sim, read: impl Fn(u64, usize) -> Reading) {
                 step: 0,
                 node: format!("validator-{i}"),
                 reading: read(round, i),
+                took: Ms(0),
             });
         }
     }
@@ -61,8 +62,18 @@ fn poll(sim: &mut Sim, read: impl Fn(u64, usize) -> Reading) {
 /// Returns the code and the node of the run's first finding, or `passed`.
 fn conclude(mut sim: Sim) -> String {
     sim.ended(0);
+    // The nodes keep their last values after the last step.
+    sim.push(Record::Phase(Phase::Settling));
+    let readings = sim
+        .records
+        .iter()
+        .rev()
+        .filter(|timed| matches!(timed.record, Record::Reading { .. }));
+    for timed in Vec::from_iter(readings.take(4).cloned()) {
+        sim.push(timed.record);
+    }
     match sim.finish().findings.first() {
-        Some(Finding { code, node, .. }) => Vec::from_iter(node.iter().cloned().chain([code.clone()])).join(" "),
+        Some(Finding { code, node, .. }) => Vec::from_iter(node.iter().cloned().chain([code.to_string()])).join(" "),
         None => "passed".to_owned(),
     }
 }
@@ -80,7 +91,7 @@ fn three_peers() -> Condition {
 #[test]
 fn one_node_decides_each_window() {
     const FAILED: &str = "validator-2 expect/metric";
-    const UNOBSERVED: &str = "evidence/not-evaluated";
+    const UNOBSERVED: &str = "validator-2 evidence/not-evaluated";
     const LOST: &str = "validator-2 infra/port-forward";
     for (reading, expected, expected_never) in [
         (value(3), "passed", FAILED),
@@ -106,7 +117,7 @@ fn a_step_without_readings_is_inconclusive() {
     for window in [Window::Now, WITHIN, FOR, Window::Never] {
         let mut sim = start(three_peers(), window);
         sim.run(10_000);
-        assert_eq!(conclude(sim), "evidence/not-evaluated", "{window:?}");
+        assert_eq!(conclude(sim), "validator-0 evidence/not-evaluated", "{window:?}");
     }
 }
 
@@ -120,7 +131,7 @@ fn a_value_must_arrive_before_the_deadline() {
 #[test]
 fn for_and_never_tolerate_only_short_gaps() {
     for (window, level) in [(FOR, 3), (Window::Never, 0)] {
-        for (gap, expected) in [(2..4, "passed"), (2..12, "evidence/not-evaluated")] {
+        for (gap, expected) in [(2..4, "passed"), (2..12, "validator-0 evidence/not-evaluated")] {
             let read = |round: u64, _| match gap.contains(&round) {
                 true => failed(RpcFailure::Refused),
                 false => value(level),
@@ -168,7 +179,10 @@ fn same_blames_the_minority_and_needs_a_value_from_every_node() {
         );
     }
     let silent = failed(RpcFailure::Timeout);
-    assert_eq!(run([value(1), value(1), value(1), silent]), "evidence/not-evaluated");
+    assert_eq!(
+        run([value(1), value(1), value(1), silent]),
+        "validator-3 evidence/not-evaluated"
+    );
 }
 
 #[test]

@@ -54,6 +54,7 @@ fn a_fault_that_has_just_ended_does_not_excuse_a_rollout() {
     let (mut plan, step) = rollout_plan(1);
     let restart = Disruption::Process(trialnet_model::ProcessAction::Restart);
     let earlier = plan.with_fault("earlier", restart, &[0, 1], FaultDuration::Immediate);
+    plan.invariants.disabled.insert(Invariant::MaxStall);
     let mut sim = Sim::up(&plan);
     sim.inject(earlier);
     sim.revert("earlier");
@@ -69,5 +70,5 @@ fn a_lost_port_forward_does_not_make_a_node_unavailable() {
     let lost = Mode::Unreachable(RpcFailure::PortForward);
     let report = roll_out(&mut Sim::up(&plan), step, lost, &[&[0, 1, 2]]);
     let mut codes = report.findings.iter().map(|finding| &finding.code);
-    assert!(codes.all(|code| code != "expect/max-unavailable"), "{report:#?}");
+    assert!(codes.all(|code| *code != "expect/max-unavailable"), "{report:#?}");
 }

@@ -75,3 +75,16 @@ fn a_fault_on_a_service_excuses_only_the_nodes_that_require_it() {
         assert!(report.faults[0].recovery_ms.is_some(), "{:#?}", report.faults);
     }
 }
+
+#[test]
+fn the_exit_of_a_service_does_not_hide_a_halt() {
+    for (live, verdict) in [(true, Verdict::Infrastructure), (false, Verdict::LivenessFailed)] {
+        let mut sim = up(&plan_with_service(&[]));
+        sim.live = live;
+        sim.exited(SERVICE, false);
+        assert!(!sim.judge.should_stop());
+        sim.run(if live { 1000 } else { 5000 });
+        assert!(sim.judge.should_stop());
+        assert_eq!(sim.tear_down().verdict, verdict);
+    }
+}

@@ -7,7 +7,13 @@ fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
     for _ in 0..seconds {
         sim.run(1000);
         for node in names(nodes) {
-            sim.push(Record::CpuWait { node, waited: Ms(800) });
+            sim.push(Record::CpuWait {
+                node,
+                wait: trialnet_model::record::CpuWait {
+                    waited: Ms(800),
+                    ..Default::default()
+                },
+            });
         }
     }
 }
@@ -22,9 +28,13 @@ fn a_stall_of_starved_nodes_is_inconclusive() {
     let finding = assert_only_finding(&report, "evidence/starved", Class::Inconclusive, None);
     // Simultaneous waits count once.
     assert!(
-        finding.observed.starts_with("nodes were starved of CPU for 2"),
-        "{}",
-        finding.observed
+        finding
+            .excuse
+            .as_ref()
+            .unwrap()
+            .cause
+            .starts_with("nodes were starved of CPU for 2"),
+        "{finding:?}"
     );
 }
 
@@ -71,7 +81,9 @@ fn a_height_that_starved_nodes_miss_is_inconclusive() {
     let step = plan.with_expect(Condition::Height(at_least(100)), None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.began(step);
-    starve(&mut sim, &[0], 3);
+    sim.live = false;
+    starve(&mut sim, &[0], 2);
+    sim.live = true;
     assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
 }
 

@@ -97,7 +97,7 @@ impl Sim {
     }
 
     fn pass_gate(&mut self, nodes: &[usize], rollback: bool) {
-        let height = self.judge.quorum_height();
+        let height = self.judge.view().quorum_height();
         for &i in nodes {
             self.upgrade_state(i, rollback, UpgradeState::Gated { height });
         }
@@ -122,7 +122,7 @@ impl Sim {
 
 /// Describes the gate's status for this goal height.
 fn gate(sim: &Sim, batch: &str, goal: u64) -> String {
-    match sim.judge.gate_status(batch, goal) {
+    match sim.judge.view().gate_status(batch, goal) {
         GateStatus::Passed(height) => format!("passed at {height}"),
         GateStatus::Exited(node) => format!("{node} ended"),
         GateStatus::Waiting(Some(node), _) => format!("waits for {node}"),
@@ -168,28 +168,31 @@ fn batches_pass_their_gates() {
     let plan = rolling(&[&[0], &[1, 2]]);
     let mut sim = Sim::up(&plan);
     sim.began(0);
-    assert!(sim.judge.are_free(&names(&[0, 1, 2, 3])));
+    assert!(sim.judge.view().are_free(&names(&[0, 1, 2, 3])));
     assert!(sim.report().mixed_versions.is_empty() && sim.report().versions.is_empty());
     sim.stop_batch("roll.1", &[0], false);
     assert_eq!(gate(&sim, "roll.1", 0), "validator-0 ended");
     assert_eq!(gate(&sim, "roll.2", 0), "waits for validator-1");
-    let gone = |sim: &Sim| ["validator-0", "validator-1"].map(|node| sim.judge.has_exited(node));
+    let gone = |sim: &Sim| ["validator-0", "validator-1"].map(|node| sim.judge.view().has_exited(node));
     assert_eq!(gone(&sim), [true, false]);
     sim.run(1000);
     sim.start_batch("roll.1", &[0], false);
     assert_eq!(gone(&sim), [false, false]);
     assert_eq!(gate(&sim, "roll.1", 0), "waits for validator-0");
     sim.run(600);
-    let q = sim.judge.quorum_height();
+    let q = sim.judge.view().quorum_height();
     assert_eq!(gate(&sim, "roll.1", q), format!("passed at {q}"));
     assert_eq!(gate(&sim, "roll.1", q + 1), "waits for growth");
     // Until the gate is passed, the upgrade explains any behavior of its node.
-    assert!(!sim.judge.are_free(&names(&[0])) && sim.judge.are_free(&names(&[1, 2, 3])));
-    assert_eq!(sim.judge.upgraded_count("roll"), 0);
+    assert!(!sim.judge.view().are_free(&names(&[0])) && sim.judge.view().are_free(&names(&[1, 2, 3])));
+    assert_eq!(sim.judge.view().upgraded_count("roll"), 0);
     sim.pass_gate(&[0], false);
-    assert!(sim.judge.are_free(&names(&[0])));
+    assert!(sim.judge.view().are_free(&names(&[0])));
     assert_eq!(
-        (sim.judge.upgraded_count("roll"), sim.judge.upgraded_count("other")),
+        (
+            sim.judge.view().upgraded_count("roll"),
+            sim.judge.view().upgraded_count("other")
+        ),
         (1, 0)
     );
     sim.stop_batch("roll.2", &[1, 2], false);
@@ -200,9 +203,9 @@ fn batches_pass_their_gates() {
     sim.run(800);
     sim.pass_gate(&[1], false);
     // The batch is not over before its last node has passed.
-    assert!(!sim.judge.are_free(&names(&[1])));
+    assert!(!sim.judge.view().are_free(&names(&[1])));
     sim.pass_gate(&[2], false);
-    assert!(sim.judge.are_free(&names(&[1, 2])));
+    assert!(sim.judge.view().are_free(&names(&[1, 2])));
     sim.ended(0);
     let report = sim.finish();
     assert_passed(&report);
@@ -249,7 +252,7 @@ fn a_failed_batch_is_rolled_back() {
             1,
             false,
             UpgradeState::Failed {
-                code: "upgrade/exited".to_owned(),
+                code: parse_code("upgrade/exited"),
                 expected: "it runs".to_owned(),
                 observed: "it ended".to_owned(),
             },
@@ -264,7 +267,7 @@ fn a_failed_batch_is_rolled_back() {
             (Some(0), "it ended: node exited with code 3")
         );
         // The failed batch no longer holds the node, so other faults may target it.
-        assert!(sim.judge.are_free(&names(&[1])));
+        assert!(sim.judge.view().are_free(&names(&[1])));
         if rollback {
             sim.stop_batch("roll.back.1", &[1], true);
             sim.run(400);
@@ -327,10 +330,14 @@ fn a_gate_waits_for_a_node_that_another_fault_holds_down() {
         sim.began(0);
         sim.stop_batch("roll.1", &[1], false);
         sim.start_batch("roll.1", &[1], false);
-        assert_eq!(sim.judge.are_free(&names(&[target])), target != 1);
+        assert_eq!(sim.judge.view().are_free(&names(&[target])), target != 1);
         sim.inject(other);
         let holds = kind != sample::ISOLATE;
-        assert_eq!(sim.judge.are_free(&names(&[2])), !(holds && target == 2), "{kind:?}");
+        assert_eq!(
+            sim.judge.view().are_free(&names(&[2])),
+            !(holds && target == 2),
+            "{kind:?}"
+        );
         if over {
             sim.revert("other");
         }
@@ -352,7 +359,7 @@ fn a_gate_applies_to_one_batch() {
         sim.start_batch("roll.1", &[0], false);
         if fails {
             let failed = UpgradeState::Failed {
-                code: "upgrade/behind".to_owned(),
+                code: parse_code("upgrade/gate"),
                 expected: "it catches up".to_owned(),
                 observed: "it did not".to_owned(),
             };
@@ -360,7 +367,7 @@ fn a_gate_applies_to_one_batch() {
         } else {
             sim.pass_gate(&[0], false);
         }
-        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.is_fault_over(id));
+        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.view().is_fault_over(id));
         assert_eq!(over, [true, false, false], "{fails}");
     }
 }
@@ -438,10 +445,13 @@ fn an_exit_at_the_halt_height_is_expected() {
         while sim.tip < height {
             sim.run(BLOCK);
         }
-        assert_eq!(sim.judge.check_configured_halt("validator-1", 12), HaltStatus::Waiting);
+        assert_eq!(
+            sim.judge.view().check_configured_halt("validator-1", 12),
+            HaltStatus::Waiting
+        );
         sim.exit_with(1, code);
         assert_eq!(
-            match sim.judge.check_configured_halt("validator-1", 12) {
+            match sim.judge.view().check_configured_halt("validator-1", 12) {
                 HaltStatus::Waiting => None,
                 status => Some(status == HaltStatus::Halted),
             },
@@ -456,13 +466,13 @@ fn an_exit_at_the_halt_height_is_expected() {
         if fits {
             // The step has not taken over the node yet. The node need not restart, and the chain need not make
             // progress.
-            assert!(sim.judge.are_free(&names(&[1])));
+            assert!(sim.judge.view().are_free(&names(&[1])));
             sim.live = false;
             sim.run(8000);
             assert_eq!(sim.codes(), [""; 0]);
             sim.fault("roll.1", FaultState::Planned);
             sim.fault("roll.1", FaultState::Injected);
-            assert!(!sim.judge.are_free(&names(&[1])));
+            assert!(!sim.judge.view().are_free(&names(&[1])));
         }
     }
 }
@@ -498,8 +508,15 @@ fn a_running_node_has_halted_once_it_logs_the_halt_height() {
             written: None,
         });
         sim.run(8000);
-        assert_eq!(sim.judge.check_configured_halt("validator-1", 12), status, "{line}");
-        assert_eq!(sim.judge.check_configured_halt("validator-2", 12), HaltStatus::Waiting);
+        assert_eq!(
+            sim.judge.view().check_configured_halt("validator-1", 12),
+            status,
+            "{line}"
+        );
+        assert_eq!(
+            sim.judge.view().check_configured_halt("validator-2", 12),
+            HaltStatus::Waiting
+        );
         assert_eq!(sim.codes(), codes, "{line}");
     }
 }
@@ -523,13 +540,16 @@ fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
                 tail: Vec::new(),
                 cause: Some(cause.to_owned()),
             };
-            assert_eq!(sim.judge.halted_at_start("validator-1"), None);
+            assert_eq!(sim.judge.view().halted_at_start("validator-1"), None);
             sim.node(1, event);
             let expected = (is_halt && generation > 1).then_some(12);
-            assert_eq!(sim.judge.halted_at_start("validator-1"), expected);
+            assert_eq!(sim.judge.view().halted_at_start("validator-1"), expected);
         }
-        for check in [Judge::check_configured_halt, Judge::check_plan_halt] {
-            assert_eq!(check(&sim.judge, "validator-1", 12) == HaltStatus::Halted, is_halt);
+        for check in [crate::View::check_configured_halt, crate::View::check_plan_halt] {
+            assert_eq!(
+                check(sim.judge.view(), "validator-1", 12) == HaltStatus::Halted,
+                is_halt
+            );
         }
         assert_eq!(sim.codes(), if is_halt { vec![] } else { vec!["liveness/exit"] });
     }
@@ -592,11 +612,11 @@ fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
         sim.inject(other);
         sim.exited(1, true);
         assert_eq!(
-            sim.judge.check_configured_halt("validator-1", 99) == HaltStatus::Waiting,
+            sim.judge.view().check_configured_halt("validator-1", 99) == HaltStatus::Waiting,
             waits
         );
         assert_eq!(
-            sim.judge.check_plan_halt("validator-1", 99) == HaltStatus::Waiting,
+            sim.judge.view().check_plan_halt("validator-1", 99) == HaltStatus::Waiting,
             waits
         );
     }
@@ -605,7 +625,7 @@ fn a_node_stopped_by_a_fault_may_still_reach_the_halt_height() {
 /// The chain stalls for two thirds of `max_stall` before a node is stopped, and as long again afterwards.
 #[test]
 fn a_stall_is_counted_through_the_batches() {
-    for (by_upgrade, codes) in [(true, vec!["liveness/stall"]), (false, vec![])] {
+    for by_upgrade in [true, false] {
         let mut plan = rolling(&[&[0]]);
         let other = plan.with_fault("other", sample::ISOLATE, &[0], FaultDuration::UntilHealed);
         let time = plan.invariants.max_stall.0 * 2 / 3;
@@ -617,7 +637,7 @@ fn a_stall_is_counted_through_the_batches() {
             false => sim.inject(other),
         }
         sim.run(time);
-        assert_eq!(sim.codes(), codes);
+        assert_eq!(sim.codes(), ["liveness/stall"]);
     }
 }
 
@@ -640,7 +660,7 @@ fn a_later_step_repairs_a_failed_batch() {
             0,
             false,
             UpgradeState::Failed {
-                code,
+                code: parse_code(&code),
                 expected,
                 observed,
             },
@@ -684,14 +704,14 @@ fn a_passed_plan_excuses_a_halt_at_its_height() {
         sim.run(4000);
         sim.mode[0] = Mode::Follows;
         sim.run(400);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), HaltStatus::Waiting);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-1", 7), HaltStatus::Waiting);
         sim.run(200);
         sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(1000);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 7), HaltStatus::Halted);
-        assert_eq!(sim.judge.check_plan_halt("validator-1", 8), HaltStatus::Waiting);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-1", 7), HaltStatus::Halted);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-1", 8), HaltStatus::Waiting);
         assert_eq!(
-            sim.judge.check_plan_halt("validator-2", 7),
+            sim.judge.view().check_plan_halt("validator-2", 7),
             HaltStatus::Waiting,
             "the node does not respond"
         );
@@ -730,16 +750,17 @@ fn voting_power_moves_with_the_key() {
     sim.began(0);
     sim.stop_batch("roll.1", &[3, 4], false);
     assert_eq!(
-        sim.judge.describe_validators(),
+        sim.judge.view().describe_validators(),
         "validator-0=10, validator-1=10, validator-2=10, validator-3=10"
     );
     sim.run(400);
     sim.start_batch("roll.1", &[3, 4], false);
     for height in [2, 9] {
         let now = "validator-0=10, validator-1=10, validator-2=10, validator-4=10";
-        assert_eq!(sim.judge.describe_validators(), now);
+        assert_eq!(sim.judge.view().describe_validators(), now);
         let set = sim
             .judge
+            .view()
             .validators_of("validator-0")
             .expect("the node has reported a set");
         assert_eq!(
@@ -786,6 +807,6 @@ fn only_unexpected_exits_are_counted() {
     sim.began(0);
     sim.stop_batch("roll.1", &[1], false);
     sim.exit_with(2, 1);
-    let counted = ["validator-1", "validator-2", "unknown"].map(|node| sim.judge.restarts(node));
+    let counted = ["validator-1", "validator-2", "unknown"].map(|node| sim.judge.view().restarts(node));
     assert_eq!(counted, [Some(0), Some(1), None]);
 }

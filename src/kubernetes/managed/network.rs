@@ -158,9 +158,9 @@ impl Node {
             return None;
         }
         let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
-        if let Ok(Some(waited)) = control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await {
+        if let Ok(Some(wait)) = control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await {
             let node = self.spec.name.clone();
-            pods.record(Record::CpuWait { node, waited });
+            pods.record(Record::CpuWait { node, wait });
         }
         (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
     }

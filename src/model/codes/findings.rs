@@ -1,472 +1,419 @@
 //! The codes of findings about the chain, the evidence and the run.
 
-/// The code, title and explanation of each finding.
-pub const CODES: &[(&str, &str, &str)] = &[
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Code, InfraCode};
+use crate::verdict::Class;
+
+/// Defines [`FindingCode`] and its table from entries of the form `Variant = "code", "title", "explanation";`.
+macro_rules! finding_codes {
+    ($($name:ident = $code:literal, $title:literal, $explanation:literal;)*) => {
+        /// The kind of a [`Finding`](crate::verdict::Finding). Serialized as its code, such as `safety/fork`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        pub enum FindingCode {
+            $(#[doc = $title] #[serde(rename = $code)] $name,)*
+            /// An infrastructure error.
+            #[serde(untagged)]
+            Infra(InfraCode),
+        }
+
+        impl FindingCode {
+            /// Every code except those of infrastructure errors.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// Returns the code that users see, such as `safety/fork`.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$name => $code,)*
+                    Self::Infra(code) => code.as_str(),
+                }
+            }
+        }
+
+        /// The code, title and explanation of each finding.
+        pub const CODES: &[Code] = &[$(($code, $title, $explanation),)*];
+    };
+}
+
+impl FindingCode {
+    /// Returns the class of a finding with this code that has no excuse.
+    #[must_use]
+    pub fn class(self) -> Class {
+        match self {
+            Self::Infra(_) => Class::Infrastructure,
+            Self::RunInterrupted | Self::RunIncomplete => Class::Interrupted,
+            Self::ExpectProgress | Self::ExpectRecovery => Class::LivenessFailed,
+            _ => match self.family() {
+                "safety" => Class::SafetyViolated,
+                "liveness" => Class::LivenessFailed,
+                "evidence" => Class::Inconclusive,
+                _ => Class::ExpectationFailed,
+            },
+        }
+    }
+
+    /// Returns the part of the code before the slash, such as `safety`.
+    #[must_use]
+    pub fn family(self) -> &'static str {
+        self.as_str().split('/').next().unwrap_or_default()
+    }
+}
+
+impl From<InfraCode> for FindingCode {
+    fn from(code: InfraCode) -> Self {
+        Self::Infra(code)
+    }
+}
+
+impl PartialEq<&str> for FindingCode {
+    fn eq(&self, code: &&str) -> bool {
+        self.as_str() == *code
+    }
+}
+
+impl fmt::Display for FindingCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+finding_codes! {
     // Safety.
-    (
-        "safety/fork",
+    SafetyFork = "safety/fork",
         "two nodes reported different blocks at the same height",
         "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
          finding names a node in the smaller group and shows both headers. On a BFT chain, a fork requires more than a \
          third of the voting power to be faulty, or a node that reports a block it did not commit. On Clique, a \
          height is compared once it has enough confirmations (half of the sealers plus one); with proof of stake, once \
-         it is finalized. Newer blocks may differ.",
-    ),
-    (
-        "safety/app-state",
+         it is finalized. Newer blocks may differ.";
+    SafetyAppState = "safety/app-state",
         "two nodes have different application states at the same height",
         "The same blocks produced different states: the application is not deterministic, a node runs a different \
-         version of it, or a node's data is corrupted. The finding names a node in the smaller group.",
-    ),
-    (
-        "safety/hash-change",
+         version of it, or a node's data is corrupted. The finding names a node in the smaller group.";
+    SafetyHashChange = "safety/hash-change",
         "a node changed the hash that it reports for a height",
         "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
-         stake, this is a reorganization of final blocks.",
-    ),
-    (
-        "safety/height-regression",
+         stake, this is a reorganization of final blocks.";
+    SafetyHeightRegression = "safety/height-regression",
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
          snapshot or a rollback. On Clique, the height may decrease by less than the finality depth. With \
-         proof of stake (`gasper`), any decrease is allowed.",
-    ),
-    (
-        "safety/parent-link",
+         proof of stake (`gasper`), any decrease is allowed.";
+    SafetyParentLink = "safety/parent-link",
         "a block's parent hash does not match the previous block",
         "The parent hash in a node's header for height h+1 differs from the hash that the same node reported for \
-         height h.",
-    ),
-    (
-        "safety/minority-growth",
+         height h.";
+    SafetyMinorityGrowth = "safety/minority-growth",
         "a side without a quorum committed blocks",
         "While a verified fault cut this side off from the rest, the side committed more blocks than could have been \
          in flight, counted from the highest height that any node had at the cut. If the fault later turns out to be \
          ineffective, this counts as an infrastructure error. With proof of stake (`gasper`), only finalized blocks \
-         count.",
-    ),
-    (
-        "safety/grew-without-quorum",
+         count.";
+    SafetyGrewWithoutQuorum = "safety/grew-without-quorum",
         "the chain grew although no side had a quorum",
         "Under the active, verified faults, no group of connected nodes held a quorum. The chain still committed more \
          blocks than could have been in flight, counted from the highest height that any node had when the quorum was \
-         lost.",
-    ),
-    (
-        "safety/tx-lost",
+         lost.";
+    SafetyTxLost = "safety/tx-lost",
         "a committed transaction was lost",
-        "A node that reported the transaction as committed no longer has it, and no step removed the node's data.",
-    ),
-    (
-        "safety/double-sign",
+        "A node that reported the transaction as committed no longer has it, and no step removed the node's data.";
+    SafetyDoubleSign = "safety/double-sign",
         "a validator signed conflicting votes",
         "A block holds evidence of a double sign, although no step gave the validator a twin, reset or corrupted its \
          signing state, or force-deleted its pod. Typical causes are a signing state that is not synced to disk, and \
-         two nodes that are configured with the same key.",
-    ),
+         two nodes that are configured with the same key.";
     // Liveness.
-    (
-        "liveness/stall",
+    LivenessStall = "liveness/stall",
         "the chain stalled",
         "The faults left enough validators online and connected for the chain to make progress, but more than \
-         `max_stall` passed without a new block on a quorum of nodes. The timer restarts whenever the active faults \
-         change, except for the restarts of an upgrade that keeps a quorum online. A stall of more than three times \
-         `max_stall` fails however often the faults change.",
-    ),
-    (
-        "liveness/finality",
+         `max_stall` passed without a new block on a quorum of nodes. The timer runs from the last block, or from the \
+         moment that a quorum is back.";
+    LivenessFinality = "liveness/finality",
         "the chain stopped finalizing",
         "The faults left more than two thirds of the stake online and connected, but no node finalized a new block for \
          longer than `max_finality_stall`. If blocks are still built, the validators' votes are missing or late: check \
-         the validator clients' logs, and whether the host has enough CPU for the slot time.",
-    ),
-    (
-        "liveness/lag",
+         the validator clients' logs, and whether the host has enough CPU for the slot time.";
+    LivenessLag = "liveness/lag",
         "a node is too far behind",
         "The node was more than `max_lag` blocks behind the height that a quorum has reached in three consecutive \
-         polls, and no declared fault explains it.",
-    ),
-    (
-        "liveness/unreachable",
+         polls, and no declared fault explains it.";
+    LivenessUnreachable = "liveness/unreachable",
         "a node is unreachable, or its responses are invalid",
         "For more than three seconds, the node's RPC endpoint refused or dropped connections, or returned invalid \
-         responses. No declared fault explains it.",
-    ),
-    (
-        "liveness/hang",
+         responses. No declared fault explains it.";
+    LivenessHang = "liveness/hang",
         "a node accepts requests but does not respond",
         "For more than three seconds, the node's RPC endpoint accepted connections but requests timed out. No \
-         declared fault explains it.",
-    ),
-    (
-        "liveness/invalid-response",
+         declared fault explains it.";
+    LivenessInvalidResponse = "liveness/invalid-response",
         "a node reports an impossible validator set",
         "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
          declared fault explains it. Such a set could never commit a block, so the judge ignores it and keeps the \
-         previous voting powers.",
-    ),
-    (
-        "liveness/exit",
+         previous voting powers.";
+    LivenessExit = "liveness/exit",
         "a process exited unexpectedly",
         "No step caused the exit. The finding has the exit code or signal, and the log line that states the cause (or \
-         else the last lines). The full log is in the run directory.",
-    ),
-    (
-        "liveness/restart",
+         else the last lines). The full log is in the run directory.";
+    LivenessRestart = "liveness/restart",
         "a process restarted unexpectedly",
-        "No step caused the restart. Look for an earlier exit, and check what supervises the process.",
-    ),
-    (
-        "liveness/not-recovered",
+        "No step caused the restart. Look for an earlier exit, and check what supervises the process.";
+    LivenessShutdown = "liveness/shutdown",
+        "a node failed while it shut down",
+        "After SIGTERM, from a step or at the end of the run, a process crashed or exited with a code that reports an \
+         error, such as 66 from Go's race detector. The codes 0 and 143 are clean. Read the end of the node's log. If \
+         the binary always exits with this code, add it to `clean_exit_codes` in the chain definition, or disable the \
+         invariant `clean-shutdown`.";
+    LivenessFatalError = "liveness/fatal-error",
+        "a node logged a fatal error before a deadline was missed",
+        "A line in the node's log matches one of the chain's fatal patterns, such as `CONSENSUS FAILURE`, and the node \
+         has made no progress since. The other findings show the consequences.";
+    LivenessNotRecovered = "liveness/not-recovered",
         "a node did not catch up in time",
         "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \
-         height that any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for \
-         three polls. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A node that \
-         exited unexpectedly is reported as `liveness/exit` instead. With proof of stake (`gasper`), every node must \
-         also finalize the blocks that were built during the steps.",
-    ),
+         height that any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has \
+         reached, for three polls. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A \
+         node that exited unexpectedly is reported as `liveness/exit` instead. The blocks of the steps must also \
+         become final on every node. If the chain shows its signers, a validator must sign a new block after a fault. \
+         A node that is started and never responds also has this code.";
     // Upgrades.
-    (
-        "upgrade/exited",
+    UpgradeExited = "upgrade/exited",
         "an upgraded node exited",
         "The node was started with the new version on its existing data, and exited before its health check. The \
          finding has the exit status and the logged cause; the full log is in the run directory. Usually the new \
          version cannot read the old version's data, or rejects its configuration. After a Cosmos SDK upgrade plan, \
-         check that `binary` is the new release, and that `plan` is the name of its upgrade handler.",
-    ),
-    (
-        "upgrade/unreachable",
+         check that `binary` is the new release, and that `plan` is the name of its upgrade handler.";
+    UpgradeUnreachable = "upgrade/unreachable",
         "an upgraded node does not respond",
         "The node was started with the new version and is running, but did not respond over RPC within \
          `timeouts.start`. A Cosmos SDK node responds only after its state migration, so raise that timeout if the \
-         state is large.",
-    ),
-    (
-        "upgrade/version",
+         state is large.";
+    UpgradeVersion = "upgrade/version",
         "an upgraded node reports an unexpected version",
         "The version reported over RPC does not match the version's `reported_version` value or `expect_version`. \
-         Either the wrong binary is running, or the binary carries the number of another release.",
-    ),
-    (
-        "upgrade/genesis",
+         Either the wrong binary is running, or the binary carries the number of another release.";
+    UpgradeGenesis = "upgrade/genesis",
         "an upgraded node does not use its new genesis",
         "The upgrade changed the genesis, for example a hard fork's height, but over RPC the node reports a different \
-         value or none. The binary kept the value stored in its data, or an argument overrides the file.",
-    ),
-    (
-        "upgrade/halt",
+         value or none. The binary kept the value stored in its data, or an argument overrides the file.";
+    UpgradeHalt = "upgrade/halt",
         "a node did not halt at the upgrade height",
         "With `strategy = \"at-height\"`, each node is configured to halt at a given height: it must exit with code 0, \
          or log that it has halted there. This node did neither, exited for another reason, or passed that height. \
-         With a `plan`, the node must halt at exactly that height while its RPC endpoint responds.",
-    ),
-    (
-        "upgrade/plan",
+         With a `plan`, the node must halt at exactly that height while its RPC endpoint responds.";
+    UpgradePlan = "upgrade/plan",
         "the upgrade proposal did not pass",
         "With `plan`, the step submits an upgrade proposal to the chain's governance and votes for it with every \
          validator. No block included the proposal or a vote, the proposal was rejected or not decided in time, or the \
-         chain reached the upgrade height before it passed. In the last case, set a greater `height`.",
-    ),
-    (
-        "upgrade/gate",
+         chain reached the upgrade height before it passed. In the last case, set a greater `height`.";
+    UpgradeGate = "upgrade/gate",
         "an upgraded node or the chain does not make progress",
         "The batch failed its health check (`gate`). The upgraded nodes must exceed the highest height that any node \
          had when they first responded after the upgrade, and the quorum height must grow by `gate.blocks` within \
-         `gate.within`. If the finding names a node, that node has not caught up; otherwise the chain did not grow.",
-    ),
-    (
-        "upgrade/rollback-failed",
+         `gate.within`. If the finding names a node, that node has not caught up; otherwise the chain did not grow.";
+    UpgradeRollbackFailed = "upgrade/rollback-failed",
         "a node could not be rolled back to its previous version",
         "The upgrade failed, and so did the rollback: the old version did not start on the data written by the new \
          one, did not respond, reported the wrong version, or did not catch up. No further nodes are rolled back, \
-         because stopping them could cost the network its quorum.",
-    ),
+         because stopping them could cost the network its quorum.";
     // Expectations.
-    (
-        "expect/command",
+    ExpectCommand = "expect/command",
         "the command of a `run` step did not exit as expected",
         "The finding has the line that states the cause. The output of the command's last execution is in \
-         `logs/step.N.out` in the run directory, where N is the step's number.",
-    ),
-    (
-        "expect/resource",
+         `logs/step.N.out` in the run directory, where N is the step's number.";
+    ExpectResource = "expect/resource",
         "a field of a Kubernetes object did not have the expected value",
-        "The finding has the last value that trialnet read. A missing object or field fails every window, including \
-         `never`.",
-    ),
-    (
-        "expect/rollout",
+        "The finding has the last value that trialnet read. A missing object or field meets no condition, and leaves \
+         `never` inconclusive.";
+    ExpectRollout = "expect/rollout",
         "pods were not replaced, added or removed as a step declared",
         "After an `apply` or `patch` step with `rollout` or `replicas`, the pods did not reach the declared state in \
          time. The finding names the first node that had not. Check that the change affects the pods, and that \
-         `within` leaves time for all of them. `events.jsonl` in the run directory shows what the controller did.",
-    ),
-    (
-        "expect/max-unavailable",
+         `within` leaves time for all of them. `events.jsonl` in the run directory shows what the controller did.";
+    ExpectMaxUnavailable = "expect/max-unavailable",
         "a rollout made too many nodes unavailable",
         "More nodes than `rollout.max_unavailable` failed their RPC polls at the same time, for at least a second. \
-         Check the workload's update strategy, and that its readiness probe passes only when the node serves RPC.",
-    ),
-    (
-        "expect/not-blocked",
+         Check the workload's update strategy, and that its readiness probe passes only when the node serves RPC.";
+    ExpectNotBlocked = "expect/not-blocked",
         "the disruption budget did not block an eviction",
         "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \
          preserve the quorum. The API server evicted the pod anyway. Check the budget's `minAvailable` and how many \
-         pods it counts as healthy.",
-    ),
-    (
-        "expect/height",
+         pods it counts as healthy.";
+    ExpectHeight = "expect/height",
         "the height is not as expected",
         "Without `nodes`, the height that a quorum has reached is checked. With `nodes`, the height of each listed \
-         node is checked.",
-    ),
-    (
-        "expect/progress",
+         node is checked.";
+    ExpectProgress = "expect/progress",
         "the chain did not make the expected progress",
         "The height that a quorum of nodes has reached did not grow by the requested number of blocks. This counts as \
          a liveness failure. A step that starts under a fault counts only the blocks committed while that fault is \
-         active.",
-    ),
-    (
-        "expect/finality",
+         active.";
+    ExpectFinality = "expect/finality",
         "finality did not advance, or did not stall",
         "Only blocks above the highest head at the start of the step count, because votes that were cast before can \
          still finalize older ones. With `advances`, every checked node must finalize such blocks in time, and before \
-         the active faults end. With `stalls`, none may.",
-    ),
-    (
-        "expect/halt",
+         the active faults end. With `stalls`, none may.";
+    ExpectHalt = "expect/halt",
         "the chain grew although a halt was expected",
         "The fault is active, but a connected group of nodes still holds a quorum, so the growth is not a safety \
-         violation. The expectation does not match the fault.",
-    ),
-    (
-        "expect/recovery",
+         violation. The expectation does not match the fault.";
+    ExpectRecovery = "expect/recovery",
         "a fault's targets did not recover in time",
         "After the revert is verified, each target (for a partition, each node) must exceed the highest height that \
-         any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for three \
-         polls. If nothing reverts the fault, the timeout runs from the start of the step. A failed revert is reported \
-         as `infra/revert-failed` instead.",
-    ),
-    (
-        "expect/lag",
+         any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for \
+         three polls. If nothing reverts the fault, the timeout runs from the start of the step. A failed revert is \
+         reported as `infra/revert-failed` instead. If the chain shows its signers, a validator must also sign a new \
+         block.";
+    ExpectLag = "expect/lag",
         "a node's lag is not as expected",
-        "Lag is the number of blocks that a node is behind the height that a quorum has reached.",
-    ),
-    (
-        "expect/peers",
+        "Lag is the number of blocks that a node is behind the height that a quorum has reached.";
+    ExpectPeers = "expect/peers",
         "a node's peer count is not as expected",
-        "The peer count comes from the node's RPC endpoint.",
-    ),
-    (
-        "expect/version",
+        "The peer count comes from the node's RPC endpoint.";
+    ExpectVersion = "expect/version",
         "a node runs an unexpected version",
         "The version that the node reports over RPC is compared with the version name in `expect.version`, and with \
-         that version's `reported_version` value in `[versions]`.",
-    ),
-    (
-        "expect/validators",
+         that version's `reported_version` value in `[versions]`.";
+    ExpectValidators = "expect/validators",
         "the validator set is not as expected",
         "The validator set that each node reports is checked. A change takes effect a few blocks after its \
-         transaction.",
-    ),
-    (
-        "expect/log",
+         transaction.";
+    ExpectLog = "expect/log",
         "an expected log line is missing, or a forbidden one appeared",
         "The expectation searches the lines logged since the start of the last preceding step that is not an \
-         expectation. With `never = true`, it searches all lines of the run.",
-    ),
-    (
-        "expect/metric",
+         expectation. Every checked node must log the line, unless `any = true`. With `never = true`, it searches all \
+         lines of the run, including the shutdown.";
+    ExpectMetric = "expect/metric",
         "a Prometheus metric is missing or does not have the expected value",
         "The value is the sum of the series that have the name and the labels. A missing series is not zero and meets \
-         no condition; many programs export a series only after its first event. The HTML report plots the metric.",
-    ),
-    (
-        "expect/rpc",
+         no condition; many programs export a series only after its first event. The HTML report plots the metric.";
+    ExpectRpc = "expect/rpc",
         "a value in a node's response is missing or not as expected",
         "The message shows each node's last value, or quotes its response if that has nothing at `pointer`. With \
-         `same`, request a fixed height, because nodes commit a block at slightly different times.",
-    ),
-    (
-        "expect/restarts",
+         `same`, request a fixed height, because nodes commit a block at slightly different times.";
+    ExpectRestarts = "expect/restarts",
         "the number of exits and restarts is not as expected",
-        "Only exits and restarts that no step caused are counted, over the whole run.",
-    ),
-    (
-        "expect/tx",
+        "Only exits and restarts that no step caused are counted, over the whole run.";
+    ExpectTx = "expect/tx",
         "a transaction was not committed as expected",
         "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
-         fails in its block is reported even if no step expects it.",
-    ),
-    (
-        "expect/evidence",
+         fails in its block is reported even if no step expects it.";
+    ExpectEvidence = "expect/evidence",
         "the chain did not notice a double sign",
         "No block held evidence against the validator in time, or a Cosmos SDK chain did not tombstone it. A twin \
          double-signs only if it sees other proposals than its validator, so put the two on different sides of a \
-         partition, and heal it before this step.",
-    ),
-    (
-        "expect/balances",
+         partition, and heal it before this step.";
+    ExpectBalances = "expect/balances",
         "the balances do not add up",
         "At the same height, every checked node must report the same sum of all balances, and that sum must equal the \
          total supply. For the Cosmos SDK, that is the bank module's supply of the staking token; for geth, the \
          genesis allocation minus burned fees. The finding shows both values. If a node does not report in time, the \
-         expectation is not evaluated.",
-    ),
-    (
-        "expect/throughput",
+         expectation is not evaluated.";
+    ExpectThroughput = "expect/throughput",
         "the chain committed too few of a load's transactions per second",
         "The finding has the offered, accepted and committed rates, and says what limited them. Transactions for a \
-         node that is down are not sent to another one, so list only nodes without a fault in the load's `nodes`.",
-    ),
-    (
-        "expect/latency",
+         node that is down are not sent to another one, so list only nodes without a fault in the load's `nodes`.";
+    ExpectLatency = "expect/latency",
         "a load's transactions took too long to be committed",
         "Latency counts from the time at which a transaction was due until a quorum was observed to have its block, \
          so it includes up to one poll interval. Transactions that are still waiting at the end of the window count \
-         once they are older than the bound.",
-    ),
-    (
-        "expect/load",
+         once they are older than the bound.";
+    ExpectLoad = "expect/load",
         "no transaction of a load was accepted or committed",
         "Either the receiving nodes were down or rejected every transaction, or none of the tracked transactions \
          (each tracked for up to a minute) was committed successfully by the end of the run. The finding has the \
          counts. Partial acceptance or commitment is not a failure. Send the load to nodes without a fault, or check \
-         why they reject it.",
-    ),
+         why they reject it.";
     // Evidence.
-    (
-        "evidence/not-evaluated",
+    EvidenceNotEvaluated = "evidence/not-evaluated",
         "an expectation or a step was not fully evaluated",
-        "The observations needed to decide the step are missing, for no known reason. An expectation with `for` needs \
-         responses throughout its window. A run without this evidence cannot pass.",
-    ),
-    (
-        "evidence/fault-ended",
+        "The observations needed to decide a step, a recovery or a shutdown are missing. An expectation with `for` \
+         needs responses throughout its window. A run without this evidence cannot pass.";
+    EvidenceFaultEnded = "evidence/fault-ended",
         "a fault ended before the expectation that started under it was met",
         "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
          it must be met before that fault ends. Meeting it later would say nothing about the chain under the fault. To \
          test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the \
          expectation. To test the chain after the fault, put `expect.recovery` before the expectation. A `throughput` \
-         or `latency` expectation needs the fault to last for its whole window.",
-    ),
-    (
-        "evidence/coverage",
-        "not every height was compared between two nodes",
-        "A fork at a height that only one node reported would go undetected. Observe more nodes, or observe for \
-         longer. A single-node network is exempt.",
-    ),
-    (
-        "evidence/app-state",
-        "no application state was observed",
-        "The chain reached height 10 and at least two nodes responded, but none returned its application state, so \
-         diverging states would go undetected. Check in the nodes' logs why `/block_results` and `/abci_info` fail, or \
-         disable the `app-state` invariant.",
-    ),
-    (
-        "evidence/no-samples",
+         or `latency` expectation needs the fault to last for its whole window.";
+    EvidenceCoverage = "evidence/coverage",
+        "a node's blocks could not be read or compared",
+        "Every node must report the hash of each height of the run that it has not pruned, and share one of its last \
+         heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails.";
+    EvidenceAppState = "evidence/app-state",
+        "a node's application states could not be read or compared",
+        "A node did not report the state of a height that it has not pruned, or no other node reported the same \
+         heights, so diverging states would go undetected. Check in the nodes' logs why `/block_results` and \
+         `/abci_info` fail, or disable the `app-state` invariant.";
+    EvidenceNoSamples = "evidence/no-samples",
         "no node answered a status request",
-        "Trialnet never learned the height of any node, so the run cannot be judged.",
-    ),
-    (
-        "evidence/unreachable",
+        "Trialnet never learned the height of any node, so the run cannot be judged.";
+    EvidenceUnreachable = "evidence/unreachable",
         "a node was never observed",
-        "The node was started and no declared fault targeted it, but it never answered a status request.",
-    ),
-    (
-        "evidence/no-progress",
+        "The node was started and no declared fault targeted it, but it never answered a status request.";
+    EvidenceNoProgress = "evidence/no-progress",
         "no expectation was met and no block was committed",
-        "A run that demonstrates nothing does not pass. Add an expectation, or run long enough for some blocks.",
-    ),
-    (
-        "evidence/no-faults-injected",
+        "A run that demonstrates nothing does not pass. Add an expectation, or run long enough for some blocks.";
+    EvidenceNoFaultsInjected = "evidence/no-faults-injected",
         "no chaos fault was injected",
         "`[chaos]` generated a schedule, but every fault was skipped or never became due, so the run proves nothing. \
          `budget` limits how many nodes may be affected at once, and nodes that steps have targeted count against it \
-         until they catch up. Target fewer nodes in steps, raise `budget`, or make faults rarer and shorter.",
-    ),
-    (
-        "evidence/gap",
+         until they catch up. Target fewer nodes in steps, raise `budget`, or make faults rarer and shorter.";
+    EvidenceGap = "evidence/gap",
         "a node was not observed for some time",
         "The node was not polled for longer than `max_stall`, so a stall could have been missed. Usually trialnet was \
-         starved of CPU.",
-    ),
-    (
-        "evidence/starved",
+         starved of CPU.";
+    EvidenceStarved = "evidence/starved",
         "the nodes or trialnet were starved of CPU",
-        "A timeout expired, but for more than a fifth of that time nodes were waiting for a CPU, or trialnet's polls \
-         were late by that much. The expiry then proves nothing about the chain. Use fewer nodes, a longer \
-         `block_time`, a higher `cpu_limit`, or a host with more idle CPUs. In a cluster, a slow connection to the \
-         pods also delays polls.",
-    ),
-    (
-        "evidence/load-short",
+        "A timeout expired, but for more than a fifth of that time validators or the failing node were waiting for a \
+         CPU without spinning, or trialnet's polls were late by that much. The expiry then proves nothing about the \
+         chain. Use fewer nodes, a longer `block_time`, a higher `cpu_limit`, or a host with more idle CPUs. In a \
+         cluster, a slow connection to the pods also delays polls.";
+    EvidenceLoadShort = "evidence/load-short",
         "the nodes got a smaller load than the scenario offers",
         "Less than half of a load reached the nodes, trialnet or its port-forwards may have limited the rate that an \
          expectation checks, or a latency was measured on only a part of the load. The results therefore apply to a \
          smaller load than requested. The load table says what the limit was. Lower the rate, list only nodes without \
-         a fault in the load's `nodes`, or use a host with more CPUs.",
-    ),
-    (
-        "evidence/not-ready",
+         a fault in the load's `nodes`, or use a host with more CPUs.";
+    EvidenceNotReady = "evidence/not-ready",
         "the network was never ready",
-        "The network is ready when a quorum of nodes has committed a block and every auto-started node responds.",
-    ),
-    (
-        "evidence/fault-unverified",
+        "The network is ready when a quorum of nodes has committed a block and every auto-started node responds.";
+    EvidenceFaultUnverified = "evidence/fault-unverified",
         "a fault's effect was not verified",
-        "The run ended before a probe confirmed the effect.",
-    ),
-    (
-        "evidence/revert-unverified",
+        "The run ended before a probe confirmed the effect.";
+    EvidenceRevertUnverified = "evidence/revert-unverified",
         "a fault's revert was not verified",
-        "The run ended before a probe confirmed the revert.",
-    ),
+        "The run ended before a probe confirmed the revert.";
     // Membership.
-    (
-        "membership/not-in-force",
+    MembershipNotInForce = "membership/not-in-force",
         "a validator set change did not take effect",
         "A `validators` step ends when the validator set that most nodes report has the new voting power. The \
          application may not support such transactions (CometBFT's `persistent_kvstore` does), too few sealers may \
-         have voted, or the chain may have halted. The finding shows the observed set.",
-    ),
-    (
-        "membership/refused",
+         have voted, or the chain may have halted. The finding shows the observed set.";
+    MembershipRefused = "membership/refused",
         "no node accepted a validator set change",
         "Every node rejected the transaction or the vote that would have changed the validator set; the finding has \
          their responses. Trialnet also reports this code, without sending anything, if the key to remove is not a \
-         validator: that request would halt every CometBFT node.",
-    ),
+         validator: that request would halt every CometBFT node.";
     // The run.
-    (
-        "run/interrupted",
+    RunInterrupted = "run/interrupted",
         "the run was interrupted",
-        "A signal stopped trialnet. Findings up to that point remain valid.",
-    ),
-    (
-        "run/incomplete",
+        "A signal stopped trialnet. Findings up to that point remain valid.";
+    RunIncomplete = "run/incomplete",
         "the records end in the middle of the run",
-        "Trialnet was killed, or the file is incomplete. Findings up to that point remain valid.",
-    ),
-    (
-        "run/timeout",
+        "Trialnet was killed, or the file is incomplete. Findings up to that point remain valid.";
+    RunTimeout = "run/timeout",
         "the steps took longer than `timeouts.run`",
-        "Raise `timeouts.run`, or check the step that was running.",
-    ),
-    (
-        "run/when",
+        "Raise `timeouts.run`, or check the step that was running.";
+    RunWhen = "run/when",
         "a step's `when` condition timed out",
-        "The `when` condition was not met within its timeout, so the step did not start.",
-    ),
-    (
-        "run/join",
+        "The `when` condition was not met within its timeout, so the step did not start.";
+    RunJoin = "run/join",
         "a background step did not finish in time",
-        "The step that `join` names was still running when the timeout expired.",
-    ),
-    (
-        "expect/tx-refused",
+        "The step that `join` names was still running when the timeout expired.";
+    ExpectTxRefused = "expect/tx-refused",
         "a node rejected a transaction",
-        "The node that a `tx` step names did not accept the transaction. The finding has its response.",
-    ),
-];
+        "The node that a `tx` step names did not accept the transaction. The finding has its response.";
+}

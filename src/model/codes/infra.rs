@@ -58,7 +58,8 @@ infra_codes! {
     ServiceExited = "infra/service-exited", "a service exited",
         "A service's process exited or was restarted although no fault targets it. The finding has the exit code and \
          the log line that states the cause. A service is not part of the chain, so this is not a failure of the \
-         chain. For a command that is meant to end, use a `run` step.";
+         chain. For a command that is meant to end, use a `run` step. If the chain has halted too, the stall \
+         determines the verdict.";
     FaultNoEffect = "infra/fault-no-effect", "a fault did not have the requested effect",
         "No independent probe confirmed the effect in time, or the effect vanished before the revert. An active fault \
          is probed every ten seconds, shortly before its revert, and after a finding. A link fault also has no effect \
@@ -128,8 +129,8 @@ infra_codes! {
     RepeatLate = "infra/repeat-late", "a fault's next repetition was due before the previous one ended",
         "With `every` and `times`, a fault is injected at fixed times and may be at most five seconds late \
          (`timeouts.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.";
-    StartFailed = "infra/start-failed", "a node that a step started does not respond",
-        "Check the node's log in the run directory.";
+    StartFailed = "infra/start-failed", "a step could not start or reach a node or service",
+        "Check the node's log in the run directory. A node that runs but never responds is `liveness/not-recovered`.";
     SupervisorSetup = "infra/supervisor-setup", "the local supervisor could not be started",
         "The finding has the operating system's error. `trialnet doctor` checks the local supervisor's requirements.";
     Home = "infra/home", "a node's home directory could not be written or removed",
@@ -178,12 +179,12 @@ infra_codes! {
         "The finding has the scheduler's message. Request fewer nodes or resources, or use a larger cluster. \
          `trialnet doctor` shows the available capacity.";
     DiskFull = "infra/disk-full", "a file system ran out of space or inodes",
-        "The file system of the run directory or of a node's data is full, and no `disk_fill` step filled it. \
-         Liveness and expectation failures from then on are not attributed to the chain. Free some space, or choose \
-         another --run-dir; on Kubernetes, raise `storage`.";
-    OutOfFileDescriptors = "infra/out-of-file-descriptors", "trialnet or a node reached its limit of open files",
-        "Liveness and expectation failures from then on are not attributed to the chain. Raise the limit with `ulimit \
-         -n`. If a node also reaches the higher limit, it probably leaks file descriptors.";
+        "The file system of the run directory or of a node's data is full, and no `disk_fill` step filled it. Missed \
+         deadlines, exits and failed commands from then on are not attributed to the chain. Free some space, or \
+         choose another --run-dir; on Kubernetes, raise `storage`.";
+    OutOfFileDescriptors = "infra/out-of-file-descriptors", "trialnet or the host reached its limit of open files",
+        "Missed deadlines, exits and failed commands from then on are not attributed to the chain. Raise the limit \
+         with `ulimit -n`. A node that fails at its own limit is a failure of the chain.";
     OutOfMemory = "infra/out-of-memory", "a node ran out of memory",
         "The host has no more memory, or a container reached its `memory_limit` while a fault such as `stress` used \
          a part of it. Run fewer nodes, reduce the fault's `memory`, or raise `memory_limit` in the group's \
@@ -235,8 +236,9 @@ infra_codes! {
          `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.";
     AgentTimeout = "infra/agent-timeout", "a node agent is not running or does not respond",
         "Faults that drop packets, and all faults on attached pods except pod removal, need a privileged trialnet pod \
-         in the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that pod's \
-         status. The agent's packet rules expire in the kernel unless it renews them.";
+         in the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that \
+         pod's status. The agent's packet rules expire in the kernel unless it renews them. This code is also \
+         reported if neither a node nor its supervisor responds for a minute.";
     Prober = "infra/prober", "the probe process failed",
         "To verify faults, trialnet starts a probe process in the node's container. That process could not be started \
          or exited early. Look for an OOM kill or a process limit.";

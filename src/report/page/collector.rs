@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use trialnet_judge::Judge;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Phase, Record, TimedRecord, UpgradeState};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Role, Targets, codes};
@@ -38,7 +39,7 @@ const NETWORK_LOG_LINES: usize = 5;
 /// Number of nodes whose logs are excerpted for a finding about the whole network.
 const NETWORK_LOG_NODES: usize = 4;
 /// The code of the finding that says that a run did not finish. Every run in progress has this finding.
-const INCOMPLETE_CODE: &str = "run/incomplete";
+const INCOMPLETE_CODE: FindingCode = FindingCode::RunIncomplete;
 
 /// The data that the HTML report's script draws. Times are in milliseconds from when the network became ready, or from
 /// the start of the run if the network never became ready.
@@ -217,7 +218,7 @@ impl Collector {
                 match phase {
                     Phase::Settling => timeline.settling = Some(at),
                     Phase::TearingDown => timeline.teardown = Some(at),
-                    Phase::Preparing | Phase::Starting | Phase::Running => {}
+                    Phase::Preparing | Phase::Starting | Phase::Running | Phase::Auditing => {}
                 }
             }
             Record::Load { id, counts } => timeline.load.push(LoadPoint {
@@ -248,7 +249,7 @@ impl Collector {
             }
             _ => {}
         }
-        let height = self.judge.quorum_height();
+        let height = self.judge.view().quorum_height();
         if height > self.timeline.quorum.last().map_or(0, |(_, last)| *last) {
             self.timeline.mark_observed(at);
             self.timeline.quorum.push((at, height));
@@ -264,7 +265,7 @@ impl Collector {
     /// Records the voting power that `node` reports for itself. If `for_network`, also records the validator set that
     /// `node` reports as the network's, unless a set for a greater height is already known.
     fn add_validators(&mut self, at: i64, node: &str, for_network: bool) {
-        let Some((height, powers)) = self.judge.validators_of(node) else {
+        let Some((height, powers)) = self.judge.view().validators_of(node) else {
             return;
         };
         if let Some(track) = self.tracks.get_mut(node) {
@@ -282,6 +283,7 @@ impl Collector {
     fn unchanged_until(&self) -> i64 {
         let confirmed = self
             .judge
+            .view()
             .stall_confirmed_until()
             .filter(|_| self.timeline.teardown.is_none());
         confirmed.map_or(0, ms).max(self.timeline.observed_until)
@@ -331,7 +333,7 @@ impl Collector {
             return logs::around(run_dir, node, wall, NODE_LOG_LINES);
         }
         let mut nodes: Vec<&Node> = self.plan.network.nodes.iter().collect();
-        nodes.sort_by_key(|node| (node.role != Role::Validator, self.judge.height(&node.name)));
+        nodes.sort_by_key(|node| (node.role != Role::Validator, self.judge.view().height(&node.name)));
         let nodes = nodes.into_iter().take(NETWORK_LOG_NODES);
         nodes
             .flat_map(|node| logs::around(run_dir, &node.name, wall, NETWORK_LOG_LINES))
@@ -372,7 +374,8 @@ impl Collector {
             let moment = wall + finding.since_ms.clamp(-MAX_TIME, MAX_TIME);
             self.logs(run_dir, finding.node.as_deref(), moment)
         });
-        let titles = (report.findings.iter()).filter_map(|one| Some((one.code.clone(), codes::find(&one.code)?.1)));
+        let titles =
+            (report.findings.iter()).filter_map(|one| Some((one.code.to_string(), codes::find(one.code.as_str())?.1)));
         let block_stride = timeline.quorum.len().div_ceil(MAX_BLOCKS).next_power_of_two();
         let blocks = timeline.height_increases().step_by(block_stride);
         let node_data = |node: &Node| self.tracks[&node.name].data(node, zero, width);

@@ -182,6 +182,12 @@ function blocks() {
     left ? h("p", { class: "soft" }, `Not shown: ${count(left, "later fault")}.`) : null);
 }
 
+function checks() {
+  const rows = report.checks.filter((check) => check.step === undefined).flatMap((check) => check.obligations.map(({ state, nodes, reason }) =>
+    [check.name, state, nodes.length ? formatNames(nodes) : "the network", reason ?? check.extent ?? "–"]));
+  return rows.length && data.progress !== "live" ? section("checks", "Checks", table(["check", "state", "nodes", "evidence"], rows, [])) : null;
+}
+
 function foot() {
   const timings = Object.entries(report.timings).map(([name, ms]) => `${name} ${formatDuration(ms)}`).join(" · ");
   const delays = data.poll_delays.length ? `Polling was delayed ${count(data.poll_delays.length / 2, "time")}, by up to ${formatDuration(data.poll_delays.reduce((max, by, at) => at % 2 ? Math.max(max, by) : max, 0))}. ` : "";
@@ -221,6 +227,7 @@ function refresh() {
   updatePart("upgrades", perNetwork(upgradeTable));
   updatePart("blocks", perNetwork(blocks));
   updatePart("steps", perNetwork(stepTable));
+  updatePart("checks", perNetwork(checks));
   updatePart("nodes", perNetwork(nodeTable));
   updatePart("foot", perNetwork(foot));
   draw();
@@ -259,7 +266,7 @@ function follow() {
 setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
 document.getElementById("head").append(part("head"), part("active-faults"));
-document.getElementById("main").append(figure(), part("findings"), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"),
+document.getElementById("main").append(figure(), part("findings"), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
   section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), part("foot"));
 width = chart.clientWidth || width;
 refresh();

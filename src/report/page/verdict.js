@@ -107,6 +107,8 @@ function findings() {
     const rows = [
       // An infrastructure error has no expected state, only a message.
       finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
+      finding.excuse && ["excuse", `${finding.excuse.cause}, so ${finding.excuse.code} is not blamed on the chain`],
+      ...(finding.diagnosis ?? []).map((line, at) => [at ? "" : "state", line]),
       ["since", `${formatTime(finding.since_ms)} after ready`],
       ["faults", finding.faults.length ? finding.faults.join(", ") : "none"],
       finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps.find((step) => step.index === finding.step)?.title ?? ""}`],

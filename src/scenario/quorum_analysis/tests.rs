@@ -65,6 +65,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             max_lag: 5,
             max_finality_stall: None,
             disabled: BTreeSet::new(),
+            continue_on_failure: false,
         },
         steps: Vec::new(),
         outcome: None,
@@ -242,6 +243,7 @@ impl PlanBuilder {
             condition,
             nodes: None,
             window,
+            any_node: false,
         }))
     }
 

@@ -73,6 +73,8 @@ tables! {
         slots_per_epoch: u64,
         /// Texts that mark a fatal error in a node's log. Findings quote such lines, and an upgrade fails on one.
         fatal_log_patterns: Vec<At<String>>,
+        /// Exit codes that do not report an error when a node is stopped with SIGTERM, besides 0 and 143.
+        clean_exit_codes: Vec<At<u64>>,
         /// A built-in client, which provides the data that has no query.
         client: BuiltinClient,
         /// The queries with which trialnet reads a node.

@@ -152,9 +152,11 @@ tables! {
         matches: String,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
+        /// If true, one of the nodes is enough for `within`. By default, each of them must log the line.
+        any: bool,
         /// The line must appear within this time.
         within: Ms,
-        /// If true, the line must not appear from this step to the end of the run.
+        /// If true, the line must not appear anywhere in the logs, including the shutdown of the nodes.
         never: bool,
     }
 

@@ -112,6 +112,7 @@ impl Checker<'_> {
             // queries.
             queries: BuiltinClient::Cometbft.into(),
             fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
+            clean_exit_codes: raw::values(keys.clean_exit_codes.as_ref()),
         }
     }
 

@@ -134,6 +134,7 @@ impl Checker<'_> {
             condition: condition?,
             nodes: nodes.map(|nodes| self.names(&nodes)),
             window: window?,
+            any_node: false,
         })
     }
 
@@ -144,6 +145,7 @@ impl Checker<'_> {
             condition: condition?,
             nodes: None,
             window,
+            any_node: false,
         })
     }
 
@@ -181,6 +183,7 @@ impl Checker<'_> {
             condition: Condition::Halt { of },
             nodes: None,
             window: Window::For(duration?),
+            any_node: false,
         })
     }
 
@@ -263,7 +266,10 @@ impl Checker<'_> {
                 (pattern.as_ref()).and_then(|pattern| self.check_regex(pattern).map(LogPattern::Matches))
             }
         };
-        self.on_nodes(ctx, pattern.map(Condition::Log), &log.nodes, &window)
+        let mut expect = self.on_nodes(ctx, pattern.map(Condition::Log), &log.nodes, &window)?;
+        // With `never`, a line on any node always counts.
+        expect.any_node = log.any.value() == Some(true) && expect.window != Window::Never;
+        Some(expect)
     }
 
     /// Checks that every node can report account balances.

@@ -107,5 +107,6 @@ const fn to_expect(of: String, goal: LoadGoal, time: Ms) -> Expect {
         condition: Condition::Load { of, goal },
         nodes: None,
         window: Window::For(time),
+        any_node: false,
     }
 }

@@ -227,11 +227,16 @@ impl Checker<'_> {
         Some(())
     }
 
-    /// Validates the condition of an `expect.evidence`.
-    pub(super) fn evidence_condition(&mut self, raw: &At<raw::Evidence>) -> Option<Condition> {
+    /// Whether trialnet can read the evidence of double signs from the chain's blocks.
+    pub(super) fn reads_evidence(&self) -> bool {
         let reads_cometbft = (self.plan.network.queries())
             .is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
-        if !self.chain?.info().commits_evidence && !reads_cometbft {
+        reads_cometbft || self.chain.is_some_and(|chain| chain.info().commits_evidence)
+    }
+
+    /// Validates the condition of an `expect.evidence`.
+    pub(super) fn evidence_condition(&mut self, raw: &At<raw::Evidence>) -> Option<Condition> {
+        if !self.reads_evidence() {
             let message = "trialnet can read evidence only from CometBFT's blocks";
             return self.reject_on_chain(&raw.key, message, "use `expect.rpc` or `expect.log` instead");
         }

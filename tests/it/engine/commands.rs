@@ -30,7 +30,7 @@ async fn each_window_passes_and_fails() {
         ("below 15", Window::For(second * 3), failed),
         ("above 500", Window::Never, passed),
         ("above 15", Window::Never, failed),
-        ("hang", Window::Never, failed),
+        ("hang", Window::Never, Verdict::Inconclusive),
         ("missing", Window::Within(second), Verdict::Infrastructure),
     ] {
         let steps = vec![("", command(text, window)), ("", progress(60))];

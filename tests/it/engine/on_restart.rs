@@ -78,6 +78,7 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
         }),
         nodes: Some(vec!["validator-1".to_owned()]),
         window: Window::Within(Ms::secs(10)),
+        any_node: false,
     });
     let ended = run(steps(isolate("validator-1"), behind), Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);

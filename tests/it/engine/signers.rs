@@ -36,7 +36,13 @@ fn signatures(ended: &EndedRun) -> Vec<(u64, bool)> {
 
 #[tokio::test(start_paused = true)]
 async fn every_block_is_recorded_although_a_node_does_not_respond() {
-    for defects in [&[][..], &[NodeDefect::WithholdsSigners]] {
+    for defects in [
+        &[][..],
+        &[NodeDefect::Degraded(
+            trialnet_testkit::Request::Signers,
+            trialnet_testkit::Degradation::Hangs,
+        )],
+    ] {
         let blocks = signatures(&run_signed(outage(), defects).await);
         assert!(blocks.windows(2).all(|pair| pair[0].0 + 1 == pair[1].0), "{blocks:?}");
         assert!(blocks[10].1 && !blocks[35].1, "{blocks:?}");

@@ -244,7 +244,7 @@ async fn a_failed_rollback_is_reported() {
         "{:?}",
         report.findings
     );
-    let failed = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Upgrade { rollback: true, state: UpgradeState::Failed { code, .. }, .. } if code == "upgrade/rollback-failed");
+    let failed = |stamped: &&TimedRecord| matches!(&stamped.record, Record::Upgrade { rollback: true, state: UpgradeState::Failed { code, .. }, .. } if *code == "upgrade/rollback-failed");
     assert_eq!(ended.records.iter().filter(failed).count(), 1);
 }
 
@@ -430,17 +430,17 @@ async fn a_moved_key_counts_for_its_new_holder() {
         judge.feed(stamped);
         if stamped.record == Record::Ready {
             judge.feed(&validators_record(stamped, 1));
-            assert_ne!(judge.validators_of("validator-1"), Some((1, &now)));
+            assert_ne!(judge.view().validators_of("validator-1"), Some((1, &now)));
         }
         if matches!(&stamped.record, Record::Upgrade { node, state: UpgradeState::Gated { .. }, .. } if node == "validator-3")
         {
-            assert_eq!(judge.validators_of("validator-1"), Some((1, &now)));
-            assert_eq!(judge.power_applied_at("validator-3", 10), Some(1));
+            assert_eq!(judge.view().validators_of("validator-1"), Some((1, &now)));
+            assert_eq!(judge.view().power_applied_at("validator-3", 10), Some(1));
             judge.feed(&validators_record(stamped, 9));
         }
     }
-    assert_eq!(judge.validators_of("validator-1"), Some((9, &now)));
-    assert_eq!(judge.power_applied_at("validator-0", 0), Some(9));
+    assert_eq!(judge.view().validators_of("validator-1"), Some((9, &now)));
+    assert_eq!(judge.view().power_applied_at("validator-0", 0), Some(9));
 }
 
 /// The old holder ran again after it was stopped, so it may have signed more.

@@ -18,7 +18,7 @@ async fn lease_expiry_reverts_every_fault() {
     let start = Instant::now();
     while start.elapsed() < Duration::from_millis(1000) {
         let renewing = Instant::now();
-        let _cpu_wait: Option<Ms> = client.query(SupervisorRequest::Renew).await;
+        let _cpu_wait: Option<trialnet_model::record::CpuWait> = client.query(SupervisorRequest::Renew).await;
         let state = client.state().await.2;
         if renewed.elapsed() >= Duration::from_millis(500) {
             // The host starved this test for a whole lease period, so the lease may have expired.

@@ -133,7 +133,7 @@ impl Network {
             sender,
         };
         self.spawn(self.engine.wait_for(move |judge: &Judge| {
-            queue.extend_to(judge.quorum_height());
+            queue.extend_to(judge.view().quorum_height());
             queue.sender.is_closed().then_some(())
         }));
         self.spawn(Arc::clone(self).count_commits(id.to_owned(), Arc::clone(&uncommitted), heights));

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use futures::future::{join, join_all};
+use futures::future::join;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Queries;
+use trialnet_chain::history::find_pruning_boundary;
 use trialnet_judge::Judge;
 use trialnet_model::load::{FINALITY_BLOCKS, SAMPLE_RATE};
-use trialnet_model::record::Record;
+use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
 
@@ -47,8 +48,8 @@ pub(crate) struct LoadTracker {
     first_inclusion: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
-    /// The commits to look up again at the end of the run; `None` unless a fault discards writes.
-    commits: Option<Arc<Mutex<Commits>>>,
+    /// The commits to look up again at the end of the run.
+    commits: Arc<Mutex<Commits>>,
 }
 
 impl LoadTracker {
@@ -66,7 +67,7 @@ impl LoadTracker {
             first_commit: CancellationToken::new(),
             first_inclusion,
             failures: Arc::default(),
-            commits: discards_writes.then(Arc::default),
+            commits: Arc::default(),
         }
     }
 }
@@ -122,12 +123,10 @@ impl Network {
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
                     self.engine.record(Record::Committed { id, after });
-                    if let Some(commits) = &tracker.commits {
-                        lock(commits)
-                            .entry(node.clone())
-                            .or_default()
-                            .push((hash.to_owned(), tx.height));
-                    }
+                    lock(&tracker.commits)
+                        .entry(node.clone())
+                        .or_default()
+                        .push((hash.to_owned(), tx.height));
                     tracker.first_commit.cancel();
                     tracker.failures.store(0, Ordering::Relaxed);
                     return;
@@ -149,26 +148,21 @@ impl Network {
         }
     }
 
-    /// Asks each node again for the load transactions that it has reported as committed, and records the result.
-    pub(crate) async fn recheck_commits(&self) {
-        let loads = lock(&self.loads).clone();
-        for LoadTracker { load, commits, .. } in loads {
-            let commits = commits.map(|commits| lock(&commits).clone()).unwrap_or_default();
-            join_all(
-                commits
-                    .into_iter()
-                    .map(|(node, txs)| self.recheck_commits_of(&load.id, node, txs)),
-            )
-            .await;
-        }
+    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as committed.
+    pub(crate) fn load_commits_of(&self, node: &str) -> Vec<(String, Vec<(String, u64)>)> {
+        let of_load =
+            |tracker: &LoadTracker| Some((tracker.load.id.clone(), lock(&tracker.commits).get(node)?.clone()));
+        lock(&self.loads).iter().filter_map(of_load).collect()
     }
 
-    async fn recheck_commits_of(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
+    /// Asks `node` again for these transactions of the step `id`, except pruned ones, and records the result.
+    pub(crate) async fn recheck_commits(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
         let (rpc, mut unanswered) = (&self.rpc[&node], txs.len() as u64);
         let (mut confirmed, mut lost) = (0, Vec::new());
         for (hash, height) in txs {
             match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
                 Ok(Some(tx)) if tx.height == height => confirmed += 1,
+                Ok(None) if find_pruning_boundary(rpc, Query::Headers, height).await.is_some() => {}
                 Ok(None) if !self.is_lost(rpc, &hash, height).await => continue,
                 Ok(_) => lost.push((hash, height)),
                 Err(_) => break,
@@ -188,7 +182,12 @@ impl Network {
     /// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
     async fn wait_for_finalized_above(&self, node: &NodeName, height: u64) -> Option<u64> {
         let node = node.clone();
-        let above = move |judge: &Judge| judge.finalized_height(&node).filter(|finalized| *finalized > height);
+        let above = move |judge: &Judge| {
+            judge
+                .view()
+                .finalized_height(&node)
+                .filter(|finalized| *finalized > height)
+        };
         self.engine.wait_within(TRACK_TIMEOUT, above).await
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::Evidence;
 use trialnet_model::process::NodeState;
@@ -10,7 +11,7 @@ use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Fault, NodeName};
 
-use super::{BatchError, EXITED, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
+use super::{BatchError, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
 use crate::faults::FaultController;
 use crate::network::Network;
 use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
@@ -87,8 +88,8 @@ impl Network {
         let restarted = prober.wait_for_restart(&node.node, component, before, timeout).await;
         let (evidence, reported_version) = restarted.map_err(|failure| {
             let code = match failure {
-                StartFailure::Exited { .. } => EXITED,
-                StartFailure::Unreachable(_) => "upgrade/unreachable",
+                StartFailure::Exited { .. } => FindingCode::UpgradeExited,
+                StartFailure::Unreachable(_) => FindingCode::UpgradeUnreachable,
             };
             let expected = format!("runs version {} and responds within {timeout}", node.to);
             node.failure(code, expected, failure.to_string())
@@ -98,7 +99,7 @@ impl Network {
         {
             let expected = format!("reports {version}, as expected of version {}", node.to);
             return Err(node.failure(
-                "upgrade/version",
+                FindingCode::UpgradeVersion,
                 expected,
                 format!("the node reports {reported_version}"),
             ));
@@ -116,7 +117,7 @@ impl Network {
             let name = node.node.clone();
             match self.rpc[&node.node].latest_app_state().await {
                 Ok(state) if state.as_ref().is_none_or(|state| state.height >= height) => Ok(state.is_some()),
-                _ if self.engine.query(move |judge| judge.has_exited(&name)).await => Ok(false),
+                _ if self.engine.query(move |judge| judge.view().has_exited(&name)).await => Ok(false),
                 _ => Err(ProbeFailure::mismatch(format!("block {height} is not executed"))),
             }
         };

@@ -241,7 +241,7 @@ fn a_step_that_fails_for_its_fault_is_one_finding() {
     sim.push(Record::Step {
         step: kill,
         state: StepState::Failed {
-            code: "infra/fault-failed".to_owned(),
+            code: parse_code("infra/fault-failed"),
             class: Class::Infrastructure,
             expected: "its effect is seen".to_owned(),
             observed: "it is not".to_owned(),
@@ -300,7 +300,7 @@ fn a_validator_that_does_not_run_halts_the_chain() {
     for halts in [true, false] {
         let mut sim = Sim::up(&plan);
         sim.began(grow);
-        assert_eq!(sim.judge.power_applied_at("validator-4", 30), None);
+        assert_eq!(sim.judge.view().power_applied_at("validator-4", 30), None);
         for node in names(&[0, 1, 2, 3]) {
             let powers = names(&[0, 1, 2, 3, 4]).into_iter().zip([10, 10, 10, 10, 30]).collect();
             sim.push(Record::Validators {
@@ -310,7 +310,7 @@ fn a_validator_that_does_not_run_halts_the_chain() {
                 powers,
             });
         }
-        assert_eq!(sim.judge.power_applied_at("validator-4", 30), Some(4));
+        assert_eq!(sim.judge.view().power_applied_at("validator-4", 30), Some(4));
         sim.push(Record::Membership {
             id: "grow".to_owned(),
             node: "validator-4".to_owned(),
@@ -363,17 +363,17 @@ fn a_plan_halts_the_chain_at_its_height() {
             sim.run(BLOCK);
         }
         assert_eq!(
-            sim.judge.check_plan_halt("validator-0", 12),
+            sim.judge.view().check_plan_halt("validator-0", 12),
             HaltStatus::Waiting,
             "the node may still advance"
         );
         assert!(
-            matches!(sim.judge.check_plan_halt("validator-0", 11), HaltStatus::Deviated(observed) if observed.contains("continued to height 12"))
+            matches!(sim.judge.view().check_plan_halt("validator-0", 11), HaltStatus::Deviated(observed) if observed.contains("continued to height 12"))
         );
         sim.live = false;
         // Longer than `max_stall`.
         sim.run(5000);
-        assert_eq!(sim.judge.check_plan_halt("validator-0", 12), HaltStatus::Halted);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-0", 12), HaltStatus::Halted);
         for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
             sim.fault("v2", state);
         }
@@ -391,7 +391,7 @@ fn a_plan_halts_the_chain_at_its_height() {
     sim.began(stop);
     sim.exited(1, false);
     assert!(
-        matches!(sim.judge.check_plan_halt("validator-1", 12), HaltStatus::Deviated(observed) if observed.contains("code 13"))
+        matches!(sim.judge.view().check_plan_halt("validator-1", 12), HaltStatus::Deviated(observed) if observed.contains("code 13"))
     );
 }
 

@@ -49,6 +49,9 @@ fn a_transaction_is_committed_once_and_everywhere() {
 #[test]
 fn balances_add_up_on_every_node() {
     let balances = |sim: &mut Sim, i: usize, balances| {
+        if i == 0 {
+            sim.began(0);
+        }
         sim.push(Record::Balances {
             step: 0,
             node: format!("validator-{i}"),
@@ -93,7 +96,7 @@ fn balances_add_up_on_every_node() {
         balances(sim, 3, BalancesResult::Unknown { reason: why });
     });
     assert!(matches!(outcome, StepOutcome::Inconclusive(_)), "{outcome:?}");
-    let finding = assert_only_finding(&report, "evidence/not-evaluated", Class::Inconclusive, None);
+    let finding = assert_only_finding(&report, "evidence/not-evaluated", Class::Inconclusive, Some(3));
     assert!(
         finding.observed.contains("the node has no block 2"),
         "{}",
@@ -236,8 +239,8 @@ fn a_commit_reported_before_a_restart_does_not_count() {
         sim.kill(kill, 1);
         sim.restart("k", 1);
         sim.run(1000);
-        assert_eq!(sim.judge.stale_tx("t", "validator-0"), None);
-        assert_eq!(sim.judge.stale_tx("t", "validator-1").as_deref(), Some("AB"));
+        assert_eq!(sim.judge.view().stale_tx("t", "validator-0"), None);
+        assert_eq!(sim.judge.view().stale_tx("t", "validator-1").as_deref(), Some("AB"));
         if again {
             sim.push(commit(1));
         }

@@ -81,7 +81,7 @@ fn three_consecutive_caught_up_samples_are_a_recovery() {
             for (at, by) in (1..).zip(behind) {
                 sim.run(200);
                 sim.sample(1, sim.tip - by);
-                if sim.judge.is_settled() {
+                if sim.judge.view().is_settled() {
                     settled.get_or_insert(200 * at);
                 }
             }

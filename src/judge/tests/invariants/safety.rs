@@ -337,7 +337,12 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
         .find(|finding| finding.code == "safety/minority-growth")
         .unwrap();
     assert!(
-        growth.observed.contains("the effect of \"split\" vanished"),
+        growth
+            .excuse
+            .as_ref()
+            .unwrap()
+            .cause
+            .contains("the effect of \"split\" vanished"),
         "{growth:?}"
     );
 }

@@ -31,7 +31,10 @@ fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
             let finding = assert_finding(&report, "infra/fault-exceeded-scope", Class::Infrastructure, Some(1));
             assert_eq!(finding.height, Some(7));
             let stall = assert_finding(&report, "liveness/stall", Class::Infrastructure, None);
-            assert!(stall.observed.contains("exceeded its scope"), "{stall:?}");
+            assert!(
+                stall.excuse.as_ref().unwrap().cause.contains("exceeded its scope"),
+                "{stall:?}"
+            );
         } else {
             assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
         }
@@ -83,7 +86,7 @@ fn a_network_that_must_halt_does_not_stall() {
 /// Faults change more often than `max_stall` (three seconds), and the chain must make progress under each.
 #[test]
 fn a_stall_across_fault_changes_is_reported() {
-    for (still, stalls) in [(8000, false), (10_000, true)] {
+    for (still, stalls) in [(2000, false), (6000, true)] {
         let mut plan = plan(4);
         let isolate = || sample::ISOLATE;
         let cuts: Vec<usize> = (0..8)
@@ -106,7 +109,7 @@ fn a_stall_across_fault_changes_is_reported() {
         let report = sim.finish();
         if stalls {
             let finding = assert_only_finding(&report, "liveness/stall", Class::LivenessFailed, None);
-            assert_eq!(finding.expected, "the quorum height grows within 9s");
+            assert_eq!(finding.expected, "the quorum height grows within 3s");
         } else {
             assert_passed(&report);
         }

@@ -1,0 +1,103 @@
+//! Polls the peers and the validator set of one node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use trialnet_model::record::{Query, Record};
+
+use super::{Closed, Config, HEARTBEAT, NodeView, QueryRecorder};
+use crate::rpc::{Peers, Rpc};
+
+pub(super) struct Membership {
+    recorder: QueryRecorder,
+    rpc: Rpc,
+    config: Arc<Config>,
+    last_peers: Option<Peers>,
+    last_powers: Option<BTreeMap<String, u64>>,
+}
+
+impl Membership {
+    pub(super) const fn new(recorder: QueryRecorder, rpc: Rpc, config: Arc<Config>) -> Self {
+        Self {
+            recorder,
+            rpc,
+            config,
+            last_peers: None,
+            last_powers: None,
+        }
+    }
+
+    /// Polls the node while it is reachable, starting after `offset`: once per second, or every `pause` if that is
+    /// longer and no expectation needs fresh values.
+    pub(super) async fn run(
+        mut self,
+        mut view: watch::Receiver<NodeView>,
+        pause: Duration,
+        offset: Duration,
+    ) -> Result<(), Closed> {
+        let interval = match self.config.tested.is_empty() {
+            true => pause.max(HEARTBEAT.duration()),
+            false => HEARTBEAT.duration(),
+        };
+        let mut due = Instant::now() + offset;
+        loop {
+            sleep_until(due).await;
+            view.wait_for(|view| view.reachable).await.map_err(|_| Closed)?;
+            due = Instant::now() + interval;
+            self.poll_peers().await?;
+            self.poll_validators().await?;
+        }
+    }
+
+    async fn poll_peers(&mut self) -> Result<(), Closed> {
+        let sent = self.recorder.output.now();
+        let response = self.rpc.peers().await;
+        let Some(peers) = self.recorder.check(Query::Peers, response).await? else {
+            return Ok(());
+        };
+        if self.last_peers.as_ref() == Some(&peers) && !self.config.tested.contains(&Query::Peers) {
+            return Ok(());
+        }
+        self.last_peers = Some(peers.clone());
+        let Peers { count, names } = peers;
+        let node = self.recorder.node.clone();
+        let record = Record::Peers {
+            node,
+            sent,
+            count,
+            names,
+        };
+        self.recorder.output.write(record).await
+    }
+
+    async fn poll_validators(&mut self) -> Result<(), Closed> {
+        let sent = self.recorder.output.now();
+        let response = self.rpc.validators(None).await;
+        let Some(set) = self.recorder.check(Query::Validators, response).await? else {
+            return Ok(());
+        };
+        let named = set.validators.into_iter().map(|validator| {
+            let name = self.config.validators.get(&validator.address).cloned();
+            (name.unwrap_or(validator.key), validator.power)
+        });
+        let powers: BTreeMap<String, u64> = named.collect();
+        if self.last_powers.as_ref() == Some(&powers) && !self.config.tested.contains(&Query::Validators) {
+            return Ok(());
+        }
+        self.last_powers = Some(powers.clone());
+        let node = self.recorder.node.clone();
+        let height = set.height;
+        self.recorder
+            .output
+            .write(Record::Validators {
+                node,
+                sent,
+                height,
+                powers,
+            })
+            .await
+    }
+}

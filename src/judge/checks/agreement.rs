@@ -1,0 +1,157 @@
+//! `fork`, `parent-link`, `hash-change`, `app-state` and `double-sign`: the invariants about final blocks.
+//!
+//! `conflicts` compares the hashes that the nodes report. `audit` decides whether they have reported enough of them.
+
+mod audit;
+mod conflicts;
+pub(crate) mod table;
+
+use std::collections::BTreeMap;
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
+use trialnet_model::verdict::Coverage;
+use trialnet_model::{Invariant, Ms};
+
+use crate::checks::Check;
+use crate::checks::agreement::audit::{Audit, first_height};
+use crate::checks::agreement::conflicts::Conflicts;
+use crate::findings::{DraftFinding, Findings};
+use crate::obligations::Proof;
+use crate::view::{Change, View};
+
+/// The most blocks of one node that wait for finality. The audit reads those that are dropped.
+const MAX_PENDING: usize = 10_000;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Agreement {
+    pub(crate) conflicts: Conflicts,
+    audit: Audit,
+    /// By node: the last reported header of each height that is not final yet.
+    pending_headers: BTreeMap<usize, BTreeMap<u64, Header>>,
+    /// By node: the last reported application state hash of each height that is not final yet.
+    pending_states: BTreeMap<usize, BTreeMap<u64, String>>,
+}
+
+impl Check for Agreement {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        if *record == Record::Phase(Phase::Auditing) {
+            self.audit.begin(view);
+        }
+        if let (Some(Change::DoubleSign(node, evidence)), Record::DoubleSign { signed_height, .. }) =
+            (&view.change, record)
+        {
+            // An unknown key may belong to any node.
+            let suspects = view.nodes_where(|i| node.is_none_or(|node| node == i));
+            if !suspects.iter().any(|i| view.may_double_sign(*i)) {
+                let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
+                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.now, expected, evidence);
+                findings.add(view, draft.on_node(*node).at_height(*signed_height));
+            }
+        }
+        let Some(i) = view.observed_node(record) else { return };
+        match record {
+            // Without instant finality, the tip's hash may still change.
+            Record::Sample(sample)
+                if view.finality_depth == 0
+                    && sample.finalized.is_none()
+                    && sample.height > 0
+                    && !sample.hash.is_empty() =>
+            {
+                self.conflicts
+                    .compare_hash(view, i, (sample.height, &sample.hash), None, findings);
+            }
+            Record::Headers { headers, .. } => {
+                let headers = headers.iter().filter(|header| header.height > 0);
+                self.pending_headers
+                    .entry(i)
+                    .or_default()
+                    .extend(headers.map(|header| (header.height, header.clone())));
+            }
+            Record::AppState { height, hash, .. } => {
+                self.pending_states.entry(i).or_default().insert(*height, hash.clone());
+            }
+            Record::Pruned { query, below, .. } => self.audit.mark_pruned(i, *query, *below),
+            _ => {}
+        }
+        while let Some((height, header)) = pop_final(view, i, &mut self.pending_headers) {
+            self.conflicts
+                .compare_hash(view, i, (height, &header.hash), Some(&header), findings);
+            self.audit.mark_read(i, Query::Headers, height);
+        }
+        while let Some((height, hash)) = pop_final(view, i, &mut self.pending_states) {
+            self.conflicts.compare_state(view, i, height, &hash);
+            self.audit.mark_read(i, Query::AppState, height);
+        }
+    }
+
+    fn deadlines(&self, view: &View) -> Vec<Ms> {
+        Vec::from_iter(self.conflicts.deadline(view))
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        let invariants = [
+            Invariant::Fork,
+            Invariant::ParentLink,
+            Invariant::HashChange,
+            Invariant::AppState,
+            Invariant::DoubleSign,
+        ];
+        let network = &view.plan.network;
+        let is_alone = view.chain_nodes().iter().filter(|node| node.started).count() < 2;
+        let prove = |invariant| match invariant {
+            Invariant::DoubleSign if !network.commits_evidence => {
+                Proof::waived(invariant, "this chain has no evidence query")
+            }
+            Invariant::DoubleSign if network.has_external_validators() => {
+                Proof::waived(invariant, "the validators are external")
+            }
+            Invariant::Fork | Invariant::AppState if is_alone => {
+                Proof::waived(invariant, "the network has only one node")
+            }
+            _ => self.audit.prove(view, &self.conflicts, invariant),
+        };
+        invariants.map(prove).into()
+    }
+}
+
+impl Agreement {
+    pub(crate) fn audit_requests(&self, view: &View) -> Vec<AuditRequest> {
+        self.audit.requests(view, &self.conflicts)
+    }
+
+    /// Counts the heights that two nodes have reported, and those of the steps that they have not.
+    pub(crate) fn coverage(&self, view: &View) -> Coverage {
+        // Headers are fetched with a delay, so an aborted run does not miss those of its last two seconds.
+        let end = view.run.closed.unwrap_or(view.now).since(Ms::secs(2));
+        let reached = view
+            .settle
+            .goal
+            .or(view.run.ready.map(|_| view.heights.quorum_at(end)))
+            .unwrap_or(0);
+        let goal = reached.min(view.final_height(view.limit_to_finalized(view.heights.quorum)));
+        let blocks = &self.conflicts.blocks;
+        let holes = match first_height(view) {
+            first if first <= goal => goal - first + 1 - blocks.count_compared(first..=goal),
+            _ => 0,
+        };
+        let compared = blocks.count_compared(..=view.settle.goal.map_or(u64::MAX, |_| goal));
+        Coverage {
+            compared,
+            total: compared.saturating_add(holes),
+            app_states: self.conflicts.states.count_compared(..),
+        }
+    }
+}
+
+/// Removes and returns the lowest of the pending reports of node `i`, if its block is final on that node.
+fn pop_final<T>(view: &View, i: usize, pending: &mut BTreeMap<usize, BTreeMap<u64, T>>) -> Option<(u64, T)> {
+    let reports = pending.get_mut(&i)?;
+    if view.is_final(i, *reports.first_key_value()?.0) {
+        return reports.pop_first();
+    }
+    while reports.len() > MAX_PENDING {
+        reports.pop_last();
+    }
+    None
+}

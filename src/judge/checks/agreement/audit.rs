@@ -1,0 +1,295 @@
+//! Tracks which heights each node has reported, and what the closing audit must still read.
+//!
+//! Every node must report the header and the application state of every height of the run, at some time. Because a node
+//! can change its history, it must also report a sample of these heights again during the audit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rangemap::RangeInclusiveSet;
+use trialnet_model::Invariant;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{AuditRequest, Query};
+
+use crate::checks::agreement::conflicts::Conflicts;
+use crate::findings::DraftFinding;
+use crate::obligations::{Proof, State, each_node};
+use crate::view::View;
+
+/// How many heights the audit reads a second time, summed over the nodes: headers, and application states. A state
+/// takes one request, which may return the results of a whole block.
+const REREAD_BUDGET: [u64; 2] = [8000, 200];
+/// The least number of heights that each node reports a second time, if the run has as many.
+const MIN_REREAD: u64 = 10;
+/// The most heights in one request. A node's height is not trusted to be small.
+const MAX_REQUESTED: usize = 2000;
+/// The audit does not try to read a node that claims more unread heights in a row than this.
+const MAX_UNREAD: u64 = 1_000_000;
+
+/// The heights for which one node has reported one kind of data.
+#[derive(Clone, Debug, Default)]
+struct Reported {
+    ever: RangeInclusiveSet<u64>,
+    in_audit: RangeInclusiveSet<u64>,
+    /// The lowest height that the node serves, if it has pruned earlier ones.
+    pruned_below: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Audit {
+    reported: BTreeMap<(usize, Query), Reported>,
+    /// The last height that each audited node must report; `None` before the audit.
+    last: Option<BTreeMap<(usize, Query), u64>>,
+}
+
+/// Returns the first height of this run. Without a known initial height, earlier blocks may be the chain's history.
+pub(super) fn first_height(view: &View) -> u64 {
+    view.plan
+        .network
+        .initial_height
+        .unwrap_or(view.heights.first_quorum)
+        .max(1)
+}
+
+/// Returns the highest final height for which node `i` can serve `query` now. A block is stored before it is executed,
+/// and a chain that halts for an upgrade never executes its last one.
+fn latest_height(view: &View, i: usize, query: Query) -> u64 {
+    let Some(last) = &view.nodes[i].last else { return 0 };
+    let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
+    view.final_height(last.height)
+        .min(last.finalized.unwrap_or(u64::MAX))
+        .min(executed)
+}
+
+/// Whether every node must report `query` for every height.
+fn is_required(view: &View, query: Query) -> bool {
+    match query {
+        Query::AppState => !view.is_disabled(Invariant::AppState),
+        _ => !view.is_disabled(Invariant::Coverage),
+    }
+}
+
+impl Audit {
+    pub(super) fn mark_read(&mut self, i: usize, query: Query, height: u64) {
+        let reported = self.reported.entry((i, query)).or_default();
+        reported.ever.insert(height..=height);
+        if self.last.is_some() {
+            reported.in_audit.insert(height..=height);
+        }
+    }
+
+    pub(super) fn mark_pruned(&mut self, i: usize, query: Query, below: u64) {
+        self.reported.entry((i, query)).or_default().pruned_below = below;
+    }
+
+    /// Fixes the heights to audit: those of the steps, and the later ones that all nodes have. A node that the
+    /// scenario leaves behind is audited up to its own height; `recovery` checks that the others have caught up.
+    pub(super) fn begin(&mut self, view: &View) {
+        let nodes = view.nodes_where(|i| view.why_left_down(i).is_none());
+        let mut last = BTreeMap::new();
+        for query in [Query::Headers, Query::AppState] {
+            let common = nodes.iter().map(|i| latest_height(view, *i, query)).min();
+            let goal = common.max(view.settle.goal).unwrap_or(0);
+            for &i in &nodes {
+                let height = latest_height(view, i, query).min(goal);
+                if height >= first_height(view) {
+                    last.insert((i, query), height);
+                    self.reported.entry((i, query)).or_default();
+                }
+            }
+        }
+        self.last.get_or_insert(last);
+    }
+
+    pub(super) fn requests(&self, view: &View, conflicts: &Conflicts) -> Vec<AuditRequest> {
+        let audited = self
+            .last
+            .iter()
+            .flatten()
+            .filter(|((_, query), _)| is_required(view, *query));
+        let is_feasible = |(key, last): &(&(usize, Query), &u64)| {
+            let reported = &self.reported[*key];
+            reported
+                .ever
+                .gaps(&(first_height(view)..=**last))
+                .all(|gap| gap.end() - gap.start() < MAX_UNREAD)
+        };
+        let requests = audited.filter(is_feasible).map(|(&(i, query), &last)| {
+            let mut heights = self.unread(view, i, query, last);
+            heights.extend(self.not_reread(view, i, query, last));
+            if heights.is_empty() && !self.is_compared(conflicts, i, query) {
+                heights.insert(latest_height(view, i, query));
+            }
+            AuditRequest {
+                node: view.nodes[i].name.clone(),
+                query,
+                first: first_height(view),
+                heights: heights.into_iter().collect(),
+            }
+        });
+        requests.filter(|request| !request.heights.is_empty()).collect()
+    }
+
+    /// Returns the first heights up to `last` that node `i` serves and has never reported.
+    fn unread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
+        let reported = &self.reported[&(i, query)];
+        let served = first_height(view).max(reported.pruned_below)..=last;
+        if served.is_empty() {
+            return BTreeSet::new();
+        }
+        reported.ever.gaps(&served).flatten().take(MAX_REQUESTED).collect()
+    }
+
+    /// Returns the heights of the sample that node `i` serves and has not reported during the audit.
+    fn not_reread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
+        let reported = &self.reported[&(i, query)];
+        let mut heights = sample_heights(view, query, last);
+        heights.retain(|height| *height >= reported.pruned_below && !reported.in_audit.contains(height));
+        heights
+    }
+
+    /// Whether a height from the end of the run was reported both by node `i` and by another one, or there is no other.
+    /// Without this, nodes that prune quickly could pass without any comparison.
+    fn is_compared(&self, conflicts: &Conflicts, i: usize, query: Query) -> bool {
+        let others = self
+            .last
+            .iter()
+            .flatten()
+            .filter(|((node, of), _)| *of == query && *node != i);
+        let Some(highest) = others.map(|(_, last)| *last).max() else {
+            return true;
+        };
+        let own = self.last.as_ref().map_or(0, |last| last[&(i, query)]);
+        conflicts.table(query).is_compared_from(i, own.min(highest))
+    }
+
+    /// Returns the obligations of one of the invariants about final blocks.
+    pub(super) fn prove(&self, view: &View, conflicts: &Conflicts, invariant: Invariant) -> Proof {
+        let query = if invariant == Invariant::AppState {
+            Query::AppState
+        } else {
+            Query::Headers
+        };
+        if !is_required(view, query) {
+            return Proof::waived(invariant, "only partly checked, because `coverage` is disabled");
+        }
+        let Some(audited) = &self.last else {
+            return Proof::of(invariant, Vec::new());
+        };
+        let mut obligations = each_node(view, |i| match audited.get(&(i, query)) {
+            Some(last) => self.state_of(view, conflicts, invariant, (i, query), *last),
+            None => State::Waived(
+                view.why_left_down(i)
+                    .unwrap_or("it has no final block of this run".to_owned()),
+            ),
+        });
+        // Waivers must not add up to a pass without any comparison.
+        let is_comparison = matches!(invariant, Invariant::Fork | Invariant::AppState);
+        let is_explained = obligations
+            .iter()
+            .any(|(_, state)| matches!(state, State::Unchecked(_)));
+        if is_comparison && !is_explained && conflicts.table(query).count_compared(..) == 0 {
+            let draft = missing_data_draft(view, query, "no two nodes reported the same final height".to_owned());
+            obligations = vec![(None, State::unchecked(draft))];
+        }
+        Proof::of(invariant, obligations).with_extent(self.describe_extent(view, invariant, query))
+    }
+
+    fn state_of(
+        &self,
+        view: &View,
+        conflicts: &Conflicts,
+        invariant: Invariant,
+        (i, query): (usize, Query),
+        last: u64,
+    ) -> State {
+        let mut missing = self.unread(view, i, query, last);
+        if matches!(invariant, Invariant::HashChange | Invariant::AppState) {
+            missing.extend(self.not_reread(view, i, query, last));
+        }
+        let is_unread = |(&(other, of), &last): (&(usize, Query), &u64)| {
+            of == query && !self.unread(view, other, query, last).is_empty()
+        };
+        let observed = match missing.first() {
+            Some(first) => format!(
+                "{} could not be read, starting at {first}",
+                trialnet_model::count(missing.len() as u64, "height")
+            ),
+            None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
+                || self.is_compared(conflicts, i, query) =>
+            {
+                return State::Held;
+            }
+            None if self.last.iter().flatten().any(is_unread) => {
+                let observed = "too few nodes could be read for a comparison".to_owned();
+                return State::unchecked(DraftFinding {
+                    since: view.now,
+                    ..missing_data_draft(view, query, observed)
+                });
+            }
+            None => "no other node reported any of this node's last heights".to_owned(),
+        };
+        let draft = missing_data_draft(view, query, observed + &view.describe_invalid_response(i, query));
+        State::unchecked(draft.on_node(i).at_height(missing.first().copied()))
+    }
+
+    /// Describes the audited heights, such as `heights 1-212 (validator-2 pruned 1-150)`.
+    fn describe_extent(&self, view: &View, invariant: Invariant, query: Query) -> String {
+        let audited = || self.last.iter().flatten().filter(|((_, of), _)| *of == query);
+        let Some(last) = audited().map(|(_, last)| *last).max() else {
+            return String::new();
+        };
+        let first = first_height(view);
+        let mut extent = format!("heights {first}-{last}");
+        let sampled = sample_heights(view, query, last).len() as u64;
+        if matches!(invariant, Invariant::HashChange | Invariant::AppState) && sampled <= last - first {
+            extent = format!("{extent}, {sampled} of them read again");
+        }
+        let pruning = Vec::from_iter(
+            audited()
+                .map(|(key, _)| (key.0, self.reported[key].pruned_below))
+                .filter(|(_, below)| *below > first),
+        );
+        if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
+            let names = trialnet_model::list(&view.plan.node_names(pruning.iter().map(|(i, _)| i)), 2);
+            extent = format!("{extent} ({names} pruned {first}-{})", last.min(below - 1));
+        }
+        extent
+    }
+}
+
+/// Returns the heights up to `last` that each node reports again: all of them if the budget allows that, and otherwise
+/// the newest ones and evenly spaced older ones, in equal parts.
+fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
+    let first = first_height(view);
+    let budget =
+        (REREAD_BUDGET[usize::from(query == Query::AppState)] / view.chain_nodes().len() as u64).max(MIN_REREAD);
+    if last - first < budget {
+        return (first..=last).collect();
+    }
+    let half = budget / 2;
+    let newest = last - half + 1;
+    let spacing = (newest - first).div_ceil(half);
+    let older = std::iter::successors(Some(first), |height| height.checked_add(spacing));
+    older
+        .take_while(|height| *height < newest)
+        .chain(newest..=last)
+        .collect()
+}
+
+fn missing_data_draft(view: &View, query: Query, observed: String) -> DraftFinding {
+    let since = view.run.ready.unwrap_or(view.now);
+    match query {
+        Query::AppState => DraftFinding::new(
+            FindingCode::EvidenceAppState,
+            since,
+            "the application state of every height from every node",
+            observed,
+        ),
+        _ => DraftFinding::new(
+            FindingCode::EvidenceCoverage,
+            since,
+            "the block hash of every height from every node",
+            observed,
+        ),
+    }
+}

@@ -1,0 +1,228 @@
+//! Compares the hashes that nodes report for each height.
+//!
+//! While the nodes agree, only one hash and one bit per node are stored for each height. Full headers are kept only for
+//! recent heights.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
+
+use trialnet_model::Ms;
+use trialnet_model::record::Header;
+
+/// The number of recent heights whose headers are kept. Hashes are kept for all heights.
+const KEEP_HEADERS: u64 = 1000;
+
+/// The number of conflicting heights that are kept with full evidence. Further conflicts are only counted.
+const KEEP_CONFLICTS: usize = 64;
+
+/// A bit set of node indices.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeSet(Vec<u64>);
+
+impl NodeSet {
+    fn insert(&mut self, node: usize) {
+        self.0.resize(self.0.len().max(node / 64 + 1), 0);
+        self.0[node / 64] |= 1 << (node % 64);
+    }
+
+    pub(crate) fn contains(&self, node: usize) -> bool {
+        self.0.get(node / 64).is_some_and(|word| word & (1 << (node % 64)) != 0)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.0.len() * 64).filter(|node| self.contains(*node))
+    }
+}
+
+/// The nodes that reported the same hash for a height.
+#[derive(Clone, Debug)]
+pub(crate) struct Group {
+    pub(crate) hash: Box<str>,
+    pub(crate) members: NodeSet,
+    /// The index of the node that reported this hash first.
+    pub(crate) first: usize,
+    /// The header with this hash, if any node reported it.
+    pub(crate) header: Option<Box<Header>>,
+}
+
+impl Group {
+    /// Creates an empty group for `hash`. `first` is the node that reported the hash first.
+    fn new(hash: &str, first: usize) -> Self {
+        Self {
+            hash: hash.into(),
+            members: NodeSet::default(),
+            first,
+            header: None,
+        }
+    }
+
+    fn add(&mut self, node: usize, header: Option<&Header>) {
+        self.members.insert(node);
+        if self.header.is_none() {
+            self.header = header.cloned().map(Box::new);
+        }
+    }
+}
+
+/// A height with more than one reported hash.
+#[derive(Clone, Debug)]
+pub(crate) struct Conflict {
+    pub(crate) since: Ms,
+    /// The IDs of the faults that were active when the conflict arose; `None` until the judge has filled them in.
+    pub(crate) faults: Option<Vec<String>>,
+    /// The nodes grouped by the hash that they reported, in order of first observation.
+    pub(crate) groups: Vec<Group>,
+    last: BTreeMap<usize, usize>,
+}
+
+/// The result of comparing a reported hash with the known ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum HashMatch {
+    /// The hash equals the other hashes reported for its height, or is the first one reported.
+    Agrees,
+    /// The hash differs from another node's.
+    Differs,
+    /// The hash differs from the one that the same node reported earlier.
+    Changed {
+        /// The hash that the node reported before for the same height.
+        previous: String,
+    },
+}
+
+/// The block hashes, or the application state hashes, that the nodes reported for each height.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AgreementTable {
+    /// By height: the first hash that was reported, and every node that reported the height, even with another hash.
+    rows: BTreeMap<u64, Group>,
+    /// Heights with more than one hash.
+    pub(crate) conflicts: BTreeMap<u64, Conflict>,
+    /// The number of conflicting hashes that were counted but not stored, because [`KEEP_CONFLICTS`] was reached.
+    pub(crate) overflow: u64,
+}
+
+impl AgreementTable {
+    /// Records that `node` reported `hash` for `height`.
+    pub(crate) fn insert(
+        &mut self,
+        node: usize,
+        height: u64,
+        hash: &str,
+        header: Option<&Header>,
+        at: Ms,
+    ) -> HashMatch {
+        if let Some(conflict) = self.conflicts.get_mut(&height) {
+            let comparison = conflict.insert(node, hash, header);
+            self.mark_reported(node, height);
+            return comparison;
+        }
+        if !self.rows.contains_key(&height)
+            && let Some(old) = height.checked_sub(KEEP_HEADERS).and_then(|old| self.rows.get_mut(&old))
+        {
+            old.header = None;
+        }
+        let row = self.rows.entry(height).or_insert_with(|| Group::new(hash, node));
+        if *row.hash == *hash {
+            row.add(node, header);
+
+            return HashMatch::Agrees;
+        }
+        let previous = row.members.contains(node).then(|| row.hash.to_string());
+        if self.conflicts.len() < KEEP_CONFLICTS {
+            let mut conflict = Conflict {
+                since: at,
+                faults: None,
+                groups: vec![row.clone()],
+                last: row.members.iter().map(|member| (member, 0)).collect(),
+            };
+            conflict.insert(node, hash, header);
+            self.conflicts.insert(height, conflict);
+            self.mark_reported(node, height);
+        } else {
+            // Do not mark the node: it would count as agreeing with the others.
+            self.overflow += 1;
+        }
+        previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
+    }
+
+    /// Records that `node` has reported some hash for `height`. A height counts as compared once two nodes have.
+    fn mark_reported(&mut self, node: usize, height: u64) {
+        if let Some(row) = self.rows.get_mut(&height) {
+            row.members.insert(node);
+        }
+    }
+
+    /// Returns the hash that `node` last reported for `height`.
+    pub(crate) fn hash_from(&self, node: usize, height: u64) -> Option<&str> {
+        if let Some(conflict) = self.conflicts.get(&height) {
+            return conflict.last.get(&node).map(|&at| &*conflict.groups[at].hash);
+        }
+        let row = self.rows.get(&height)?;
+        row.members.contains(node).then_some(&*row.hash)
+    }
+
+    /// Returns the number of nodes that reported `height`.
+    pub(crate) fn reporter_count(&self, height: u64) -> usize {
+        self.rows.get(&height).map_or(0, |row| row.members.len())
+    }
+
+    /// Counts the heights in a range that at least two nodes reported.
+    pub(crate) fn count_compared(&self, heights: impl RangeBounds<u64>) -> u64 {
+        let rows = self.rows.range(heights);
+        rows.filter(|(_, row)| row.members.len() >= 2).count() as u64
+    }
+
+    /// Whether `node` and another node have both reported some height from `from` on.
+    pub(crate) fn is_compared_from(&self, node: usize, from: u64) -> bool {
+        self.rows
+            .range(from..)
+            .any(|(_, row)| row.members.contains(node) && row.members.len() >= 2)
+    }
+}
+
+impl Conflict {
+    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>) -> HashMatch {
+        let at = self.groups.iter().position(|group| *group.hash == *hash);
+        let at = at.unwrap_or_else(|| {
+            self.groups.push(Group::new(hash, node));
+            self.groups.len() - 1
+        });
+        self.groups[at].add(node, header);
+        match self.last.insert(node, at) {
+            Some(before) if before != at => HashMatch::Changed {
+                previous: self.groups[before].hash.to_string(),
+            },
+            Some(_) => HashMatch::Agrees,
+            None => HashMatch::Differs,
+        }
+    }
+
+    /// Whether the conflict involves at least two nodes, as opposed to one node that changed its hash.
+    pub(crate) fn is_between_nodes(&self) -> bool {
+        self.last.len() >= 2
+    }
+
+    /// Whether the largest groups are the same size, so that the conflict does not show which nodes are wrong.
+    pub(crate) fn is_tied(&self) -> bool {
+        let sizes = || self.groups.iter().map(|group| group.members.len());
+        let largest = sizes().max();
+        sizes().filter(|size| Some(*size) == largest).count() > 1
+    }
+
+    /// Returns the largest group of nodes that agree on a hash, and the remaining groups. Among groups of equal size,
+    /// prefers one without a node in `suspects`, and then the one that was observed first.
+    pub(crate) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
+        let rank = |at: &usize| {
+            let members = &self.groups[*at].members;
+            let is_trusted = !members.iter().any(|node| suspects.contains(&node));
+            (members.len(), is_trusted, Reverse(*at))
+        };
+        let largest = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
+        let others = self.groups.iter().enumerate().filter(|(at, _)| *at != largest);
+        (&self.groups[largest], others.map(|(_, group)| group).collect())
+    }
+}

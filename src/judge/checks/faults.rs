@@ -1,0 +1,143 @@
+//! `faults`: a probe confirms the effect and the revert of every fault.
+
+use trialnet_model::FaultDuration;
+use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::record::{FaultState, Record};
+
+use crate::checks::Check;
+use crate::checks::recovery::hung_at_start_draft;
+use crate::findings::{DraftFinding, Findings};
+use crate::obligations::{Proof, held_unless};
+use crate::view::View;
+use crate::view::faults::FaultTrack;
+
+const UNCONFIRMED: &str = "the run ended without the result of the probe";
+
+#[derive(Clone, Debug)]
+pub(super) struct Faults;
+
+impl Check for Faults {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        let Record::Fault {
+            id,
+            state,
+            targets,
+            detail,
+            ..
+        } = record
+        else {
+            return;
+        };
+        let Some(tracked) = view.fault_index(id).map(|at| &view.faults[at]) else {
+            return;
+        };
+        let fault = format!("{} \"{id}\"", tracked.fault.keyword());
+        let mut node = tracked.targets.first().copied().filter(|_| tracked.targets.len() == 1);
+        let (code, expected) = match state {
+            FaultState::NoEffect => (
+                FindingCode::Infra(InfraCode::FaultNoEffect),
+                format!("a probe confirms the effect of {fault} until its revert"),
+            ),
+            FaultState::ExceededScope => {
+                node = view.node_indices(targets).first().copied().or(node);
+                (
+                    FindingCode::Infra(InfraCode::FaultExceededScope),
+                    format!("{fault} has only its declared effect"),
+                )
+            }
+            FaultState::RevertFailed => {
+                if let Some(i) = view.find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(view.now)) {
+                    findings.add(view, hung_at_start_draft(view, i));
+                    return;
+                }
+                // A target that was restarted and then exited already has a finding.
+                if tracked
+                    .targets
+                    .iter()
+                    .any(|i| view.has_crashed(*i) && view.nodes[*i].exit.is_some())
+                {
+                    return;
+                }
+                (
+                    FindingCode::Infra(InfraCode::RevertFailed),
+                    format!("a probe confirms the revert of {fault}"),
+                )
+            }
+            _ => return,
+        };
+        if tracked.step.is_some_and(|step| findings.has_for_step(code, step)) {
+            return;
+        }
+        let height = node.map_or(view.heights.quorum, |i| view.nodes[i].max_height);
+        let draft = DraftFinding::new(code, view.now, expected, detail).in_step(tracked.step);
+        findings.add(view, draft.on_node(node).at_height((height > 0).then_some(height)));
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        if view.faults.is_empty() {
+            return Vec::new();
+        }
+        let working = view.faults.iter().filter(|tracked| !tracked.has_failed());
+        let missing = working
+            .flat_map(|tracked| missing_probes(view, tracked))
+            .chain(missing_chaos_evidence(view));
+        let codes = &[
+            FindingCode::Infra(InfraCode::FaultNoEffect),
+            FindingCode::Infra(InfraCode::FaultExceededScope),
+            FindingCode::Infra(InfraCode::FaultFailed),
+            FindingCode::Infra(InfraCode::RevertFailed),
+        ];
+        vec![Proof::new("faults", codes, held_unless(missing.collect()))]
+    }
+}
+
+fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
+    let id = &tracked.fault.id;
+    let mut missing = Vec::new();
+    if let (Some(planned), None) = (tracked.planned, tracked.verified)
+        && tracked.fault.duration != FaultDuration::Immediate
+    {
+        let expected = format!("a probe confirms the effect of \"{id}\"");
+        missing.push(DraftFinding::new(
+            FindingCode::EvidenceFaultUnverified,
+            planned,
+            expected,
+            UNCONFIRMED,
+        ));
+    }
+    let has_step_ended = tracked.step.is_some_and(|step| view.steps[step].ended.is_some());
+    if tracked.is_pending_repeat() && tracked.planned.is_none() && has_step_ended {
+        let expected = format!("\"{id}\" starts at its scheduled time");
+        missing.push(DraftFinding::new(
+            FindingCode::EvidenceNotEvaluated,
+            view.now,
+            expected,
+            "the fault was never injected",
+        ));
+    }
+    let ended = tracked.reverted.or(tracked.verified.filter(|_| !tracked.may_persist()));
+    if let (Some(reverted), None) = (ended, tracked.revert_verified) {
+        let expected = format!("a probe confirms the revert of \"{id}\"");
+        missing.push(DraftFinding::new(
+            FindingCode::EvidenceRevertUnverified,
+            reverted,
+            expected,
+            UNCONFIRMED,
+        ));
+    }
+    missing.into_iter().map(|draft| draft.in_step(tracked.step)).collect()
+}
+
+/// Returns a finding if the chaos schedule has faults but none was verified.
+fn missing_chaos_evidence(view: &View) -> Option<DraftFinding> {
+    let scheduled = || view.faults.iter().filter(|tracked| tracked.step.is_none());
+    let all = scheduled().count();
+    if all == 0 || scheduled().any(|tracked| tracked.verified.is_some()) {
+        return None;
+    }
+    let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
+    let (expected, since) = ("at least one verified chaos fault", view.run.ready.unwrap_or(view.now));
+    let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
+    let draft = DraftFinding::new(FindingCode::EvidenceNoFaultsInjected, since, expected, observed);
+    Some(draft)
+}

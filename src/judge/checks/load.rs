@@ -1,0 +1,134 @@
+//! `load`: each load sends its transactions, and the chain accepts and commits some of them.
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Phase, Record, StepState};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Action, Load, Step};
+
+use crate::checks::Check;
+use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::obligations::{Proof, State, Subject};
+use crate::view::View;
+use crate::view::load::LoadOutcome;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Loads {
+    /// The state of each load's commits at the end of the run.
+    results: Vec<(Subject, State)>,
+}
+
+impl Check for Loads {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        match record {
+            Record::Step {
+                step,
+                state: StepState::Ended,
+            } => {
+                if let Some(draft) = check_sending(view, *step) {
+                    findings.add(view, draft);
+                }
+            }
+            // A run that has failed gives its last transactions no time to be committed.
+            Record::Phase(Phase::TearingDown)
+                if view.run.settling.is_some()
+                    && !view.run.interrupted
+                    && findings
+                        .entries()
+                        .iter()
+                        .all(|entry| entry.class() >= Class::Inconclusive) =>
+            {
+                for step in &view.plan.steps {
+                    self.check_commits(view, step, findings);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        let has_load = view
+            .plan
+            .steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Load(_)));
+        let codes = &[FindingCode::ExpectLoad, FindingCode::EvidenceLoadShort];
+        Vec::from_iter(has_load.then(|| Proof::new("load", codes, self.results.clone())))
+    }
+}
+
+impl Loads {
+    fn check_commits(&mut self, view: &View, step: &Step, findings: &mut Findings) {
+        let Action::Load(Load { id, .. }) = &step.action else {
+            return;
+        };
+        let Some(load) = view.load_view(id) else { return };
+        let failure = view.txs.get(id).and_then(|tx| tx.failure.as_ref());
+        let outcome = load.check_commits(failure.is_some());
+        let state = match outcome_draft(view, step.index, outcome) {
+            Some(mut draft) => {
+                draft.observed.extend(failure.map(|failure| format!("; {failure}")));
+                findings.add(view, draft.clone());
+                State::unchecked(draft)
+            }
+            None if outcome == LoadOutcome::Waived => State::waived("the chain has no query that shows commits"),
+            None => State::Held,
+        };
+        self.results.push((None, state));
+    }
+}
+
+/// Returns the finding for a finished load if none of its transactions was accepted, or too few were sent.
+fn check_sending(view: &View, step: usize) -> Option<DraftFinding> {
+    let Action::Load(load) = &view.plan.steps.get(step)?.action else {
+        return None;
+    };
+    let track = &view.steps[step];
+    let (_, counts) = track
+        .load
+        .counts
+        .last()
+        .filter(|_| track.began.is_some() && !view.run.infra_lost)?;
+    let sent = counts.sent.saturating_sub(counts.undelivered);
+    outcome_draft(view, step, track.load.check_acceptance()).or_else(|| check_load_rate(view, step, load, sent))
+}
+
+fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<DraftFinding> {
+    let since = view.began(step);
+    let observed = view.steps[step].load.describe();
+    let draft = match outcome {
+        LoadOutcome::Held | LoadOutcome::Waived => return None,
+        LoadOutcome::Failed(expected) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed),
+        LoadOutcome::Missed(expected) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed)
+            .with_symptom(Symptom::SlowLoad { since }),
+        LoadOutcome::Unknown(expected) => DraftFinding::new(
+            FindingCode::EvidenceNotEvaluated,
+            since,
+            format!("responses that show whether {expected}"),
+            observed,
+        ),
+    };
+    Some(draft.in_step(step))
+}
+
+/// Reports a load that sent less than half of its transactions, which happens if the nodes or the host are too
+/// slow.
+fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<DraftFinding> {
+    let began = view.began(step);
+    // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
+    // responses.
+    let others = view.steps.iter().enumerate().filter(|(other, _)| *other != step);
+    let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified);
+    let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
+    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.now).since(began));
+    #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
+    let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
+    let mut nodes = load.nodes.iter().filter_map(|name| view.node_index(name));
+    let blocked = nodes.any(|i| view.was_rpc_blocked(i, began));
+    if blocked || sent >= requested / 2.0 {
+        return None;
+    }
+    let rate = load.rate;
+    let expected = format!("about {requested:.0} transactions are sent: {rate} per second for {lasted}");
+    let observed = view.steps[step].load.describe();
+    Some(DraftFinding::new(FindingCode::EvidenceLoadShort, began, expected, observed).in_step(step))
+}

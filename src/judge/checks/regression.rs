@@ -1,0 +1,47 @@
+//! `height-regression`: a node's height never decreases, unless its data was removed.
+
+use trialnet_model::Invariant;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::Record;
+
+use crate::checks::Check;
+use crate::checks::responses::polled_throughout;
+use crate::findings::{DraftFinding, Findings};
+use crate::obligations::Proof;
+use crate::view::View;
+
+#[derive(Clone, Debug)]
+pub(super) struct HeightRegression;
+
+impl Check for HeightRegression {
+    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+        let Some((i, sample)) = view.new_sample() else { return };
+        let node = &view.nodes[i];
+        let floor = node.floor;
+        let least = floor.saturating_sub(view.finality_depth.saturating_sub(1));
+        let least = least.min(node.finalized.unwrap_or(u64::MAX));
+        if sample.height >= least || sample.sent < node.wiped || view.net.consensus.builds_without_quorum() {
+            return;
+        }
+        let before = if least == floor {
+            "as this node reported before".to_owned()
+        } else {
+            format!("because this node reported {floor} before and only non-final blocks may be dropped")
+        };
+        let expected = format!("a height of {least} or more, {before}");
+        let observed = format!("height {}", sample.height);
+        let draft = DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed);
+        findings.add(view, draft.on_node(i).at_height(sample.height));
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        // The node must then get the same blocks again, which `hash-change` checks.
+        if view.net.consensus.builds_without_quorum() {
+            return vec![Proof::waived(
+                Invariant::HeightRegression,
+                "a proof-of-stake node may lose blocks in a crash",
+            )];
+        }
+        vec![Proof::of(Invariant::HeightRegression, polled_throughout(view))]
+    }
+}

@@ -1,0 +1,156 @@
+//! `max-stall` and `max-finality-stall`: while a quorum is online, the chain keeps committing and finalizing blocks.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::Record;
+use trialnet_model::{Invariant, Ms};
+
+use crate::checks::Check;
+use crate::checks::responses::polled_throughout;
+use crate::findings::{DraftFinding, FailureTimer, Findings};
+use crate::format_duration;
+use crate::obligations::Proof;
+use crate::view::View;
+
+/// The timer runs from the last block, or from the moment that a quorum was back and had synced.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Stall {
+    timer: FailureTimer,
+    /// When the current wait for a block began; `None` while the chain may halt.
+    began: Option<Ms>,
+    /// The largest limit that has applied during the current wait. Delayed links raise the limit.
+    limit: Ms,
+    /// The longest wait so far, and its limit.
+    longest: (Ms, Ms),
+    /// For how long the chain was allowed to halt, and the indices of the faults that were active then.
+    excused: (Ms, BTreeSet<usize>),
+    /// The time of the previous record since the network became ready.
+    previous: Option<Ms>,
+}
+
+impl Check for Stall {
+    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+        let Some(ready) = view.run.ready else { return };
+        self.measure(view);
+        let heights = &view.heights;
+        let began = view
+            .liveness_view
+            .live_since
+            .map(|since| since.max(ready).max(heights.quorum_grew).max(heights.synced));
+        if began != self.began {
+            self.began = began;
+            self.limit = Ms(0);
+        }
+        self.limit = self.limit.max(view.stall_limit());
+
+        // This runs for every record, so the cheap test comes first. Only time in which nodes were observed counts.
+        let Some(from) = self.start().filter(|from| view.now.since(*from) > self.limit) else {
+            return;
+        };
+        let Some(until) = view
+            .stall_confirmed_until()
+            .filter(|until| until.since(from) > self.limit)
+        else {
+            return;
+        };
+        let duration = format_duration(until.since(from));
+        let observed = format!(
+            "quorum height stayed at {} for {duration}; {}",
+            heights.quorum,
+            view.describe_heights()
+        );
+        let expected = format!("the quorum height grows within {}", self.limit);
+        let draft = DraftFinding::new(FindingCode::LivenessStall, from, expected, observed);
+        self.timer.report(
+            view,
+            findings,
+            draft.at_height(heights.quorum).after_timeout(self.limit),
+        );
+    }
+
+    fn deadlines(&self, view: &View) -> Vec<Ms> {
+        let from = self.start().filter(|_| !view.is_disabled(Invariant::MaxStall));
+        Vec::from_iter(from.map(|from| from + self.limit))
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        let (longest, limit) = self.longest;
+        let mut extent = format!(
+            "longest {} of {}",
+            format_duration(longest),
+            limit.max(view.plan.invariants.max_stall)
+        );
+        let (excused, faults) = &self.excused;
+        if !faults.is_empty() {
+            let ids = Vec::from_iter(faults.iter().map(|at| format!("`{}`", view.faults[*at].fault.id)));
+            extent = format!(
+                "{extent}; {} excused by {}",
+                format_duration(*excused),
+                trialnet_model::list(&ids, 3)
+            );
+        }
+        vec![Proof::of(Invariant::MaxStall, polled_throughout(view)).with_extent(extent)]
+    }
+}
+
+impl Stall {
+    fn start(&self) -> Option<Ms> {
+        self.timer.start(self.began?)
+    }
+
+    /// Adds the time since the previous record to the figures of the summary.
+    fn measure(&mut self, view: &View) {
+        let elapsed = view.now.since(self.previous.replace(view.now).unwrap_or(view.now));
+        match self.began {
+            Some(began) => self.longest = self.longest.max((view.now.since(began), self.limit)),
+            None => self.excused.0 = self.excused.0 + elapsed,
+        }
+        if view.liveness_view.live_since.is_none() {
+            let may_halt = |at: &&usize| view.faults[**at].is_declared() && !view.faults[**at].impact.only_degrades();
+            self.excused.1.extend(view.liveness_view.set.iter().filter(may_halt));
+        }
+    }
+}
+
+/// The evidence of a stall is a response of any node that is connected to the quorum.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FinalityStall {
+    timer: FailureTimer,
+}
+
+impl Check for FinalityStall {
+    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+        let (Some(limit), Some((i, sample))) = (view.plan.invariants.max_finality_stall, view.new_sample()) else {
+            return;
+        };
+        let (Some(ready), Some(since)) = (view.run.ready, view.liveness_view.finalizing_since) else {
+            return;
+        };
+        let Some(from) = self.timer.start(ready.max(since).max(view.finality.grew)) else {
+            return;
+        };
+        let duration = sample.sent.since(from);
+        if duration <= limit || view.is_lag_excused(i) {
+            return;
+        }
+        let height = view.finality.height.unwrap_or(0);
+        let expected = format!("the finalized height grows within {limit}");
+        let observed = format!(
+            "finalized height stayed at {height} for {}; {}",
+            format_duration(duration),
+            view.describe_heights()
+        );
+        let draft = DraftFinding::new(FindingCode::LivenessFinality, from, expected, observed);
+        self.timer
+            .report(view, findings, draft.at_height(height).after_timeout(limit));
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        match view.plan.invariants.max_finality_stall {
+            Some(_) => vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view))],
+            // Without epochs there is no limit, but `recovery` requires that the blocks of the steps become final.
+            None => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! `transactions`: a committed transaction has one result on all nodes, and every node keeps it.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::Record;
+use trialnet_model::{Action, Condition, Step};
+
+use crate::checks::Check;
+use crate::findings::{DraftFinding, Findings};
+use crate::obligations::{Proof, State, each_node};
+use crate::view::txs::TxTrack;
+use crate::view::{Change, View};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Transactions {
+    /// The transactions of `tx` steps that a node has confirmed in the closing audit, as (step ID, node).
+    audited: BTreeSet<(String, usize)>,
+    /// The number of commits that were looked up again and found.
+    confirmed: u64,
+    /// The lookups of the audit that were not answered.
+    unanswered: Vec<DraftFinding>,
+}
+
+impl Check for Transactions {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        match record {
+            Record::Tx { id, .. } => {
+                if let Some(Change::TxLost(i, height)) = view.change {
+                    let expected = format!("transaction \"{id}\" stays committed at height {height}");
+                    let draft = DraftFinding::new(
+                        FindingCode::SafetyTxLost,
+                        view.now,
+                        expected,
+                        "the node no longer has the transaction",
+                    );
+                    findings.add(view, draft.on_node(i).at_height(height));
+                }
+                if let Some(draft) = find_wrong_result(view, id).filter(|draft| !findings.has_same(draft)) {
+                    findings.add(view, draft);
+                }
+            }
+            Record::CommitsRechecked {
+                id,
+                node,
+                confirmed,
+                lost,
+                unanswered,
+            } => {
+                let Some(i) = view.node_index(node) else { return };
+                self.audited.insert((id.clone(), i));
+                self.confirmed = self.confirmed.saturating_add(*confirmed);
+                let wiped_height = view.nodes[i].wiped_height;
+                let lost = Vec::from_iter(lost.iter().filter(|(_, height)| *height > wiped_height));
+                if let Some((hash, height)) = lost.first() {
+                    let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
+                    let observed = format!(
+                        "the transaction is no longer in that block; the node lost {} in total",
+                        lost.len()
+                    );
+                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.now, expected, observed);
+                    findings.add(view, draft.on_node(i).at_height(*height));
+                } else if *unanswered > 0 && wiped_height == 0 {
+                    self.unanswered.push(unanswered_draft(view, id, i, *unanswered));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        if self.audited.is_empty() && view.txs.values().all(|tx| tx.committed.is_empty()) {
+            return Vec::new();
+        }
+        let state = |i: usize| {
+            let is_unaudited = |(id, tx): &(&String, &TxTrack)| {
+                tx.committed.contains_key(&i) && !self.audited.contains(&((*id).clone(), i))
+            };
+            if let Some(reason) = view.why_left_down(i) {
+                State::Waived(reason)
+            } else if view.run.auditing.is_none() {
+                State::Unchecked(None)
+            } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(i)) {
+                State::unchecked(draft.clone())
+            } else if let Some((id, _)) = view.txs.iter().find(is_unaudited) {
+                State::unchecked(unanswered_draft(view, id, i, 1))
+            } else {
+                State::Held
+            }
+        };
+        let extent = format!("{} looked up again", trialnet_model::count(self.confirmed, "commit"));
+        vec![Proof::new("transactions", &[FindingCode::SafetyTxLost], each_node(view, state)).with_extent(extent)]
+    }
+}
+
+fn unanswered_draft(view: &View, id: &str, i: usize, count: u64) -> DraftFinding {
+    let expected = format!("a second lookup of each committed transaction of \"{id}\"");
+    let observed = format!("the node did not answer {count} of the lookups");
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.now, expected, observed).on_node(i)
+}
+
+/// Returns the finding for the `tx` step `id` if its transaction failed in its block or has two results, unless an
+/// `expect.tx` step will report that.
+fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
+    let tx = view.txs.get(id)?;
+    let observed = tx.failure.as_ref().or(tx.conflict.as_ref())?;
+    let condition = Condition::Tx { of: id.to_owned() };
+    let will_report = |step: &Step| {
+        matches!(&step.action, Action::Expect(expect) if expect.condition == condition)
+            && view.steps[step.index].ended.is_none()
+    };
+    let sends = |step: &Step| matches!(&step.action, Action::Tx(tx) if tx.id == id);
+    let steps = &view.plan.steps;
+    let step = steps
+        .iter()
+        .position(sends)
+        .filter(|_| !steps.iter().any(will_report))?;
+    Some(
+        DraftFinding::new(
+            FindingCode::ExpectTx,
+            view.now,
+            format!("transaction \"{id}\" succeeds"),
+            observed,
+        )
+        .in_step(step),
+    )
+}

@@ -1,0 +1,199 @@
+//! Decides whether something other than the chain accounts for a finding. No other module changes a finding's class.
+//!
+//! An excuse comes from a measurement of the host, or from a failure of trialnet's own faults, services or requests.
+//! A node's log never provides one. An excused finding is still reported, with its excuse, and the run cannot pass.
+
+pub(crate) mod starvation;
+
+use trialnet_model::Ms;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::record::{FaultState, Record};
+use trialnet_model::verdict::Class;
+
+use crate::excuses::starvation::Starvation;
+use crate::expect::has_expectation;
+use crate::findings::{DraftFinding, Symptom};
+use crate::view::{Change, View};
+
+/// How late the judge may learn that a resource ran out, because resources are polled.
+const DETECTION_DELAY: Ms = Ms::secs(5);
+
+/// The kind of an excuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Nodes or trialnet did not get the CPU time that they needed.
+    Starvation,
+    /// The host has run out of disk space, memory or file descriptors.
+    Exhaustion,
+    /// The fault with this index did not work as declared, or could not be reverted.
+    FailedFault(usize),
+    /// A service has exited.
+    ServiceExit,
+    /// Trialnet could not read which validators signed the latest blocks.
+    UnreadSigners,
+}
+
+/// A condition outside the chain that accounts for some failures.
+#[derive(Clone, Debug)]
+pub(crate) struct Excuse {
+    pub(crate) cause: Cause,
+    pub(crate) description: String,
+    /// The nodes on which the condition was measured; empty for the host.
+    pub(crate) nodes: Vec<usize>,
+    pub(crate) from: Ms,
+    /// `None` if the condition has not ended.
+    pub(crate) until: Option<Ms>,
+}
+
+impl Excuse {
+    /// Returns the class of a finding with this excuse.
+    pub(crate) const fn class(&self) -> Class {
+        match self.cause {
+            Cause::Starvation | Cause::UnreadSigners => Class::Inconclusive,
+            Cause::Exhaustion | Cause::FailedFault(_) | Cause::ServiceExit => Class::Infrastructure,
+        }
+    }
+
+    /// Returns the excuse that the fault at index `at` provides; `None` if it has worked as declared.
+    pub(crate) fn of_fault(view: &View, at: usize) -> Option<Self> {
+        let tracked = &view.faults[at];
+        let (description, from) = match tracked.invalid_reason() {
+            Some(reason) => (reason, tracked.planned?),
+            None => {
+                let failed = tracked.revert_failed?;
+                let description = format!("\"{}\" could not be reverted", tracked.fault.id);
+                (description, tracked.ending.or(tracked.reverted).unwrap_or(failed))
+            }
+        };
+        Some(Self {
+            cause: Cause::FailedFault(at),
+            description,
+            nodes: tracked.targets.clone(),
+            from,
+            until: tracked.revert_verified,
+        })
+    }
+
+    /// Whether the condition existed at some time from `from` to `to`. Steps are sequential, so a condition that began
+    /// at the time `to` came afterwards.
+    pub(crate) fn overlaps(&self, from: Ms, to: Ms) -> bool {
+        self.from < to && self.until.is_none_or(|until| from <= until)
+    }
+
+    fn covers(&self, view: &View, draft: &DraftFinding) -> bool {
+        let is_deadline = matches!(draft.symptom, Symptom::MissedDeadline { .. } | Symptom::SlowLoad { .. });
+        let blames_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
+        let is_concurrent = self.overlaps(draft.since, draft.detected);
+        match self.cause {
+            Cause::Starvation => blames_chain && is_deadline,
+            Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
+            // An expectation describes the chain under the declared faults, so it says nothing under others.
+            Cause::FailedFault(at) => {
+                let is_expectation = draft.step.is_some_and(|step| has_expectation(&view.plan.steps[step]))
+                    && draft.class != Class::SafetyViolated;
+                let was_slowed = blames_chain && is_deadline && view.faults[at].exceeded_scope;
+                let is_premise = draft.depends_on.contains(&at) && view.faults[at].no_effect.is_some();
+                is_premise || is_concurrent && (is_expectation || was_slowed)
+            }
+            Cause::ServiceExit => {
+                // A relayer or an indexer can affect any value that a scenario reads, but not the chain's progress.
+                let may_use_service = matches!(
+                    draft.code,
+                    FindingCode::ExpectCommand
+                        | FindingCode::ExpectRpc
+                        | FindingCode::ExpectMetric
+                        | FindingCode::ExpectLog
+                );
+                may_use_service && draft.symptom != Symptom::WrongValue && is_concurrent
+            }
+            Cause::UnreadSigners => {
+                let is_recovery = matches!(
+                    draft.code,
+                    FindingCode::ExpectRecovery | FindingCode::LivenessNotRecovered | FindingCode::UpgradeGate
+                );
+                is_recovery && draft.node.is_some_and(|i| view.awaited_signature(i).is_some())
+            }
+        }
+    }
+}
+
+/// The excuses of a run so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Excuses {
+    listed: Vec<Excuse>,
+    /// Short periods without a CPU, which are an excuse only if they add up within a missed deadline.
+    pub(crate) starvation: Starvation,
+}
+
+impl Excuses {
+    pub(crate) fn observe(&mut self, view: &View, record: &Record) {
+        if view.run.closed.is_some() {
+            return;
+        }
+        self.starvation.observe(view, record);
+        match record {
+            Record::InfraError(error) if is_exhaustion(error.code().into()) => self.listed.push(Excuse {
+                cause: Cause::Exhaustion,
+                description: error.message().to_owned(),
+                nodes: Vec::from_iter(error.node().and_then(|name| view.node_index(name))),
+                from: view.now.since(DETECTION_DELAY),
+                until: None,
+            }),
+            Record::Fault { id, state, .. } => {
+                let Some(at) = view.fault_index(id) else { return };
+                if matches!(
+                    state,
+                    FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed
+                ) {
+                    self.listed.extend(Excuse::of_fault(view, at));
+                }
+                for excuse in self
+                    .listed
+                    .iter_mut()
+                    .filter(|excuse| excuse.cause == Cause::FailedFault(at))
+                {
+                    excuse.until = view.faults[at].revert_verified;
+                }
+            }
+            _ => {}
+        }
+        if let Some(Change::UnexpectedExit(i)) = view.change
+            && view.is_service(i)
+            && view.has_crashed(i)
+        {
+            self.listed.push(Excuse {
+                cause: Cause::ServiceExit,
+                description: format!("the service {} has exited", view.nodes[i].name),
+                nodes: vec![i],
+                from: view.now,
+                until: None,
+            });
+        }
+    }
+
+    pub(crate) const fn count(&self) -> usize {
+        self.listed.len()
+    }
+
+    /// Returns the excuse for a finding that was detected just now.
+    pub(crate) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
+        let unread_signers = view.signers_unread_above().map(|height| Excuse {
+            cause: Cause::UnreadSigners,
+            description: format!("trialnet could not read the signers of the blocks above {height}"),
+            nodes: Vec::new(),
+            from: draft.since,
+            until: None,
+        });
+        let mut current = [self.starvation.find(view, draft), unread_signers]
+            .into_iter()
+            .flatten();
+        self.find_listed(view, draft)
+            .or_else(|| current.find(|excuse| excuse.covers(view, draft)))
+    }
+
+    /// Returns an infrastructure error that accounts for a finding, which may be older than the error's record.
+    pub(crate) fn find_listed(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
+        self.listed.iter().find(|excuse| excuse.covers(view, draft)).cloned()
+    }
+}

@@ -1,0 +1,202 @@
+//! Decides whether a lack of CPU time, for the nodes or for trialnet, explains why a timeout expired.
+//!
+//! Waiting for a CPU is not enough, because the threads of a node in a livelock wait for each other. A node is starved
+//! only if it also received little CPU time for the blocks that it made, compared with earlier in the run.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use rangemap::RangeSet;
+use trialnet_model::Ms;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{CpuWait, NodeEvent, Record};
+
+use crate::excuses::{Cause, Excuse};
+use crate::findings::{DraftFinding, Symptom};
+use crate::format_duration;
+use crate::view::View;
+use crate::view::faults::FaultTrack;
+
+/// How many late polls, and how many waits of each node, the judge remembers.
+const CAPACITY: usize = 1024;
+/// A node that uses this many times its earlier CPU time per block is busy with something other than blocks.
+const SPIN_FACTOR: u64 = 5;
+/// The least CPU time that a block is assumed to take.
+const MIN_BLOCK_COST: Ms = Ms(5);
+
+/// The recent signs of an overloaded host.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Starvation {
+    /// The observer's late polls, as (when it was recorded, how late the poll was).
+    poll_delays: VecDeque<(Ms, Ms)>,
+    nodes: BTreeMap<usize, NodeWaits>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct NodeWaits {
+    /// The quorum height when the node's process started.
+    start_height: u64,
+    /// The lowest average CPU time per block that the current process has had before a wait.
+    block_cost: Option<Ms>,
+    waits: VecDeque<Wait>,
+}
+
+/// A period in which a node waited for a CPU.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    from: Ms,
+    to: Ms,
+    /// The CPU time that the node received.
+    used: Ms,
+    /// The node's height at the end of the period.
+    height: u64,
+}
+
+impl Starvation {
+    pub(super) fn observe(&mut self, view: &View, record: &Record) {
+        match record {
+            Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.now, *by)),
+            Record::CpuWait { wait, .. } if let Some(i) = view.observed_node(record) => self.add_wait(view, i, *wait),
+            Record::Node {
+                event: NodeEvent::Started { .. },
+                ..
+            } if let Some(i) = view.observed_node(record) => {
+                let node = self.nodes.entry(i).or_default();
+                node.start_height = view.heights.quorum;
+                node.block_cost = None;
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes that node `i` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
+    fn add_wait(&mut self, view: &View, i: usize, wait: CpuWait) {
+        let from = view.now.since(wait.waited);
+        let stresses = |tracked: &FaultTrack| {
+            let was_active = tracked.is_declared() || tracked.revert_verified > Some(from);
+            tracked.impact.consumes_cpu && was_active && tracked.targets.contains(&i)
+        };
+        if view.is_service(i) || view.faults.iter().any(stresses) {
+            return;
+        }
+        let node = self.nodes.entry(i).or_default();
+        let height = view.nodes[i].max_height;
+        let blocks = height.saturating_sub(node.start_height.max(view.heights.first_quorum));
+        let cost = Ms(wait.used_before.0 / blocks.max(1)).max(MIN_BLOCK_COST);
+        node.block_cost = Some(node.block_cost.map_or(cost, |known| known.min(cost)));
+        push_bounded(
+            &mut node.waits,
+            Wait {
+                from,
+                to: view.now,
+                used: wait.used,
+                height,
+            },
+        );
+    }
+
+    /// Returns the longest delay of any poll since the time `since`; `None` if no poll was late.
+    pub(crate) fn longest_poll_delay(&self, since: Ms) -> Option<Ms> {
+        let late = self.poll_delays.iter().rev().take_while(|(at, _)| *at >= since);
+        late.map(|(_, by)| *by).max()
+    }
+
+    /// Whether nodes waited for a CPU for more than a tolerable share of the time from `from` to `to`.
+    pub(crate) fn has_excessive_waits(&self, from: Ms, to: Ms) -> bool {
+        self.sum_waits(&Vec::from_iter(self.nodes.keys().copied()), from, to) > tolerable_delay(to.since(from))
+    }
+
+    /// Returns for how long between two times at least one of `nodes` waited.
+    fn sum_waits(&self, nodes: &[usize], from: Ms, to: Ms) -> Ms {
+        let waits = nodes.iter().flat_map(|i| &self.nodes[i].waits);
+        let periods = waits.map(|wait| wait.from.max(from).0..wait.to.min(to).0);
+        let union: RangeSet<u64> = periods.filter(|period| !period.is_empty()).collect();
+        Ms(union.iter().map(|period| period.end - period.start).sum())
+    }
+
+    /// Returns the starvation during the deadline that `draft` has just missed, if there was enough to explain that.
+    pub(super) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
+        let (since, timeout) = match draft.symptom {
+            Symptom::MissedDeadline { since, timeout } => (since, timeout),
+            Symptom::SlowLoad { since } => (since, view.now.since(since)),
+            Symptom::WrongValue | Symptom::Error => return None,
+        };
+        // A starved validator slows the chain down, but does not keep another node from responding or following.
+        let is_local = matches!(
+            draft.code,
+            FindingCode::LivenessHang | FindingCode::LivenessUnreachable | FindingCode::LivenessLag
+        );
+        let is_involved = |i: usize| draft.node == Some(i) || !is_local && view.net.powers[i] > 0;
+        let is_starved = |i: &usize| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
+        let nodes = Vec::from_iter(
+            self.nodes
+                .keys()
+                .copied()
+                .filter(|i| !view.is_service(*i))
+                .filter(is_starved),
+        );
+        let period = view.now.since(since);
+        let waited = self.sum_waits(&nodes, since, view.now);
+        let (description, nodes) = if waited > tolerable_delay(period) {
+            (
+                format!(
+                    "nodes were starved of CPU for {} of {}",
+                    format_duration(waited),
+                    format_duration(period)
+                ),
+                nodes,
+            )
+        } else {
+            let late = self
+                .longest_poll_delay(since)
+                .filter(|by| *by > tolerable_delay(timeout))?;
+            (
+                format!("trialnet's polls were up to {} late", format_duration(late)),
+                Vec::new(),
+            )
+        };
+        Some(Excuse {
+            cause: Cause::Starvation,
+            description,
+            nodes,
+            from: since,
+            until: Some(view.now),
+        })
+    }
+}
+
+impl NodeWaits {
+    /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
+    fn is_starved(&self, view: &View, i: usize, since: Ms, symptom: Symptom) -> bool {
+        let waits = Vec::from_iter(self.waits.iter().filter(|wait| wait.to > since));
+        let Some(first) = waits.first() else { return false };
+        let node = &view.nodes[i];
+        let blocks = node.max_height.saturating_sub(first.height);
+        // Under load, a block takes more CPU time than before, and fewer transactions do not slow the blocks down.
+        if matches!(symptom, Symptom::SlowLoad { .. }) && node.grew > since {
+            return true;
+        }
+        let used: u64 = waits.iter().map(|wait| wait.used.0).sum();
+        let spins = self
+            .block_cost
+            .is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
+        let is_caught_up = node.rpc_failure.is_none()
+            && view.heights.quorum.saturating_sub(node.max_height) <= view.plan.invariants.max_lag;
+        let period = view.now.since(since);
+        let gained = view.heights.quorum.saturating_sub(view.heights.quorum_at(since));
+        let productive = Ms(view.plan.network.block_time.0.saturating_mul(gained));
+        let keeps_pace = is_caught_up && period.since(productive) <= tolerable_delay(period);
+        !spins && !keeps_pace
+    }
+}
+
+/// Returns how much of `timeout` may be lost to an overloaded host before its expiry is not blamed on the chain.
+const fn tolerable_delay(timeout: Ms) -> Ms {
+    Ms(timeout.0 / 5)
+}
+
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() == CAPACITY {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}

@@ -1,0 +1,139 @@
+//! The readings of `run` and `expect.resource` steps: a command's exit code, or a field of a Kubernetes object.
+
+use trialnet_model::Ms;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::command::Run;
+use trialnet_model::objects::ResourceCheck;
+use trialnet_model::reading::Predicate;
+use trialnet_model::record::Record;
+
+use crate::MAX_GAP;
+use crate::expect::Decision;
+use crate::expect::window::{Missing, Observation, Source, Truth};
+use crate::findings::Symptom;
+use crate::obligations::Subject;
+use crate::view::View;
+
+/// How long the API server may take to return an object.
+const FIELD_TIMEOUT: Ms = Ms::secs(30);
+
+#[derive(Clone, Debug)]
+pub(super) struct Attempts {
+    step: usize,
+    code: FindingCode,
+    /// What the step requires, including its window.
+    expected: String,
+    /// `None` until the engine has rendered the step's templates.
+    predicate: Option<Box<Predicate>>,
+    timeout: Ms,
+    /// The latest attempt, and its description.
+    last: Option<(Observation, String)>,
+}
+
+impl Attempts {
+    pub(super) fn of_command(step: usize, run: &Run) -> Self {
+        let expected = format!("`{}` {}", run.command, run.describe_outcome());
+        Self {
+            step,
+            code: FindingCode::ExpectCommand,
+            expected,
+            predicate: None,
+            timeout: run.timeout,
+            last: None,
+        }
+    }
+
+    pub(super) fn of_field(step: usize, check: &ResourceCheck) -> Self {
+        Self {
+            step,
+            code: FindingCode::ExpectResource,
+            expected: check.to_string(),
+            predicate: None,
+            timeout: FIELD_TIMEOUT,
+            last: None,
+        }
+    }
+}
+
+impl Source for Attempts {
+    fn observe(&mut self, view: &View, record: &Record) {
+        match record {
+            Record::Test {
+                step,
+                expected,
+                predicate,
+            } if *step == self.step => {
+                self.expected.clone_from(expected);
+                self.predicate = Some(predicate.clone());
+            }
+            Record::Attempt {
+                step,
+                took,
+                reading,
+                observed,
+            } if *step == self.step => {
+                let holds = self
+                    .predicate
+                    .as_ref()
+                    .zip(reading.value())
+                    .and_then(|(predicate, value)| predicate.test(value));
+                let observation = Observation {
+                    sent: view.now.since(*took),
+                    received: view.now,
+                    truth: holds.map_or(Truth::NoValue, Truth::from),
+                };
+                self.last = Some((observation, observed.clone()));
+            }
+            _ => {}
+        }
+    }
+
+    fn subjects(&self, _: &View) -> Vec<Subject> {
+        vec![None]
+    }
+
+    fn read(&self, _: &View, _: Subject) -> Option<Observation> {
+        self.last.as_ref().map(|(observation, _)| *observation)
+    }
+
+    fn explain_missing(&self, _: &View, _: Subject) -> Missing {
+        match self.code {
+            FindingCode::ExpectCommand if self.predicate.is_some() => Missing::OwnFailure,
+            _ => Missing::Unexplained,
+        }
+    }
+
+    fn define(&self) -> (FindingCode, String) {
+        (self.code, self.expected.clone())
+    }
+
+    fn describe(&self, _: &View) -> String {
+        match (&self.last, self.code) {
+            (Some((_, observed)), _) => observed.clone(),
+            (None, FindingCode::ExpectCommand) => "the command was still running".to_owned(),
+            (None, _) => "the API server has not responded".to_owned(),
+        }
+    }
+
+    /// The last attempt of a window begins only when the previous one has ended.
+    fn timeout(&self) -> Ms {
+        self.timeout * 2 + MAX_GAP
+    }
+
+    fn fail(&self, _: &View, _: Subject, _: String, symptom: Symptom) -> Decision {
+        // A command can fail on a full disk, or time out on a busy host.
+        let symptom = match &self.last {
+            _ if symptom != Symptom::WrongValue || self.code != FindingCode::ExpectCommand => symptom,
+            Some((last, _)) if last.received.since(last.sent) >= self.timeout => Symptom::MissedDeadline {
+                since: last.sent,
+                timeout: self.timeout,
+            },
+            _ => Symptom::Error,
+        };
+        Decision::Failed {
+            node: None,
+            when: String::new(),
+            symptom,
+        }
+    }
+}

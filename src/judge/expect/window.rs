@@ -1,0 +1,387 @@
+//! The one set of rules for time windows, fault scope and freshness.
+//!
+//! | window | met | failed |
+//! |---|---|---|
+//! | none | all subjects hold once all are observed | one does not |
+//! | `within` | all hold before the deadline, and before a fault ends | one does not at the deadline |
+//! | `for` | all hold, and are observed without a gap up to the end | one does not at any time |
+//! | `never` | none holds, and all are observed without a gap past the last step | one holds at any time |
+//!
+//! Anything else leaves the expectation unchecked. An observation from before the step, or a stale one, counts as none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Record, Sample};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Ms, Window};
+
+use crate::MAX_GAP;
+use crate::expect::{Decision, Rule};
+use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::obligations::Subject;
+use crate::view::View;
+
+/// How long an expectation without a time window waits for a complete observation.
+const NOW_TIMEOUT: Ms = Ms(5000);
+
+/// What one observation says about a condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Truth {
+    Holds,
+    Fails,
+    /// The condition can no longer become true.
+    Impossible,
+    /// The response lacks a value that can be tested. That meets no condition, and is no evidence for `never` either.
+    NoValue,
+}
+
+impl From<bool> for Truth {
+    fn from(holds: bool) -> Self {
+        if holds { Self::Holds } else { Self::Fails }
+    }
+}
+
+/// The test of one reading.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Observation {
+    /// When the reading was requested.
+    pub(crate) sent: Ms,
+    pub(crate) received: Ms,
+    pub(crate) truth: Truth,
+}
+
+impl Observation {
+    pub(super) fn of_sample(sample: &Sample, holds: bool) -> Self {
+        Self {
+            sent: sample.sent,
+            received: sample.sent + sample.took,
+            truth: holds.into(),
+        }
+    }
+}
+
+/// Why a subject has no fresh observation.
+pub(crate) enum Missing {
+    /// The node is down, or the command has not ended. Either misses a deadline.
+    OwnFailure,
+    /// The cause is outside the chain, and this is the result of the expectation.
+    Explained(Decision),
+    Unexplained,
+}
+
+/// The readings of one expectation.
+pub(crate) trait Source: std::fmt::Debug + Clone + Send + Sync {
+    /// Stores the readings in a record that the view does not hold.
+    fn observe(&mut self, view: &View, record: &Record);
+
+    /// Returns the nodes on which the condition is tested now.
+    fn subjects(&self, view: &View) -> Vec<Subject>;
+
+    /// Tests the latest reading of `subject`; `None` if there is none from this step, or the last request has failed.
+    fn read(&self, view: &View, subject: Subject) -> Option<Observation>;
+
+    /// Says why `subject` has no reading.
+    fn explain_missing(&self, view: &View, subject: Subject) -> Missing;
+
+    /// Returns the finding code of a failure, and a description of the condition.
+    fn define(&self) -> (FindingCode, String);
+
+    /// Describes the latest readings.
+    fn describe(&self, view: &View) -> String;
+
+    /// Returns how long one reading may take.
+    fn timeout(&self) -> Ms {
+        MAX_GAP
+    }
+
+    /// Whether the source is a history, like a log, so that one complete reading covers all the time before it.
+    fn is_history(&self) -> bool {
+        false
+    }
+
+    /// Whether a fault accounts for missing readings of `subject` now.
+    fn may_pause(&self, _view: &View, _subject: Subject) -> bool {
+        false
+    }
+
+    /// Returns the failure to report if `subject` has violated the condition. A source may know better than the window
+    /// who is to blame, or that its last reading proves nothing.
+    fn fail(&self, _view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
+        Decision::Failed {
+            node: subject,
+            when,
+            symptom,
+        }
+    }
+}
+
+/// The current truth of the condition for each subject; `None` without a fresh observation.
+type Observations = Vec<(Subject, Option<Observation>)>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Evaluator<S> {
+    source: S,
+    step: usize,
+    began: Ms,
+    window: Window,
+    /// For `for` and `never`: the time up to which each subject has been observed, or did not have to be.
+    covered: BTreeMap<Subject, Ms>,
+    /// The subjects that have had a testable value.
+    tested: BTreeSet<Subject>,
+    /// The result for the first gap in the observations. A later violation takes precedence.
+    gap: Option<Decision>,
+}
+
+impl<S: Source> Rule for Evaluator<S> {
+    fn evaluate(&mut self, view: &View, record: &Record, findings: &Findings) -> Option<Decision> {
+        self.source.observe(view, record);
+        let all = self.read_all(view);
+        match self.window {
+            Window::Now => self.evaluate_now(view, &all),
+            Window::Within(timeout) => self.evaluate_within(view, &all, timeout, findings),
+            Window::For(time) => {
+                if let Some(subject) = find_violator(&all) {
+                    return Some(
+                        self.source
+                            .fail(view, subject, format!("for {time}"), Symptom::WrongValue),
+                    );
+                }
+                self.track_gaps(view, &all);
+                let end = self.began + time;
+                (view.now >= end && !self.awaits_reading(view, &all, end))
+                    .then(|| self.decide_by_coverage(view, &all, end))
+            }
+            Window::Never => {
+                if let Some(subject) = find_subject(&all, Some(Truth::Holds)) {
+                    return Some(
+                        self.source
+                            .fail(view, subject, "never occurs".to_owned(), Symptom::WrongValue),
+                    );
+                }
+                self.track_gaps(view, &all);
+                // A log is complete only once its node has shut down.
+                let over = if self.source.is_history() {
+                    view.run.ended
+                } else {
+                    view.run.closed
+                };
+                over.map(|_| self.decide_by_coverage(view, &all, view.run.settling.unwrap_or(self.began)))
+            }
+        }
+    }
+
+    fn deadlines(&self, view: &View) -> Vec<Ms> {
+        let timeout = self.source.timeout();
+        match self.window {
+            Window::Now => vec![self.began + timeout.max(NOW_TIMEOUT)],
+            Window::Within(time) => vec![self.began + time],
+            Window::For(time) => vec![self.began + time, self.began + time + timeout],
+            Window::Never => Vec::from_iter(view.run.settling.map(|end| end + timeout)),
+        }
+    }
+
+    fn define(&self) -> (FindingCode, String) {
+        self.source.define()
+    }
+
+    fn describe(&self, view: &View) -> String {
+        self.source.describe(view)
+    }
+
+    fn subjects(&self, view: &View) -> Vec<Subject> {
+        self.source.subjects(view)
+    }
+
+    fn awaits_final_reading(&self, view: &View) -> bool {
+        let end = view.run.settling.filter(|_| !self.source.is_history());
+        end.is_some_and(|end| self.awaits_reading(view, &self.read_all(view), end))
+    }
+}
+
+impl<S: Source> Evaluator<S> {
+    pub(super) fn new(source: S, step: usize, began: Ms, window: Window) -> Self {
+        Self {
+            source,
+            step,
+            began,
+            window,
+            covered: BTreeMap::new(),
+            tested: BTreeSet::new(),
+            gap: None,
+        }
+    }
+
+    fn read_all(&self, view: &View) -> Observations {
+        let is_fresh = |observation: &Observation| view.now.since(observation.received) <= self.source.timeout();
+        let read = |subject| (subject, self.source.read(view, subject).filter(is_fresh));
+        self.source.subjects(view).into_iter().map(read).collect()
+    }
+
+    fn evaluate_now(&self, view: &View, all: &Observations) -> Option<Decision> {
+        let missing = find_subject(all, None).or(all.is_empty().then_some(None));
+        let timeout = self.source.timeout().max(NOW_TIMEOUT);
+        if missing.is_some() && view.now <= self.began + timeout {
+            return None;
+        }
+        Some(match (find_violator(all), missing) {
+            (Some(subject), _) => self.source.fail(view, subject, "now".to_owned(), Symptom::WrongValue),
+            (None, Some(subject)) => self.unobserved(view, subject, &format!("within {timeout}")),
+            (None, None) => Decision::Met,
+        })
+    }
+
+    fn evaluate_within(&self, view: &View, all: &Observations, timeout: Ms, findings: &Findings) -> Option<Decision> {
+        let deadline = self.began + timeout;
+        let when = || format!("within {timeout}");
+        let is_in_time = |observation: &Observation| observation.truth == Truth::Holds && observation.sent <= deadline;
+        let late = all
+            .iter()
+            .find(|(_, observation)| !observation.as_ref().is_some_and(is_in_time));
+        if !all.is_empty() && late.is_none() && view.is_in_scope(self.step) {
+            return Some(Decision::Met);
+        }
+        if let Some(subject) = find_subject(all, Some(Truth::Impossible)) {
+            return Some(self.source.fail(view, subject, when(), Symptom::WrongValue));
+        }
+        // An infrastructure error ends the faults, and is then the cause to report.
+        if let Some(id) = view.find_ended_fault(self.step)
+            && findings.drafts().all(|draft| draft.class != Class::Infrastructure)
+        {
+            return Some(self.decide_after_fault(view, id));
+        }
+        // A line that was written in time may be read after the deadline.
+        let is_being_read = self.source.is_history() && !view.logs.reads.contains_key(&Some(self.step));
+        if view.now <= deadline || is_being_read {
+            return None;
+        }
+        let is_own_failure = |(subject, observation): &&(Subject, Option<Observation>)| match observation {
+            Some(observation) => observation.truth != Truth::Holds,
+            None => matches!(self.source.explain_missing(view, *subject), Missing::OwnFailure),
+        };
+        let symptom = Symptom::MissedDeadline {
+            since: self.began,
+            timeout,
+        };
+        let held_too_late = late.filter(|_| find_subject(all, None).is_none());
+        Some(match (all.iter().find(is_own_failure).or(held_too_late), late) {
+            (Some((subject, _)), _) => self.source.fail(view, *subject, when(), symptom),
+            (None, Some((subject, _))) => self.unobserved(view, *subject, "before the deadline"),
+            (None, None) if all.is_empty() => self.unobserved(view, None, "before the deadline"),
+            (None, None) => met_after_fault(&when()),
+        })
+    }
+
+    /// Decides an expectation that had to be met during the fault `id`, which has ended. The expectation fails if the
+    /// chain stalled, and is unchecked otherwise.
+    fn decide_after_fault(&self, view: &View, id: &str) -> Decision {
+        let (code, condition) = self.source.define();
+        let when = format!("while \"{id}\" is active");
+        let needs_blocks = matches!(
+            code,
+            FindingCode::ExpectProgress | FindingCode::ExpectHeight | FindingCode::ExpectTx
+        );
+        if needs_blocks && let Some(since) = view.find_stall_in_scope(self.step) {
+            let symptom = Symptom::MissedDeadline {
+                since,
+                timeout: view.stall_limit(),
+            };
+            return Decision::Failed {
+                node: None,
+                when,
+                symptom,
+            };
+        }
+        let observed = format!(
+            "\"{id}\" ended before the expectation was met; {}",
+            self.source.describe(view)
+        );
+        let help = "keep the fault active until a `heal` step, or wait for its `expect.recovery` first";
+        let expected = format!("{condition} {when}; {help}");
+        Decision::Other(Box::new(DraftFinding::new(
+            FindingCode::EvidenceFaultEnded,
+            view.now,
+            expected,
+            observed,
+        )))
+    }
+
+    fn track_gaps(&mut self, view: &View, all: &Observations) {
+        // A node that returns from a fault starts anew.
+        let before = std::mem::take(&mut self.covered);
+        for (subject, observation) in all {
+            let mut covered = before.get(subject).copied().unwrap_or(view.now);
+            if self.source.is_history() || self.source.may_pause(view, *subject) {
+                covered = view.now;
+            }
+            let testable = observation.filter(|observation| observation.truth != Truth::NoValue);
+            let has_gap = match testable {
+                Some(observation) => observation.sent.since(covered) > MAX_GAP,
+                None => view.now.since(covered) > self.source.timeout(),
+            };
+            if has_gap && self.gap.is_none() {
+                self.gap = Some(self.unobserved(view, *subject, "continuously"));
+            }
+            if let Some(observation) = testable {
+                self.tested.insert(*subject);
+                covered = covered.max(observation.received);
+            }
+            self.covered.insert(*subject, covered);
+        }
+    }
+
+    /// Returns a subject that has no testable reading from the time `end` or later, although it must have one.
+    fn find_unfinished(&self, view: &View, all: &Observations, end: Ms) -> Option<Subject> {
+        let is_final = |observation: &Observation| observation.truth != Truth::NoValue && observation.sent >= end;
+        let is_paused = |subject: &Subject| self.tested.contains(subject) && self.source.may_pause(view, *subject);
+        let unfinished = all
+            .iter()
+            .find(|(subject, observation)| !observation.as_ref().is_some_and(is_final) && !is_paused(subject));
+        unfinished
+            .map(|(subject, _)| *subject)
+            .or(self.tested.is_empty().then_some(None))
+    }
+
+    fn awaits_reading(&self, view: &View, all: &Observations, end: Ms) -> bool {
+        view.now <= end + self.source.timeout() && self.find_unfinished(view, all, end).is_some()
+    }
+
+    /// Decides a `for` or `never` that no reading has violated.
+    fn decide_by_coverage(&self, view: &View, all: &Observations, end: Ms) -> Decision {
+        match (&self.gap, self.find_unfinished(view, all, end)) {
+            (Some(gap), _) => gap.clone(),
+            (None, Some(subject)) => self.unobserved(view, subject, "at the end of the period"),
+            (None, None) => Decision::Met,
+        }
+    }
+
+    fn unobserved(&self, view: &View, subject: Subject, when: &str) -> Decision {
+        if let Missing::Explained(decision) = self.source.explain_missing(view, subject) {
+            return decision;
+        }
+        let name = subject.map_or("the value", |i| &view.nodes[i].name);
+        Decision::Unobserved(subject, format!("{name} was not observed {when}"))
+    }
+}
+
+/// Returns the result for a condition that became true, but not provably while its faults were active.
+pub(super) fn met_after_fault(when: &str) -> Decision {
+    Decision::Unobserved(
+        None,
+        format!("the condition was met {when}, but possibly only after a fault had ended"),
+    )
+}
+
+fn find_subject(all: &Observations, truth: Option<Truth>) -> Option<Subject> {
+    let found = all
+        .iter()
+        .find(|(_, observation)| observation.map(|observation| observation.truth) == truth);
+    found.map(|(subject, _)| *subject)
+}
+
+/// Returns a subject on which the condition was observed not to hold, preferring the clearest evidence.
+fn find_violator(all: &Observations) -> Option<Subject> {
+    [Truth::Impossible, Truth::Fails, Truth::NoValue]
+        .into_iter()
+        .find_map(|truth| find_subject(all, Some(truth)))
+}

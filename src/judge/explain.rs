@@ -1,0 +1,218 @@
+//! Says why a run failed: adds the state of the nodes and their fatal log lines to the findings, and puts the finding
+//! that is closest to the cause first. Nothing here changes the verdict.
+
+use trialnet_model::Ms;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
+use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::verdict::{Class, ExcuseReport, Finding};
+
+use crate::excuses::Cause;
+use crate::findings::{DraftFinding, FindingEntry, Symptom};
+use crate::view::View;
+use crate::view::nodes::{NodeTrack, describe_cause};
+use crate::{MAX_GAP, format_duration, join_list};
+
+/// How long before a stall a fatal error may be logged and still explain it. The last height is observed with a delay.
+const FATAL_LINE_LEAD: Ms = Ms::secs(5);
+
+/// Converts a finding to its public form.
+pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
+    let draft = &entry.draft;
+    let mut observed = with_fatal_line(view, draft);
+    if entry.repeats > 0 {
+        let times = match entry.repeats {
+            1 => "once".to_owned(),
+            count => format!("{count} times"),
+        };
+        observed = format!("{observed}; repeated {times}");
+        observed.extend(entry.last_height.map(|height| format!(", last at height {height}")));
+    }
+    let name = |i: usize| view.nodes[i].name.clone();
+    Finding {
+        code: match entry.excuse.as_ref().map(|excuse| excuse.cause) {
+            Some(Cause::Starvation) => FindingCode::EvidenceStarved,
+            Some(Cause::UnreadSigners) => FindingCode::EvidenceNotEvaluated,
+            _ => draft.code,
+        },
+        class: entry.class(),
+        network: None,
+        node: draft.node.map(name),
+        height: draft.height,
+        expected: draft.expected.clone(),
+        observed,
+        since_ms: view.since_ready(draft.since),
+        faults: entry.faults.clone(),
+        step: draft.step,
+        excuse: entry.excuse.as_ref().map(|excuse| ExcuseReport {
+            code: draft.code,
+            cause: excuse.description.clone(),
+            nodes: excuse.nodes.iter().copied().map(name).collect(),
+            from_ms: view.since_ready(excuse.from),
+            to_ms: excuse.until.map(|at| view.since_ready(at)),
+        }),
+        diagnosis: Vec::new(),
+    }
+}
+
+/// Returns the findings of a report, worst first. Within a class, causes precede their consequences.
+pub(crate) fn rank_findings(view: &View, mut entries: Vec<FindingEntry>) -> Vec<Finding> {
+    entries.sort_by_key(|entry| {
+        (
+            entry.class(),
+            distance_from_cause(entry),
+            entry.draft.since,
+            entry.draft.code.as_str(),
+            entry.draft.node,
+        )
+    });
+    let mut findings = Vec::from_iter(entries.iter().map(|entry| to_finding(view, entry)));
+    if let Some(first) = entries.first().filter(|first| lacks_progress(&first.draft)) {
+        if let Some(fatal) = find_fatal_error(view, first) {
+            findings.insert(0, to_finding(view, &fatal));
+        }
+        findings[0].diagnosis = diagnose(view, &first.draft);
+    }
+    findings
+}
+
+/// Returns a finding's position in the usual order of causes and effects.
+fn distance_from_cause(entry: &FindingEntry) -> u8 {
+    let draft = &entry.draft;
+    match draft.symptom {
+        // An exhausted resource of the whole host names the cause best.
+        _ if is_exhaustion(draft.code) => u8::from(draft.node.is_some()),
+        _ if entry.excuse.is_some() && entry.class() == Class::Infrastructure => 5,
+        _ if draft.class != Class::LivenessFailed => 2,
+        Symptom::WrongValue | Symptom::Error => 2,
+        _ if draft.step.is_none() => 3,
+        _ => 4,
+    }
+}
+
+/// Whether a finding reports that the chain or a node did not get new blocks in time.
+fn lacks_progress(draft: &DraftFinding) -> bool {
+    let needs_blocks = draft.class == Class::LivenessFailed
+        || matches!(
+            draft.code,
+            FindingCode::ExpectHeight
+                | FindingCode::ExpectFinality
+                | FindingCode::ExpectLag
+                | FindingCode::ExpectTx
+                | FindingCode::MembershipNotInForce
+                | FindingCode::UpgradeGate
+                | FindingCode::RunTimeout
+        );
+    needs_blocks && matches!(draft.symptom, Symptom::MissedDeadline { .. })
+}
+
+/// Returns a finding for the first fatal log line after which its node made no progress, if that explains `effect`.
+fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> {
+    // An upgrade's finding names the node and quotes the line itself.
+    if effect.excuse.is_some() || effect.draft.code.family() == "upgrade" {
+        return None;
+    }
+    let (at, i, line) = view.logs.fatal_lines.iter().find(|(at, i, _)| {
+        let node = &view.nodes[*i];
+        let is_concerned = effect
+            .draft
+            .node
+            .map_or(node.started && !view.is_taken_out(*i), |named| named == *i);
+        is_concerned && *at >= node.process_started && node.grew <= *at + MAX_GAP
+    })?;
+    let observed = format!("the node has made no progress since{FATAL_LINE_LABEL}{line}");
+    let draft = DraftFinding::new(
+        FindingCode::LivenessFatalError,
+        *at,
+        "no fatal error in the node's log",
+        observed,
+    );
+    let draft = draft
+        .with_class(effect.class())
+        .on_node(*i)
+        .at_height(view.nodes[*i].max_height);
+    Some(FindingEntry::new(draft, effect.faults.clone()))
+}
+
+/// Describes the fault that ended last, and the last known state of each node. Nodes in one state share a line.
+fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
+    let ended = view
+        .faults
+        .iter()
+        .filter_map(|tracked| Some((tracked.revert_verified?, tracked)));
+    let last = ended.filter(|(at, _)| *at <= draft.detected).max_by_key(|(at, _)| *at);
+    let mut lines = Vec::from_iter(last.map(|(at, tracked)| {
+        let targets = join_list(tracked.targets.iter().map(|i| view.nodes[*i].name.clone()));
+        let ago = format_duration(draft.detected.since(at));
+        format!(
+            "last fault: {} `{}` on {targets}, ended {ago} earlier",
+            tracked.fault.keyword(),
+            tracked.fault.id
+        )
+    }));
+    let mut nodes = view.nodes_where(|i| view.nodes[i].started);
+    nodes.sort_by_key(|i| draft.node != Some(*i));
+    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
+    for node in nodes.into_iter().map(|i| &view.nodes[i]) {
+        let state = describe_state(node);
+        match groups.iter_mut().find(|(known, _)| *known == state) {
+            Some((_, names)) => names.push(node.name.clone()),
+            None => groups.push((state, vec![node.name.clone()])),
+        }
+    }
+    lines.extend(
+        groups
+            .into_iter()
+            .map(|(state, names)| format!("{}: {state}", trialnet_model::list(&names, 4))),
+    );
+    lines
+}
+
+fn describe_state(node: &NodeTrack) -> String {
+    let mut parts = Vec::from_iter(node.height().map(|height| format!("height {height}")));
+    match (&node.rpc_failure, &node.last) {
+        _ if node.alive == Some(false) => parts.push("not running".to_owned()),
+        (Some(streak), _) => parts.push(describe_cause(streak.cause).to_owned()),
+        (None, Some(last)) => {
+            parts.extend(node.round.map(|round| format!("round {round}")));
+            parts.push(if last.catching_up { "syncing" } else { "not syncing" }.to_owned());
+            parts.extend(node.peers.map(|peers| trialnet_model::count(peers, "peer")));
+        }
+        (None, None) => parts.push("not observed".to_owned()),
+    }
+    parts.extend(
+        node.frequent_error
+            .iter()
+            .map(|(line, count)| format!("{count} × {line}")),
+    );
+    parts.join(", ")
+}
+
+/// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
+/// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding
+/// about the whole network quotes the error of any node.
+fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
+    let observed = draft.observed.as_str();
+    let mut matching = view.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {
+        Some(node) => node == *i,
+        None => *at + FATAL_LINE_LEAD >= draft.since,
+    });
+    let line = if draft.code.family() == "upgrade" {
+        matching.find(|(at, _, _)| *at >= draft.since)
+    } else if draft.code.family() == "liveness" && draft.code != FindingCode::LivenessFatalError {
+        matching.next_back()
+    } else {
+        None
+    };
+    let Some((_, i, line)) = line else {
+        return observed.to_owned();
+    };
+    let head = observed.split_once(TAIL_LABEL).map_or(observed, |(head, _)| head);
+    if head.contains(line.trim()) {
+        return head.to_owned();
+    }
+    match draft.node {
+        Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
+        None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", view.nodes[*i].name),
+    }
+}

@@ -1,0 +1,341 @@
+//! The closing audit, the shutdown, and the obligations in the report.
+
+use trialnet_model::verdict::ObligationState::{self, Failed, Held, Unchecked, Waived};
+
+use super::*;
+
+/// Returns the states of a check, each with the number of its nodes.
+fn states(report: &Report, name: &str) -> Vec<(ObligationState, usize)> {
+    let check = report.checks.iter().find(|check| check.name == name).unwrap();
+    check
+        .obligations
+        .iter()
+        .map(|obligation| (obligation.state, obligation.nodes.len()))
+        .collect()
+}
+
+fn extent<'a>(report: &'a Report, name: &str) -> &'a str {
+    &report.checks.iter().find(|check| check.name == name).unwrap().extent
+}
+
+/// Runs a healthy network up to its audit.
+fn settled(plan: &Plan, time: u64) -> Sim {
+    let mut sim = Sim::up(plan);
+    sim.run(time);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(1000);
+    sim
+}
+
+#[test]
+fn a_pass_lists_what_was_checked_and_waived() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+    plan.invariants.disabled.insert(Invariant::MaxLag);
+    let mut sim = Sim::up(&plan);
+    sim.kill(kill, 3);
+    let report = sim.finish();
+    assert_passed(&report);
+    for name in [
+        "fork",
+        "parent-link",
+        "hash-change",
+        "app-state",
+        "recovery",
+        "clean-shutdown",
+    ] {
+        assert_eq!(states(&report, name), [(Waived, 1), (Held, 3)], "{name}");
+    }
+    assert_eq!(report.checks[0].obligations[0].reason, "left down by `k`");
+    assert_eq!(states(&report, "max-lag"), [(Waived, 0)]);
+    assert_eq!(extent(&report, "fork"), "heights 1-12");
+    assert_eq!(extent(&report, "max-stall"), "longest 200ms of 3s");
+}
+
+#[test]
+fn the_audit_finds_a_rewritten_history() {
+    let mut sim = settled(&plan(4), 10_000);
+    sim.wrong_hashes.insert((2, 5), "X".to_owned());
+    assert_eq!(states(&sim.tear_down(), "hash-change"), [(Failed, 1), (Held, 3)]);
+}
+
+#[test]
+fn a_node_that_the_audit_cannot_read_is_unchecked() {
+    let mut sim = settled(&plan(4), 1000);
+    sim.mode[2] = Mode::Unpolled;
+    let report = sim.tear_down();
+    assert_finding(&report, "evidence/coverage", Class::Inconclusive, Some(2));
+    assert_eq!(states(&report, "hash-change"), [(Unchecked, 1), (Held, 3)]);
+}
+
+#[test]
+fn pruned_heights_are_reported_and_not_requested() {
+    let mut sim = settled(&plan(4), 4000);
+    sim.wrong_hashes.insert((2, 10), "X".to_owned());
+    sim.push(Record::Pruned {
+        node: names(&[2]).concat(),
+        query: Query::Headers,
+        below: 11,
+    });
+    let report = sim.tear_down();
+    assert_passed(&report);
+    assert_eq!(extent(&report, "fork"), "heights 1-27 (validator-2 pruned 1-10)");
+}
+
+#[test]
+fn the_audit_requests_every_unread_state_and_a_sample_of_the_others() {
+    for (observed, requested) in [(true, 50), (false, 126)] {
+        let mut sim = Sim::begin(&plan(4));
+        sim.states = observed;
+        sim.ready();
+        sim.run(24_000 - 200 * u64::from(observed));
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(1000);
+        sim.push(Record::Phase(Phase::Auditing));
+        let request = &sim.judge.audit_requests()[1];
+        assert_eq!((request.query, request.heights.len()), (Query::AppState, requested));
+    }
+}
+
+#[test]
+fn blocks_that_never_become_final_do_not_pass() {
+    let mut deep = plan(4);
+    deep.network.consensus = ConsensusModel::LongestChain { depth: 64 };
+    let mut sim = settled(&deep, 1000);
+    sim.run(6000);
+    assert!(!sim.judge.is_settle_over() && !sim.judge.view().is_settled());
+    assert_eq!(sim.tear_down().verdict, Verdict::Inconclusive);
+
+    let mut sim = Sim::up(&plan(4));
+    sim.finalized = Some(3);
+    sim.run(2000);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(6000);
+    assert_eq!(states(&sim.tear_down(), "recovery"), [(Failed, 4)]);
+}
+
+#[test]
+fn the_exit_code_after_sigterm_is_judged() {
+    for (code, state, verdict) in [
+        (Some(0), Held, Verdict::Passed),
+        (Some(143), Held, Verdict::Passed),
+        (Some(137), Waived, Verdict::Passed),
+        (Some(66), Failed, Verdict::LivenessFailed),
+        (None, Unchecked, Verdict::Inconclusive),
+    ] {
+        let mut sim = settled(&plan(1), 1000);
+        sim.audit();
+        sim.push(Record::Phase(Phase::TearingDown));
+        code.into_iter().for_each(|code| sim.stopped(0, code));
+        sim.push(Record::End);
+        let report = sim.report();
+        assert_eq!(
+            (report.verdict, states(&report, "clean-shutdown")),
+            (verdict, vec![(state, 1)])
+        );
+    }
+}
+
+#[test]
+fn a_validator_has_recovered_only_when_it_signs() {
+    for (signers, verdict) in [
+        (Some(&[0, 1, 2, 3][..]), Verdict::Passed),
+        (Some(&[0, 1, 2]), Verdict::LivenessFailed),
+        (None, Verdict::Inconclusive),
+    ] {
+        let mut plan = plan(4);
+        let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.push(Record::SignersFollowed);
+        sim.kill(kill, 3);
+        sim.restart("k", 3);
+        sim.push(Record::Phase(Phase::Settling));
+        for _ in 0..30 {
+            sim.run(BLOCK);
+            if let Some(signers) = signers {
+                sim.push(Record::Signers {
+                    height: sim.tip - 1,
+                    validators: names(signers),
+                });
+            }
+        }
+        assert_eq!(sim.tear_down().verdict, verdict);
+    }
+}
+
+#[test]
+fn a_stall_is_timed_from_the_revert_and_says_why() {
+    for continues in [false, true] {
+        let mut plan = plan(2);
+        plan.invariants.continue_on_failure = continues;
+        let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.live = false;
+        sim.kill(kill, 1);
+        sim.run(10_000);
+        sim.restart("k", 1);
+        log_line(&mut sim, 1, "CONSENSUS FAILURE", "CONSENSUS FAILURE!!!");
+        sim.run(3000);
+        assert!(sim.findings.is_empty());
+        sim.run(1200);
+        assert_eq!(sim.judge.should_stop(), !continues);
+        let report = sim.tear_down();
+        assert_eq!(
+            summarize(&report.findings),
+            [
+                "LivenessFailed liveness/fatal-error of 1 at 2",
+                "LivenessFailed liveness/stall at 2"
+            ]
+        );
+        let diagnosis = &report.findings[0].diagnosis;
+        assert!(diagnosis[0].starts_with("last fault: kill `k` on validator-1"));
+        assert_eq!(diagnosis[1], "validator-0, validator-1: height 2, not syncing");
+    }
+}
+
+#[test]
+fn a_node_that_hangs_after_its_restart_is_a_failure_of_the_chain() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("k", sample::KILL, &[2], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.kill(kill, 2);
+    sim.started(2, 2);
+    sim.fault("k", FaultState::Reverted);
+    sim.run(5000);
+    sim.fault("k", FaultState::RevertFailed);
+    assert_only_finding(
+        &sim.tear_down(),
+        "liveness/not-recovered",
+        Class::LivenessFailed,
+        Some(2),
+    );
+}
+
+#[test]
+fn a_node_is_not_blamed_while_its_supervisor_does_not_answer() {
+    let mut sim = Sim::up(&plan(2));
+    sim.push(Record::Supervisor {
+        node: names(&[0]).concat(),
+        responds: false,
+    });
+    sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);
+    sim.live = false;
+    sim.run(18_000);
+    sim.push(infra_record(
+        "infra/out-of-memory",
+        Some(0),
+        "the stress reached the limit",
+    ));
+    sim.exited(0, false);
+    let report = sim.tear_down();
+    assert_finding(&report, "infra/out-of-memory", Class::Infrastructure, Some(0));
+    assert!(report.findings[1].excuse.is_some());
+}
+
+#[test]
+fn a_head_that_alternates_between_old_blocks_is_a_stall() {
+    let mut plan = plan(4);
+    plan.network.consensus = ConsensusModel::Gasper { slots_per_epoch: 4 };
+    let mut sim = Sim::up(&plan);
+    sim.live = false;
+    for second in 0..12 {
+        sim.understate_by[0] = second % 2;
+        sim.run(1000);
+    }
+    assert_finding(&sim.tear_down(), "liveness/stall", Class::LivenessFailed, None);
+}
+
+#[test]
+fn an_attempt_must_succeed_before_its_fault_ends() {
+    use trialnet_model::objects::ResourceCheck;
+    use trialnet_model::reading::{Predicate, Reading};
+
+    for (reverts, value, finding) in [
+        (false, Some(1), None),
+        (false, Some(0), Some("expect/resource")),
+        (false, None, Some("evidence/not-evaluated")),
+        (true, Some(1), Some("evidence/fault-ended")),
+    ] {
+        let predicate = Predicate {
+            equals: Some(1.into()),
+            ..Predicate::default()
+        };
+        let mut plan = plan(4);
+        let delay = plan.with_delay("d", 10);
+        let step = plan.step(
+            None,
+            Action::Resource(
+                ResourceCheck {
+                    object: "job/a".to_owned(),
+                    pointer: "/done".to_owned(),
+                    predicate: predicate.clone(),
+                    window: Window::Within(Ms(1000)),
+                }
+                .into(),
+            ),
+        );
+        let mut sim = Sim::up(&plan);
+        sim.inject(delay);
+        sim.began(step);
+        sim.push(Record::Test {
+            step,
+            expected: "done".to_owned(),
+            predicate: Box::new(predicate),
+        });
+        if reverts {
+            sim.revert("d");
+        }
+        if let Some(value) = value {
+            sim.push(Record::Attempt {
+                step,
+                took: Ms(0),
+                reading: Reading::Value(value.into()),
+                observed: "a value".to_owned(),
+            });
+        }
+        sim.run(1200);
+        assert_eq!(sim.findings.first().map(|finding| finding.code.as_str()), finding);
+    }
+}
+
+#[test]
+fn an_error_code_in_a_stop_step_is_a_failure() {
+    let mut plan = plan(4);
+    let stop = Disruption::Process(trialnet_model::ProcessAction::Stop);
+    let step = plan.with_fault("s", stop, &[1], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.inject(step);
+    sim.stopped(1, 66);
+    assert_only_finding(&sim.tear_down(), "liveness/shutdown", Class::LivenessFailed, Some(1));
+}
+
+#[test]
+fn a_forbidden_line_counts_during_the_shutdown() {
+    let mut plan = plan(1);
+    let step = plan.with_expect(
+        Condition::Log(LogPattern::Contains("RACE".to_owned())),
+        None,
+        Window::Never,
+    );
+    let mut sim = settled(&plan, 1000);
+    sim.began(step);
+    sim.audit();
+    sim.push(Record::Phase(Phase::TearingDown));
+    log_line(&mut sim, 0, "RACE", "WARNING: DATA RACE");
+    assert_only_finding(&sim.tear_down(), "expect/log", Class::ExpectationFailed, Some(0));
+}
+
+#[test]
+fn a_value_from_before_the_step_satisfies_nothing() {
+    let mut plan = plan(1);
+    let step = plan.with_expect(Condition::Peers(at_least(3)), None, Window::For(Ms(2000)));
+    let mut sim = Sim::up(&plan);
+    sim.push(Record::Peers {
+        node: names(&[0]).concat(),
+        sent: Ms(sim.at),
+        count: 3,
+        names: Vec::new(),
+    });
+    sim.repeated.clear();
+    assert!(matches!(sim.expect(step, 6000), StepOutcome::Inconclusive(_)));
+}

@@ -1,0 +1,245 @@
+//! Tracks how many transactions each `load` step has sent, and how many the chain has accepted and committed.
+
+mod commits;
+pub(crate) mod rates;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use trialnet_model::load::{FINALITY_BLOCKS, Latencies, LoadCounts};
+use trialnet_model::query::Queries;
+use trialnet_model::record::Record;
+use trialnet_model::{Action, Ms, Plan, Step};
+
+use crate::view::View;
+use crate::view::load::commits::{Block, CONCLUSIVE_FAILURES, SampleResults};
+
+/// How long after its window an expectation waits for the window's blocks to be read.
+const READ_TIMEOUT: Ms = Ms::secs(20);
+
+/// Returns how long after its window an expectation waits for the window's blocks and results.
+pub(crate) fn read_timeout(plan: &Plan) -> Ms {
+    match plan.network.queries() {
+        // A lookup then finds a transaction only once its block is finalized.
+        Some(queries) if queries.finalized.is_some() => READ_TIMEOUT + plan.network.block_time * FINALITY_BLOCKS,
+        _ => READ_TIMEOUT,
+    }
+}
+
+/// What the records show about a requirement on a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoadOutcome {
+    Held,
+    /// The chain has no query that shows commits.
+    Waived,
+    /// Transactions failed in their blocks, which nothing excuses. Holds the requirement.
+    Failed(&'static str),
+    /// The chain did not meet this requirement in time.
+    Missed(&'static str),
+    /// The records neither prove nor contradict this requirement.
+    Unknown(&'static str),
+}
+
+/// The transaction counts and commit latencies of a `load` step so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LoadTrack {
+    /// The load's totals at each time at which they were recorded.
+    pub(crate) counts: Vec<(Ms, LoadCounts)>,
+    /// When a transaction was last not accepted, and why.
+    last_error: Option<(Ms, String)>,
+    /// The blocks that were read, in order.
+    blocks: Vec<Block>,
+    /// The results of the tracked transactions, by height.
+    sample_results: BTreeMap<u64, SampleResults>,
+    /// For the recent blocks: the commit time, and how long the uncommitted transactions had waited by then.
+    waiting: VecDeque<(Ms, Latencies)>,
+    /// The height of the last of `blocks`.
+    read_height: u64,
+    /// The number of transactions in `blocks`, including failed ones.
+    included: u64,
+    /// The number of transactions whose commit trialnet watched for, whether or not they were committed.
+    tracked: usize,
+    /// The commit latencies of the tracked transactions.
+    sample_latencies: Vec<Ms>,
+    /// How many committed transactions were found again at the end of the run; `None` if they were not looked up.
+    confirmed: Option<u64>,
+}
+
+impl LoadTrack {
+    /// Applies a record about this load that arrived at the time `now`.
+    pub(crate) fn apply(&mut self, plan: &Plan, now: Ms, record: &Record) {
+        match *record {
+            Record::Load { ref counts, .. } => {
+                let mut counts = counts.clone();
+                if let Some(error) = counts.error.take() {
+                    self.last_error = Some((now, error));
+                }
+                self.counts.push((now, counts));
+            }
+            Record::LoadBlock {
+                height,
+                age,
+                ref latencies,
+                ref waiting,
+                results,
+                ..
+            } => {
+                while self
+                    .waiting
+                    .get(1)
+                    .is_some_and(|(at, _)| now.since(*at) > read_timeout(plan))
+                {
+                    self.waiting.pop_front();
+                }
+                let block = Block {
+                    at: now.since(age),
+                    height,
+                    latencies: latencies.clone(),
+                    results,
+                };
+                self.waiting.push_back((block.at, waiting.clone()));
+                self.read_height = height;
+                self.included += block.included();
+                self.blocks.push(block);
+            }
+            Record::LoadTxResult { height, succeeded, .. } => {
+                let results = self.sample_results.entry(height).or_default();
+                results.succeeded += u64::from(succeeded);
+                results.failed += u64::from(!succeeded);
+            }
+            Record::Followed { .. } => self.tracked += 1,
+            Record::CommitsRechecked { confirmed, .. } => *self.confirmed.get_or_insert(0) += confirmed,
+            Record::Committed { after, .. } => self.sample_latencies.push(after),
+            _ => {}
+        }
+    }
+
+    /// Checks that the nodes accepted some of the transactions that a finished load has delivered.
+    pub(crate) fn check_acceptance(&self) -> LoadOutcome {
+        let expected = "some of the load's transactions are accepted";
+        match self.counts.last().filter(|(_, counts)| counts.accepted == 0) {
+            Some((_, counts)) if counts.timed_out > 0 => LoadOutcome::Unknown(expected),
+            Some((_, counts)) if counts.refused > 0 => LoadOutcome::Missed(expected),
+            _ => LoadOutcome::Held,
+        }
+    }
+
+    /// Checks at the end of the run that some accepted transactions were committed, and that the last ones did not
+    /// fail. `is_failing` says whether the last tracked ones failed, and `is_read` whether all blocks were read.
+    fn check_commits(&self, plan: &Plan, is_failing: bool, is_read: bool) -> LoadOutcome {
+        let committed = "some of the load's transactions are committed";
+        let succeeding = "the load's transactions keep succeeding";
+        let has_tracked_commit = !self.sample_latencies.is_empty();
+        if is_failing {
+            return LoadOutcome::Failed(if has_tracked_commit { succeeding } else { committed });
+        }
+        if has_tracked_commit {
+            return LoadOutcome::Held;
+        }
+        if self.tracked > 0 {
+            return LoadOutcome::Missed(committed);
+        }
+        if self.counts.last().is_none_or(|(_, counts)| counts.accepted == 0) {
+            return LoadOutcome::Held;
+        }
+
+        // No lookup was answered, so only the blocks can tell.
+        let queries = plan.network.queries();
+        let can_list = queries.is_none_or(Queries::can_list_txs);
+        let without_success = self
+            .blocks
+            .iter()
+            .rev()
+            .take_while(|block| block.latencies.count() == 0);
+        let last_failures: u64 = without_success.map(|block| block.results.failed).sum();
+        let has_success = |block: &Block| !block.results.is_unknown && block.latencies.count() > 0;
+        // The blocks may name the load's transactions differently than the responses.
+        let are_empty = self.included == 0 && self.blocks.iter().all(|block| block.results.unmatched == 0);
+        if last_failures > 0 && last_failures == self.included {
+            LoadOutcome::Failed(committed)
+        } else if last_failures >= CONCLUSIVE_FAILURES {
+            LoadOutcome::Failed(succeeding)
+        } else if self.blocks.iter().any(has_success) {
+            LoadOutcome::Held
+        } else if can_list && is_read && are_empty {
+            LoadOutcome::Missed(committed)
+        } else if can_list || queries.is_some_and(Queries::can_find_tx) {
+            LoadOutcome::Unknown(committed)
+        } else {
+            LoadOutcome::Waived
+        }
+    }
+
+    /// Describes how many of the load's transactions were sent, accepted and committed, and their commit latencies.
+    pub(crate) fn describe(&self) -> String {
+        let Some((
+            _,
+            LoadCounts {
+                sent,
+                accepted,
+                refused,
+                timed_out,
+                ..
+            },
+        )) = self.counts.last()
+        else {
+            return String::new();
+        };
+        let mut parts = vec![format!("sent {sent}, accepted {accepted}, rejected {refused}")];
+        if *timed_out > 0 {
+            parts.push(format!("{timed_out} timed out"));
+        }
+        let with_latencies = |text: String, latencies: Latencies| match [50, 95, 99]
+            .map(|share| latencies.percentile(share))
+        {
+            [Some(median), Some(p95), Some(p99)] => format!("{text} after {median} (median), {p95} (p95), {p99} (p99)"),
+            _ => text,
+        };
+        if self.included > 0 {
+            let latencies = Latencies::merge(self.blocks.iter().map(|block| &block.latencies));
+            parts.push(with_latencies(format!("{} were in blocks", self.included), latencies));
+            let failed: u64 = self.blocks.iter().map(|block| block.results.failed).sum();
+            if failed > 0 {
+                parts.push(format!("{failed} of them failed"));
+            }
+            parts.push(format!(
+                "{} of {} tracked ones were seen to succeed",
+                self.sample_latencies.len(),
+                self.tracked
+            ));
+        } else if self.tracked > 0 {
+            let text = format!(
+                "{} of {} tracked transactions were committed",
+                self.sample_latencies.len(),
+                self.tracked
+            );
+            parts.push(with_latencies(text, self.sample_latencies.iter().copied().collect()));
+        } else if *accepted > 0 && !self.blocks.is_empty() {
+            parts.push(format!(
+                "none was found in the blocks up to height {}",
+                self.read_height
+            ));
+        }
+        parts.extend(
+            self.confirmed
+                .map(|count| format!("{count} were looked up and still committed at the end")),
+        );
+        parts.extend(self.last_error.iter().map(|(_, error)| format!("last error: {error}")));
+        parts.join("; ")
+    }
+}
+
+impl View {
+    /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
+    pub(crate) fn on_load(&mut self, id: &str, record: &Record) {
+        let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
+        let Some(step) = self.plan.steps.iter().position(has_id) else {
+            return;
+        };
+        self.steps[step].load.apply(&self.plan, self.now, record);
+        if matches!(record, Record::Committed { .. })
+            && let Some(tx) = self.txs.get_mut(id)
+        {
+            tx.failure = None;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Counts the successful transactions in a load's blocks. Where a block's results are unknown, the sample decides.
+
+use trialnet_model::load::{BlockResults, Latencies, SAMPLE_RATE};
+use trialnet_model::{Load, Ms};
+
+use crate::view::load::LoadTrack;
+
+/// How many transactions must fail, without a success among them, to conclude that all fail.
+pub(super) const CONCLUSIVE_FAILURES: u64 = 3;
+
+/// The transactions of a load in one block.
+#[derive(Clone, Debug)]
+pub(super) struct Block {
+    /// When a quorum was first observed to have the block.
+    pub(super) at: Ms,
+    pub(super) height: u64,
+    /// The latencies of the transactions that are not known to have failed.
+    pub(super) latencies: Latencies,
+    pub(super) results: BlockResults,
+}
+
+impl Block {
+    /// Returns the number of the load's transactions in the block, whatever their results.
+    pub(super) fn included(&self) -> u64 {
+        self.latencies.count() + self.results.failed
+    }
+}
+
+/// The results of the transactions that were looked up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SampleResults {
+    pub(crate) succeeded: u64,
+    pub(crate) failed: u64,
+}
+
+impl SampleResults {
+    pub(crate) const fn count(self) -> u64 {
+        self.succeeded + self.failed
+    }
+}
+
+/// The transactions of a load in several blocks.
+#[derive(Debug)]
+pub(crate) struct Commits {
+    /// The latencies of the transactions that succeeded according to their blocks' results.
+    pub(crate) succeeded: Latencies,
+    /// The latencies of the transactions in blocks without results.
+    pub(crate) unknown: Latencies,
+    /// The results of a sample of `unknown`; `None` if it is too small, or misses a part of the blocks.
+    pub(crate) sample: Option<SampleResults>,
+    pub(crate) failed: u64,
+    /// The number of other transactions in the blocks.
+    pub(crate) unmatched: u64,
+}
+
+impl Commits {
+    /// Returns the number of the load's transactions, whatever their results.
+    pub(crate) fn included(&self) -> u64 {
+        self.succeeded.count() + self.unknown.count() + self.failed
+    }
+
+    /// Returns the number of successful transactions, extrapolated from the sample for blocks without results.
+    pub(crate) fn estimate(&self) -> Option<f64> {
+        let sample = self.sample?;
+        let share = sample.succeeded as f64 / sample.count().max(1) as f64;
+        Some(self.succeeded.count() as f64 + share * self.unknown.count() as f64)
+    }
+
+    /// Returns the latencies of the transactions that the results, or a sample without failures, show as successful.
+    pub(crate) fn proven(&self) -> Latencies {
+        match self.sample {
+            Some(SampleResults { failed: 0, .. }) => Latencies::merge([&self.succeeded, &self.unknown]),
+            _ => self.succeeded.clone(),
+        }
+    }
+
+    /// Returns the latencies of the transactions that may have succeeded.
+    pub(crate) fn possible(&self) -> Latencies {
+        match self.sample {
+            Some(SampleResults {
+                succeeded: 0,
+                failed: CONCLUSIVE_FAILURES..,
+            }) => self.succeeded.clone(),
+            _ => Latencies::merge([&self.succeeded, &self.unknown]),
+        }
+    }
+}
+
+impl LoadTrack {
+    /// Adds up the transactions of `load` in some of its blocks.
+    pub(super) fn count_commits<'a>(&self, load: &Load, blocks: impl Iterator<Item = &'a Block> + Clone) -> Commits {
+        let (unknown, known): (Vec<&Block>, Vec<&Block>) = blocks.clone().partition(|block| block.results.is_unknown);
+        Commits {
+            succeeded: Latencies::merge(known.iter().map(|block| &block.latencies)),
+            unknown: Latencies::merge(unknown.iter().map(|block| &block.latencies)),
+            sample: self.find_sample(load, &unknown),
+            failed: blocks.clone().map(|block| block.results.failed).sum(),
+            unmatched: blocks.map(|block| block.results.unmatched).sum(),
+        }
+    }
+
+    /// Returns the results of the lookups in these blocks, if they represent all of the blocks.
+    fn find_sample(&self, load: &Load, blocks: &[&Block]) -> Option<SampleResults> {
+        // The engine looks up one in this many of each node's transactions.
+        let spacing = (load.rate / SAMPLE_RATE).ceil() as u64;
+        let max_unsampled = spacing * (load.nodes.len() as u64 + 1);
+        let mut total = SampleResults::default();
+        let mut unsampled = 0;
+        for block in blocks {
+            match self.sample_results.get(&block.height) {
+                Some(results) => {
+                    total.succeeded += results.succeeded;
+                    total.failed += results.failed;
+                    unsampled = 0;
+                }
+                None => unsampled += block.included(),
+            }
+            if unsampled > max_unsampled {
+                return None;
+            }
+        }
+        let included: u64 = blocks.iter().map(|block| block.included()).sum();
+        (2 * total.count() * spacing >= included).then_some(total)
+    }
+}

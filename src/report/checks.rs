@@ -1,0 +1,53 @@
+//! Summarizes what a run has checked, and what was waived or left unchecked.
+
+use itertools::Itertools;
+use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState, Report};
+
+use crate::describe::{format_node_names, prefixed};
+
+/// Returns one line for each group of invariants that held on the same nodes and heights, such as
+/// `fork, parent-link: 4 of 4 nodes, heights 1-212`.
+pub(crate) fn held_lines(report: &Report) -> Vec<String> {
+    group_lines(report, ObligationState::Held, |check, held| {
+        let all = check
+            .obligations
+            .iter()
+            .flat_map(|obligation| &obligation.nodes)
+            .unique()
+            .count();
+        let extent = prefixed(", ", Some(&check.extent).filter(|extent| !extent.is_empty()));
+        // The summary has rows of its own for the steps and the faults.
+        (all > 0).then(|| format!("{} of {all} nodes{extent}", held.nodes.len()))
+    })
+}
+
+/// Returns one line for each group of invariants that are in `state` for the same reason.
+pub(crate) fn reason_lines(report: &Report, state: ObligationState) -> Vec<String> {
+    group_lines(report, state, |_, obligation| {
+        Some(match obligation.nodes.as_slice() {
+            [] => obligation.reason.clone(),
+            nodes => format!("{} ({})", obligation.reason, format_node_names(nodes)),
+        })
+    })
+}
+
+fn group_lines(
+    report: &Report,
+    state: ObligationState,
+    describe: impl Fn(&CheckReport, &ObligationReport) -> Option<String>,
+) -> Vec<String> {
+    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
+    for check in report.checks.iter().filter(|check| check.step.is_none()) {
+        let obligations = check.obligations.iter().filter(|obligation| obligation.state == state);
+        for text in obligations.filter_map(|obligation| describe(check, obligation)) {
+            match groups.iter_mut().find(|(known, _)| *known == text) {
+                Some((_, names)) => names.push(&check.name),
+                None => groups.push((text, vec![&check.name])),
+            }
+        }
+    }
+    groups
+        .into_iter()
+        .map(|(text, names)| format!("{}: {text}", names.join(", ")))
+        .collect()
+}
