@@ -39,13 +39,16 @@ impl CpuWaitMeter {
             let (used_before, waited_before) = before.get(thread).copied().unwrap_or_default();
             let (sum, longest) = groups.entry(thread.0).or_default();
             *sum += used.saturating_sub(used_before);
-            *longest = waited.saturating_sub(waited_before).max(*longest);
+            let waited = waited.saturating_sub(waited_before);
+            if period.is_some_and(|period| waited > period / 2) && !is_deprioritized(thread) {
+                *longest = waited.max(*longest);
+            }
         }
         self.used.retain(|group, _| groups.contains_key(group));
         let mut starved = BTreeMap::new();
         for (group, (used, waited)) in groups {
             let total = self.used.entry(group).or_default();
-            if period.is_some_and(|period| waited > period / 2) {
+            if !waited.is_zero() {
                 starved.insert(
                     group,
                     CpuWait {
@@ -60,6 +63,18 @@ impl CpuWaitMeter {
         self.last = Some((now, delays));
         starved
     }
+}
+
+/// Whether a thread has a lower priority than the leader of its process group, so that it waits by the node's choice.
+fn is_deprioritized((group, directory): &(u32, PathBuf)) -> bool {
+    let read_nice = |path: PathBuf| parse_nice(&std::fs::read_to_string(path).ok()?);
+    let leader = read_nice(format!("/proc/{group}/stat").into());
+    leader.is_some() && read_nice(directory.join("stat")) > leader
+}
+
+/// Returns field 19 of a `stat` file (`proc_pid_stat(5)`). Field 2 is a name in parentheses, which may have spaces.
+fn parse_nice(stat: &str) -> Option<i32> {
+    stat.rsplit_once(") ")?.1.split(' ').nth(16)?.parse().ok()
 }
 
 fn read_delays(groups: &[u32]) -> Delays {
@@ -88,6 +103,14 @@ mod tests {
     use trialnet_model::Ms;
 
     use super::*;
+
+    #[test]
+    fn the_nice_value_follows_the_name() {
+        assert_eq!(
+            parse_nice("7 (a) b) R 1 7 7 0 -1 64 80 0 0 0 5 6 0 0 39 19 1 0"),
+            Some(19)
+        );
+    }
 
     #[test]
     fn only_a_thread_that_waited_for_most_of_the_period_counts() {

@@ -10,7 +10,7 @@ use crate::clock::Clock;
 use crate::rpc::{MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
 
 /// Parts of the error messages with which nodes say that they do not have some data, in lower case.
-const ABSENCE_MESSAGES: [&str; 9] = [
+const ABSENCE_MESSAGES: [&str; 10] = [
     "prun",
     "not found",
     "could not find",
@@ -18,6 +18,7 @@ const ABSENCE_MESSAGES: [&str; 9] = [
     "no block",
     "lowest height",
     "compacted",
+    "is not available",
     "missing trie node",
     "can't be greater than max height",
 ];

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_binary;
 use trialnet_kubernetes::provider::{self, Flags};
+use trialnet_model::codes::FindingCode;
 use trialnet_model::spec::Program;
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
 use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
@@ -195,7 +196,12 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
     let allowed_codes = outcome.allowed_codes.as_ref()?;
     let is_allowed =
         |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code.to_string()));
-    if let Some(other) = report.findings.iter().find(|finding| !is_allowed(finding)) {
+    // A fatal log line only explains another finding.
+    let mut independent = report
+        .findings
+        .iter()
+        .filter(|finding| finding.code != FindingCode::LivenessFatalError);
+    if let Some(other) = independent.find(|finding| !is_allowed(finding)) {
         let node = other.node.as_deref().unwrap_or("the network");
         return Some(OutcomeMismatch::AdditionalFinding(
             other.code.to_string(),
@@ -203,7 +209,9 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
         ));
     }
     let has_finding = |step| report.findings.iter().any(|finding| finding.step == Some(step));
-    let step = (report.steps.iter()).find(|step| step.state != StepEnd::Ok && !has_finding(step.index))?;
+    let was_ended_by_invariant = report.findings.iter().any(|finding| finding.step.is_none());
+    let is_expected = |state| state == StepEnd::Ok || state == StepEnd::NotReached && was_ended_by_invariant;
+    let step = (report.steps.iter()).find(|step| !is_expected(step.state) && !has_finding(step.index))?;
     Some(OutcomeMismatch::Step(step.index + 1, step.title.clone()))
 }
 

@@ -108,7 +108,9 @@ impl Network {
                 .map(|service| service.name.clone())
                 .filter(is_searched),
         );
-        self.stop_all(&services).await;
+        let running =
+            move |judge: &Judge| Vec::from_iter(services.into_iter().filter(|name| !judge.view().has_exited(name)));
+        self.stop_all(&self.engine.query(running).await).await;
     }
 
     async fn stop_all(&self, names: &[NodeName]) {
@@ -116,7 +118,7 @@ impl Network {
             .iter()
             .map(|name| self.ops.nodes.control(name, ProcessOp::Stop(STOP_GRACE, None)));
         for error in join_all(stops).await.into_iter().filter_map(Result::err) {
-            tracing::debug!("cannot stop a process: {error}");
+            tracing::warn!("cannot stop a process: {error}");
         }
     }
 

@@ -156,7 +156,11 @@ impl RunDriver {
             if !is_complete {
                 // A node that has lost commits in a power loss may be why the run has failed.
                 if self.plan.every_fault().any(|fault| fault.impact().discards_writes) {
-                    Box::pin(network.audit_transactions()).await;
+                    let _late = timeout(
+                        self.plan.timeouts.settle.duration(),
+                        Box::pin(network.audit_transactions()),
+                    )
+                    .await;
                 }
                 self.read_logs(if self.abort.is_cancelled() {
                     ABORTED_READ_TIMEOUT
@@ -354,8 +358,8 @@ impl RunDriver {
         Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))
     }
 
-    /// Reverts the faults and removes the network. If the run `is_complete`, first shuts the nodes down in order. Returns
-    /// descriptions of the resources that could not be removed.
+    /// Reverts the faults and removes the network. If the run `is_complete`, first shuts the nodes down in order.
+    /// Returns descriptions of the resources that could not be removed.
     async fn tear_down(&self, is_complete: bool) -> Vec<String> {
         let Cancel { stop, kill, .. } = &self.cancel;
         self.engine.record(Record::Phase(Phase::TearingDown));
@@ -373,6 +377,9 @@ impl RunDriver {
             .await;
         self.over.cancel();
         if let Some(network) = self.network.get() {
+            // A stopped node would start again if its lease expired during the shutdown.
+            let renewals = renew_leases(Arc::clone(&network.ops.nodes), self.engine.clone());
+            let _renewals = is_complete.then(|| AbortOnDropHandle::new(tokio::spawn(renewals)));
             let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
             kill.run_until_cancelled(release).await;
             if is_complete {

@@ -1,7 +1,7 @@
 //! The checks of `expect`, `run` and `expect.resource` steps.
 //!
-//! A [`Source`](window::Source) turns records into timestamped observations, and `window` judges those of every source by the same
-//! rules. Only `halt`, `recovery` and the goals of a load have rules of their own.
+//! A [`Source`](window::Source) turns records into timestamped observations, and `window` judges those of every source
+//! by the same rules. Only `halt`, `recovery` and the goals of a load have rules of their own.
 
 mod attempts;
 pub(crate) mod conditions;

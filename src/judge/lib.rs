@@ -174,7 +174,10 @@ impl Judge {
     /// Returns the data that the closing audit must still read; empty before the audit and once it is complete.
     #[must_use]
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
-        self.checks.agreement.audit_requests(&self.view)
+        let mut requests = self.checks.agreement.audit_requests(&self.view);
+        let is_down = |i: usize| self.findings.reports_down(&self.view, i);
+        requests.retain(|request| !self.view.node_index(&request.node).is_some_and(is_down));
+        requests
     }
 
     /// Whether a `never` expectation still waits for a reading from after the last step.

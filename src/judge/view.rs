@@ -418,8 +418,9 @@ impl View {
 
     /// Whether an infrastructure error with this code is expected now.
     pub(crate) fn tolerates(&self, code: InfraCode) -> bool {
-        // The teardown removes the node agents and the pods at the same time.
-        self.accepts_deletion(code) || code == InfraCode::DiskLost && self.run.closed.is_some()
+        // The teardown removes the node agents and the pods at the same time, and ends the leases.
+        self.accepts_deletion(code)
+            || matches!(code, InfraCode::DiskLost | InfraCode::LeaseLost) && self.run.closed.is_some()
     }
 
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.

@@ -168,7 +168,7 @@ tables! {
         /// Text that must appear in the observed value that the finding in `code` reports.
         message_contains: String,
         /// If true, the finding that `code` names must be the run's only finding, and every step that has no finding
-        /// must succeed.
+        /// must succeed, unless an invariant ends the run first. `liveness/fatal-error` does not count as a finding.
         only: bool,
         /// Codes of additional findings that are tolerated on the node that the expected finding (`code`) refers to.
         /// Setting this key implies `only = true`.

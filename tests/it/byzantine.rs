@@ -106,7 +106,7 @@ const INFRASTRUCTURE: Class = Class::Infrastructure;
 const EXPECTATION: Class = Class::ExpectationFailed;
 
 /// A short settle timeout, for cases in which some nodes never catch up.
-const SHORT_SETTLE: &str = "[timeouts]\nsettle = \"2s\"";
+const SHORT_SETTLE: &str = "[timeouts]\nsettle = \"2s\"\n[invariants]\ncontinue = true";
 
 /// Runs long enough for the invariants to detect a misbehavior; a safety violation ends the run immediately.
 const PROGRESS_STEPS: &[&str] = &["expect.progress = { blocks = 25, within = \"60s\" }"];
@@ -199,7 +199,7 @@ const CASES: &[Case] = &[
     ], rows: &[
         row("dies-0", false, "crash@8", on_node("liveness/exit", LIVENESS, "dies-0", 3..=8, 15)),
         row("loops-0", false, "crash-loop=9s", on_node("liveness/exit", LIVENESS, "loops-0", 0..=99, 0)),
-        row("crasher-0", false, "crash-on-term", None),
+        row("crasher-0", false, "crash-on-term", on_node("liveness/shutdown", LIVENESS, "crasher-0", 0..=99, 0)),
         row("stays-0", false, "ignore-term", None),
         row("leaks-0", false, "leak-memory=1", None),
         row("disk-0", false, "slow-disk=1ms", None),
@@ -214,7 +214,7 @@ const CASES: &[Case] = &[
         row("ends-0", false, "crash-loop=1ms", on_node("infra/exit-at-start", INFRASTRUCTURE, "ends-0", 0..=99, 0)),
     ] },
     // Expectations on nodes that make no progress.
-    Case { name: "asked", honest: 4, settings: "[timeouts]\nsettle = \"6s\"", steps: &[
+    Case { name: "asked", honest: 4, settings: "[timeouts]\nsettle = \"6s\"\n[invariants]\ncontinue = true", steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "id = \"gone\"\nstop = { nodes = [\"away-0\"], for = \"500ms\" }",
         "continue = true\nexpect.recovery = { of = \"gone\", within = \"5s\" }",
@@ -233,7 +233,8 @@ const CASES: &[Case] = &[
         row("stuck-0", false, "freeze@8", on_node("liveness/not-recovered", LIVENESS, "stuck-0", 8..=9, 0)),
     ] },
     // Each node misbehaves through the configuration of its upgrade, or stops before its halt height.
-    Case { name: "upgraded", honest: 4, settings: "[timeouts]\nstart = \"15s\"\nsettle = \"2s\"", steps: &[
+    Case { name: "upgraded", honest: 4, settings: "[timeouts]\nstart = \"15s\"\nsettle = \"2s\"\n[invariants]\ncontinue = true",
+        steps: &[
         "continue = true\nupgrade = { nodes = [\"ends-0\"], config = { misbehave = \"crash-loop=1ms\" } }",
         "continue = true\nupgrade = { nodes = [\"mute-0\"], config = { misbehave = \"hang\" } }",
         "continue = true\nupgrade = { nodes = [\"other-0\"], config = { misbehave = \"wrong-version=9.9.9\" } }",
@@ -263,7 +264,7 @@ const CASES: &[Case] = &[
         row("liar-3", true, "silent@8", on_network("run/when", LIVENESS)),
     ] },
     // A node that missed the addition of a validator does not report it, and rejects the transaction that removes it.
-    Case { name: "stale", honest: 4, settings: "[timeouts]\nsettle = \"6s\"", steps: &[
+    Case { name: "stale", honest: 4, settings: "[timeouts]\nsettle = \"6s\"\n[invariants]\ncontinue = true", steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "tx = { node = \"honest-0\", power = { validator = \"refuses-0\", to = 1 } }",
         "expect.validators = { nodes = [\"group:honest\"], count = 5, within = \"60s\" }",

@@ -51,15 +51,12 @@ fn a_log_line_after_a_log_flood_is_matched() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn running_out_of_file_descriptors_is_an_infrastructure_error() {
+fn the_descriptor_limit_of_a_node_is_not_blamed_on_the_host() {
     let dir = tempfile::tempdir().unwrap();
     write_scenario(dir.path(), "ulimit -n 12", "[[steps]]\nwait = \"1m\"\n");
     let (report, summary) = run(support::trialnet(dir.path()), dir.path());
     assert_verdict(&report, Verdict::Infrastructure, &summary);
-    assert_eq!(
-        report["findings"][0]["code"], "infra/out-of-file-descriptors",
-        "{summary}"
-    );
+    assert_eq!(report["findings"][0]["code"], "infra/exit-at-start", "{summary}");
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl Details {
         }
     }
 
-    /// Fetches the node's details, which are its headers and states, whenever its status changes and at least once per second.
+    /// Fetches the node's headers and states whenever its status changes and at least once per second.
     /// `pause` is the minimum time between two rounds of queries. `offset` delays the start of the once-per-second
     /// timer.
     pub(super) async fn run(

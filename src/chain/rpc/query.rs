@@ -227,9 +227,18 @@ impl NodeClient for QueryClient {
             let state = block.and_then(|block| Some((&block.query, block.state.as_ref()?)));
             match (state, &self.builtin) {
                 (Some((query, state)), _) => {
-                    let decode = |found: &Value| hash(find(found, state)?);
+                    // A node that prunes only its states returns old blocks without them.
+                    let decode = |found: &Value| {
+                        Some(find(found, state)?)
+                            .filter(|state| !state.is_null())
+                            .map(hash)
+                            .transpose()
+                    };
                     let found = self.look_up(query, ("height", height.into()), decode).await?;
-                    found.map(Some).ok_or_else(|| RpcError::no_block(height))
+                    found
+                        .flatten()
+                        .map(Some)
+                        .ok_or_else(|| RpcError::refused(0, format!("the state of block {height} is not available")))
                 }
                 (None, Some(builtin)) => builtin.app_state(height).await,
                 (None, None) => Ok(None),

@@ -80,8 +80,8 @@ impl Network {
         self.record_attempts(step.index, run.window, attempt).await
     }
 
-    /// Records the results of `attempt` until the judge has decided the step. With `never`, the attempts after the first
-    /// run in the background. An error means that trialnet could not make an attempt.
+    /// Records the results of `attempt` until the judge has decided the step. With `never`, the attempts after the
+    /// first run in the background. An error means that trialnet could not make an attempt.
     pub(super) async fn record_attempts<Attempt>(
         self: &Arc<Self>,
         step: usize,

@@ -77,7 +77,7 @@ impl Check for Agreement {
         while let Some((height, header)) = pop_final(view, i, &mut self.pending_headers) {
             self.conflicts
                 .compare_hash(view, i, (height, &header.hash), Some(&header), findings);
-            self.audit.mark_read(i, Query::Headers, height);
+            self.audit.mark_header_read(view, i, &header);
         }
         while let Some((height, hash)) = pop_final(view, i, &mut self.pending_states) {
             self.conflicts.compare_state(view, i, height, &hash);

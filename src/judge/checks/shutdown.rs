@@ -1,10 +1,10 @@
 //! `clean-shutdown`: after SIGTERM, from a step or at the end of the run, no process of a node reports an error.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::{Invariant, Ms};
 
 use crate::checks::Check;
 use crate::findings::{DraftFinding, Findings, Symptom};
@@ -21,8 +21,8 @@ const SIGNAL_BASE: i32 = 128;
 pub(crate) struct Shutdown {
     /// The processes that run, as (node, component).
     running: BTreeSet<(usize, String)>,
-    /// The nodes that had to be killed at the end of the run.
-    killed: BTreeSet<usize>,
+    /// The nodes that were killed at the end of the run, and when.
+    killed: BTreeMap<usize, Ms>,
 }
 
 impl Check for Shutdown {
@@ -40,7 +40,7 @@ impl Check for Shutdown {
             return;
         }
         match event {
-            NodeEvent::Started { component, .. } => {
+            NodeEvent::Started { component, .. } if !is_teardown => {
                 self.running.insert((i, component.clone()));
             }
             NodeEvent::Exited {
@@ -56,7 +56,7 @@ impl Check for Shutdown {
                 }
                 match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
                     Some(SIGKILL) if is_teardown => {
-                        self.killed.insert(i);
+                        self.killed.insert(i, view.now);
                     }
                     Some(SIGKILL | SIGTERM) | None => {}
                     _ if code.is_some_and(|code| is_clean(view, code)) => {}
@@ -88,6 +88,7 @@ impl Check for Shutdown {
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
         let running = self.running_nodes(view);
+        let grace_ended = view.run.closed.unwrap_or(view.now) + trialnet_model::STOP_GRACE;
         let state = |i: usize| {
             if view.plan.is_attached(&view.nodes[i].name) {
                 State::waived("trialnet does not supervise these pods")
@@ -95,16 +96,16 @@ impl Check for Shutdown {
                 State::Waived(reason)
             } else if view.run.auditing.is_none() {
                 State::Unchecked(None)
-            } else if running.contains(&i) {
+            } else if running.contains(&i) || self.killed.get(&i).is_some_and(|at| *at < grace_ended) {
                 let expected = "the node's exit code after SIGTERM";
                 let draft = DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
                     view.now,
                     expected,
-                    "its exit was not observed",
+                    "the node was removed before its exit was observed",
                 );
                 State::unchecked(draft.on_node(i))
-            } else if self.killed.contains(&i) {
+            } else if self.killed.contains_key(&i) {
                 State::waived("killed after the grace period, so there is no exit code")
             } else {
                 State::Held

@@ -150,6 +150,9 @@ impl Check for FinalityStall {
         match view.plan.invariants.max_finality_stall {
             Some(_) => vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view))],
             // Without epochs there is no limit, but `recovery` requires that the blocks of the steps become final.
+            None if view.finality.height.is_some() => {
+                vec![Proof::waived(Invariant::MaxFinalityStall, "this chain has no epochs")]
+            }
             None => Vec::new(),
         }
     }

@@ -185,7 +185,9 @@ impl NodeWaits {
         let gained = view.heights.quorum.saturating_sub(view.heights.quorum_at(since));
         let productive = Ms(view.plan.network.block_time.0.saturating_mul(gained));
         let keeps_pace = is_caught_up && period.since(productive) <= tolerable_delay(period);
-        !spins && !keeps_pace
+        // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
+        let is_busy_without_blocks = blocks == 0 && Ms(used) > tolerable_delay(period);
+        !spins && !is_busy_without_blocks && !keeps_pace
     }
 }
 

@@ -257,6 +257,9 @@ impl Source for NodeCondition {
                 return met_after_fault(&when);
             }
         }
+        // An exit is not a value that the node reports, so an exhausted host can account for it.
+        let is_exit = matches!(self.expect.condition, Condition::Restarts(_)) && symptom == Symptom::WrongValue;
+        let symptom = if is_exit { Symptom::Error } else { symptom };
         // If nodes must agree and no value has the majority, no single node can be blamed.
         let must_agree = match &self.expect.condition {
             Condition::Value(_, predicate) => predicate.same,

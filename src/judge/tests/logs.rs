@@ -44,8 +44,8 @@ fn within_waits_for_the_logs_after_its_deadline() {
     ] {
         let mut sim = started(Window::Within(Ms(1000)));
         assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
-        if line {
-            (0..4).for_each(|i| log_line(&mut sim, i, "broken", "the state is broken"));
+        for i in (0..4).filter(|i| line || *i != 1) {
+            log_line(&mut sim, i, "broken", "the state is broken");
         }
         read(&mut sim, Some(0), gap);
         sim.ended(0);

@@ -126,6 +126,7 @@ fn the_exit_code_after_sigterm_is_judged() {
         let mut sim = settled(&plan(1), 1000);
         sim.audit();
         sim.push(Record::Phase(Phase::TearingDown));
+        sim.at += STOP_GRACE.0;
         code.into_iter().for_each(|code| sim.stopped(0, code));
         sim.push(Record::End);
         let report = sim.report();
@@ -264,15 +265,12 @@ fn an_attempt_must_succeed_before_its_fault_ends() {
         let delay = plan.with_delay("d", 10);
         let step = plan.step(
             None,
-            Action::Resource(
-                ResourceCheck {
-                    object: "job/a".to_owned(),
-                    pointer: "/done".to_owned(),
-                    predicate: predicate.clone(),
-                    window: Window::Within(Ms(1000)),
-                }
-                .into(),
-            ),
+            Action::Resource(ResourceCheck {
+                object: "job/a".to_owned(),
+                pointer: "/done".to_owned(),
+                predicate: predicate.clone(),
+                window: Window::Within(Ms(1000)),
+            }),
         );
         let mut sim = Sim::up(&plan);
         sim.inject(delay);
@@ -338,4 +336,37 @@ fn a_value_from_before_the_step_satisfies_nothing() {
     });
     sim.repeated.clear();
     assert!(matches!(sim.expect(step, 6000), StepOutcome::Inconclusive(_)));
+}
+
+#[test]
+fn a_block_needs_a_parent_other_than_itself() {
+    for (parent, state) in [("", Unchecked), ("B3", Failed)] {
+        let mut sim = settled(&plan(1), 1000);
+        sim.push(Record::Headers {
+            node: names(&[0]).concat(),
+            sent: Ms(sim.at),
+            headers: vec![Header {
+                height: 3,
+                hash: "B3".to_owned(),
+                parent: parent.to_owned(),
+                ..Header::default()
+            }],
+        });
+        assert_eq!(states(&sim.tear_down(), "parent-link"), [(state, 1)]);
+    }
+}
+
+#[test]
+fn the_audit_covers_the_first_blocks_of_a_node_whose_finalized_height_fell() {
+    let mut plan = plan(4);
+    plan.network.initial_height = None;
+    let mut sim = Sim::begin(&plan);
+    sim.tip = 5;
+    sim.finalized = Some(u64::MAX);
+    sim.ready();
+    sim.push(Record::Phase(Phase::Settling));
+    sim.finalized = Some(0);
+    sim.run(1000);
+    sim.wrong_hashes.insert((2, 2), "X".to_owned());
+    assert_eq!(sim.tear_down().verdict, Verdict::SafetyViolated);
 }

@@ -108,3 +108,28 @@ fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
         assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
     }
 }
+
+#[test]
+fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
+    for (used, used_before, code) in [
+        (100, 20, "liveness/stall"),
+        (400, 5000, "liveness/stall"),
+        (100, 5000, "evidence/starved"),
+    ] {
+        let mut sim = Sim::up(&plan(4));
+        sim.live = false;
+        for _ in 0..5 {
+            sim.run(1000);
+            let wait = trialnet_model::record::CpuWait {
+                waited: Ms(900),
+                used: Ms(used),
+                used_before: Ms(used_before),
+            };
+            sim.push(Record::CpuWait {
+                node: names(&[0]).concat(),
+                wait,
+            });
+        }
+        assert_eq!(sim.findings[0].code, code);
+    }
+}

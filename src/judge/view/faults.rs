@@ -379,7 +379,8 @@ impl View {
         self.views_stale = true;
     }
 
-    /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has worked.
+    /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has
+    /// worked.
     fn on_revert_failed(&mut self, at: usize) {
         let tracked = &self.faults[at];
         if self

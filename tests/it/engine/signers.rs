@@ -43,7 +43,7 @@ async fn every_block_is_recorded_although_a_node_does_not_respond() {
             trialnet_testkit::Degradation::Hangs,
         )],
     ] {
-        let blocks = signatures(&run_signed(outage(), defects).await);
+        let blocks = signatures(&Box::pin(run_signed(outage(), defects)).await);
         assert!(blocks.windows(2).all(|pair| pair[0].0 + 1 == pair[1].0), "{blocks:?}");
         assert!(blocks[10].1 && !blocks[35].1, "{blocks:?}");
     }
@@ -51,7 +51,7 @@ async fn every_block_is_recorded_although_a_node_does_not_respond() {
 
 #[tokio::test(start_paused = true)]
 async fn a_validator_that_only_follows_is_not_a_signer() {
-    let blocks = signatures(&run_signed(outage(), &[NodeDefect::NeverSigns]).await);
+    let blocks = signatures(&Box::pin(run_signed(outage(), &[NodeDefect::NeverSigns])).await);
     assert!(
         blocks.len() > 30 && blocks.iter().all(|(_, signed)| !signed),
         "{blocks:?}"
@@ -61,9 +61,9 @@ async fn a_validator_that_only_follows_is_not_a_signer() {
 #[tokio::test(start_paused = true)]
 async fn signers_are_followed_only_if_they_are_shown_and_needed() {
     let follows = |ended: EndedRun| ended.records.iter().any(|one| one.record == Record::SignersFollowed);
-    assert!(follows(run_signed(outage(), &[]).await));
+    assert!(follows(Box::pin(run_signed(outage(), &[])).await));
     assert!(!follows(run(outage(), Tamper::None).await));
-    assert!(!follows(run_signed(plan(vec![("", progress(3))]), &[]).await));
+    assert!(!follows(Box::pin(run_signed(plan(vec![("", progress(3))]), &[])).await));
 }
 
 /// Returns [`outage`] with three validators, of which `validator-0` has a second node.
@@ -77,7 +77,7 @@ fn failover() -> Plan {
 
 #[tokio::test(start_paused = true)]
 async fn a_validator_keeps_signing_through_its_second_node() {
-    let ended = run_signed(failover(), &[]).await;
+    let ended = Box::pin(run_signed(failover(), &[])).await;
     ended.assert_verdict(Verdict::Passed);
     assert!(signatures(&ended).iter().all(|(_, signed)| *signed));
 }

@@ -6,11 +6,9 @@ use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 use trialnet_kubernetes::objects::pod_name;
 
-use super::cluster::wait_until;
 use super::containers::{component_in, pod_of, supervisor_in};
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::cluster;
-use crate::killed::send_signal;
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
@@ -39,25 +37,21 @@ async fn an_unexpected_node_exit_is_a_liveness_failure() {
     run.assert_cleaned_up().await;
 }
 
-/// A paused node looks hung. If its supervisor is paused too, the container looks starved of CPU.
+/// A paused node looks hung. If its supervisor is paused too, the state of the node is unknown.
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn a_hung_node_is_distinguished_from_a_starved_container() {
+async fn a_hung_node_is_distinguished_from_a_frozen_container() {
     let api = cluster().await;
-    for (starved, code, exit) in [(false, "liveness/hang", 100), (true, "evidence/starved", 3)] {
+    for (frozen, code, exit) in [(false, "liveness/hang", 100), (true, "infra/agent-timeout", 96)] {
         let mut run = Run::start(&api, &four_devnodes("[[steps]]\nwait = \"5m\"\n", ""));
         run.wait_for_record("\"ready\"").await;
         let pod = pod_of(&api, &run.namespaces().await[0].name_any(), "validator-3").await;
         let node = component_in(&pod, "devnode");
-        if starved {
+        if frozen {
             assert!(supervisor_in(&pod).signal(Signal::SIGSTOP));
         }
         assert!(node.signal(Signal::SIGSTOP));
-        wait_until(code, async || {
-            run.output().contains(code) || run.output().contains("liveness/")
-        })
-        .await;
-        send_signal(u64::from(run.child.id()), Signal::SIGINT);
+
         assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(exit), "{}", run.output());
         assert!(run.verdict()["findings"].to_string().contains(code), "{}", run.output());
         run.assert_cleaned_up().await;

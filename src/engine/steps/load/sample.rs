@@ -148,7 +148,8 @@ impl Network {
         }
     }
 
-    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as committed.
+    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as
+    /// committed.
     pub(crate) fn load_commits_of(&self, node: &str) -> Vec<(String, Vec<(String, u64)>)> {
         let of_load =
             |tracker: &LoadTracker| Some((tracker.load.id.clone(), lock(&tracker.commits).get(node)?.clone()));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rangemap::RangeInclusiveSet;
 use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{AuditRequest, Query};
+use trialnet_model::record::{AuditRequest, Header, Query};
 
 use crate::checks::agreement::conflicts::Conflicts;
 use crate::findings::DraftFinding;
@@ -32,6 +32,8 @@ struct Reported {
     in_audit: RangeInclusiveSet<u64>,
     /// The lowest height that the node serves, if it has pruned earlier ones.
     pruned_below: u64,
+    /// Whether a header above the first height has lacked the hash of its parent.
+    lacks_parent: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -41,13 +43,14 @@ pub(super) struct Audit {
     last: Option<BTreeMap<(usize, Query), u64>>,
 }
 
-/// Returns the first height of this run. Without a known initial height, earlier blocks may be the chain's history.
+/// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
+/// that is the first height that a quorum was observed at.
 pub(super) fn first_height(view: &View) -> u64 {
-    view.plan
-        .network
-        .initial_height
-        .unwrap_or(view.heights.first_quorum)
-        .max(1)
+    let network = &view.plan.network;
+    let is_new =
+        network.attach.is_none() && !network.has_external_validators() && view.heights.lowest_header == Some(1);
+    let observed = if is_new { 1 } else { view.heights.first_quorum };
+    network.initial_height.unwrap_or(observed).max(1)
 }
 
 /// Returns the highest final height for which node `i` can serve `query` now. A block is stored before it is executed,
@@ -56,7 +59,7 @@ fn latest_height(view: &View, i: usize, query: Query) -> u64 {
     let Some(last) = &view.nodes[i].last else { return 0 };
     let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
     view.final_height(last.height)
-        .min(last.finalized.unwrap_or(u64::MAX))
+        .min(view.nodes[i].finalized.unwrap_or(u64::MAX))
         .min(executed)
 }
 
@@ -74,6 +77,13 @@ impl Audit {
         reported.ever.insert(height..=height);
         if self.last.is_some() {
             reported.in_audit.insert(height..=height);
+        }
+    }
+
+    pub(super) fn mark_header_read(&mut self, view: &View, i: usize, header: &Header) {
+        self.mark_read(i, Query::Headers, header.height);
+        if header.parent.is_empty() && header.height > first_height(view).max(view.heights.lowest_header.unwrap_or(0)) {
+            self.reported.entry((i, Query::Headers)).or_default().lacks_parent = true;
         }
     }
 
@@ -214,6 +224,9 @@ impl Audit {
                 "{} could not be read, starting at {first}",
                 trialnet_model::count(missing.len() as u64, "height")
             ),
+            None if invariant == Invariant::ParentLink && self.reported[&(i, query)].lacks_parent => {
+                "its headers lack the hash of their parent".to_owned()
+            }
             None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
                 || self.is_compared(conflicts, i, query) =>
             {

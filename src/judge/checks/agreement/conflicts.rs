@@ -81,6 +81,16 @@ impl Conflicts {
         if height < 2 || header.parent.is_empty() || view.is_disabled(Invariant::ParentLink) {
             return;
         }
+        if header.parent == header.hash {
+            let expected = "a parent other than the block itself";
+            let draft = DraftFinding::new(
+                FindingCode::SafetyParentLink,
+                view.now,
+                expected,
+                format!("block and parent {hash}"),
+            );
+            findings.add(view, draft.on_node(i).at_height(height));
+        }
         if let Some(below) = self.blocks.hash_from(i, height - 1)
             && below != header.parent
             && self.mismatches.len() < MAX_MISMATCHES

@@ -217,7 +217,7 @@ fn a_failure_that_outlasts_late_polls_is_reported() {
     sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(1000);
     late(&mut sim);
-    sim.run(7000);
+    sim.run(8000);
     both(&sim.tear_down(), "liveness/hang");
 }
 
