@@ -316,6 +316,8 @@ const FILTERS: &[(&str, &str)] = &[
     (r"\d+ blocks? committed, ", "N blocks committed, "),
     (r"observed(:? +)validator-1 \d+", "observed${1}validator-1 N"),
     (r"\d+ of \d+ heights \(\d+ %\)", "N of N heights (N %)"),
+    (r"heights 1-\d+(, \d+ of them read again)?", "heights 1-N"),
+    (r"longest \S+ of", "longest TIME of"),
     (r"(at height|height|quorum at) \d+\b", "$1 N"),
 ];
 
