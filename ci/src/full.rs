@@ -5,9 +5,8 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Instant;
 
-use crate::command::{self, cargo, run};
 use crate::nextest::{self, Nextest};
-use crate::{agent, bench, tiers};
+use crate::{agent, bench, mutants, tiers};
 
 /// A part of the suite.
 struct Part {
@@ -99,10 +98,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "mutants",
         description: "mutation testing of the judge and the quorum calculation",
-        run: |_| {
-            command::require_subcommand("mutants")?;
-            run(&mut cargo(&["mutants", "--workspace", "--output", "target"])).map(|()| String::new())
-        },
+        run: |_| mutants::run(&[]),
     },
     Part {
         name: "benchmarks",

@@ -9,6 +9,7 @@ mod agent;
 mod bench;
 mod command;
 mod full;
+mod mutants;
 mod nextest;
 mod tiers;
 
@@ -31,6 +32,8 @@ Other tasks:
   agent [DIR…]           build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
   record [FILTER…]       run the real-chain scenarios and replace their recordings
   byzantine              print the finding for each misbehavior of a devnode
+  mutants [--resume] [FILTER…]
+                         test the mutants of the judge whose names contain FILTER
   bench [--quick] [--write] [NAME…]
                          measure performance, and compare it with the targets
 ";
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
         ["full", parts @ ..] => full::run_parts(parts),
         ["agent", dirs @ ..] => agent::build(dirs),
         ["record", filters @ ..] => record(filters),
+        ["mutants", rest @ ..] => mutants::run(rest).map(|totals| println!("{totals}")),
         ["byzantine"] => print_byzantine(),
         ["bench", rest @ ..] => bench::run(rest),
         _ => {
