@@ -550,6 +550,33 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     assert_gone(&net.run, &net.dir).await;
 }
 
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut net = Net::up(dir.path(), NetConfig::default()).await;
+    let script = LAUNCHER.replace("; exit", "; exit 66");
+    net.local.apply(&[shell_node(&script)]).await.unwrap();
+    wait_until("the children", async || net.log(0).matches("listening").count() == 2).await;
+    net.local
+        .control("n-0", ProcessOp::Stop(Ms::secs(30), None))
+        .await
+        .unwrap();
+    let exited = net.wait_for_record("the exit", |record| match record {
+        Record::Node {
+            event: NodeEvent::Exited { code, mut tail, .. },
+            ..
+        } => Some((code, tail.pop())),
+        _ => None,
+    });
+    assert_eq!(exited.await, (Some(66), Some("closed".to_owned())));
+    let teardown = Teardown {
+        grace: Ms(0),
+        keep_homes: false,
+    };
+    assert_eq!(net.local.destroy(teardown).await, [""; 0]);
+}
+
 /// Returns a node that runs a shell script.
 fn shell_node(script: &str) -> NodeSpec {
     let launcher = Component {

@@ -118,10 +118,6 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     while spec.needs_fuse && !crate::disk::is_mounted(&spec.home) {
         std::thread::sleep(Duration::from_millis(50));
     }
-    // PID 1 adopts orphans anyway. As a subreaper, the supervisor also does when it is not PID 1, so no descendant
-    // escapes.
-    #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_child_subreaper(true)?;
     // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_dumpable(false)?;

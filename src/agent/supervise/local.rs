@@ -7,15 +7,11 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::{self, FuturesUnordered};
+use futures::stream;
 use tokio::net::UnixListener;
-use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trialnet_model::Ms;
@@ -24,6 +20,7 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 
 use self::protocol::{ComponentProcess, LocalRequest, Setup};
+use super::children::Children;
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
@@ -78,7 +75,7 @@ impl LocalSupervisor {
         let host = Host {
             setup,
             log_starts: BTreeMap::new(),
-            children: FuturesUnordered::new(),
+            children: Children::adopt().context(InfraCode::SupervisorSetup, "cannot watch child processes")?,
             clients: vec![parent],
         };
         let supervisor = Self {
@@ -242,7 +239,7 @@ struct Host {
     setup: Setup,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
-    children: FuturesUnordered<BoxFuture<'static, (u32, Exit)>>,
+    children: Children,
     /// The connections that receive events.
     clients: Vec<Outbox>,
 }
@@ -253,7 +250,7 @@ impl Platform for Host {
         let spawn = || {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path, start);
-            Command::from(shim::command(&[&self.setup.exe], &component.binary, &component.args))
+            shim::command(&[&self.setup.exe], &component.binary, &component.args)
                 .env_clear()
                 .envs(&component.env)
                 .current_dir(&node.home)
@@ -262,22 +259,13 @@ impl Platform for Host {
                 .spawn()
         };
         let failure = format!("cannot start {}", component.binary.display());
-        let mut child = spawn().context(InfraCode::StartFailed, failure)?;
-        let pid = child.id().unwrap_or_default();
-        self.children.push(Box::pin(async move {
-            let status = child.wait().await.ok();
-            let code = status.and_then(|status| status.code());
-            let signal = status.and_then(|status| status.signal());
-            (pid, Exit { code, signal })
-        }));
+        let pid = spawn().context(InfraCode::StartFailed, failure)?.id();
+        self.children.add_leader(pid);
         Ok(pid)
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {
-        match self.children.next().await {
-            Some(exit) => exit,
-            None => std::future::pending().await,
-        }
+        self.children.next_exit().await
     }
 
     fn members(&self, groups: &[u32]) -> Vec<Member> {

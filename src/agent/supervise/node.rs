@@ -3,6 +3,7 @@
 //! Each component's process leads its own process group. A process of the node that has left these groups is
 //! *detached*; it is found in the process table and signalled individually.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -35,6 +36,24 @@ impl Exit {
         code: None,
         signal: Some(Signal::SIGKILL as i32),
     };
+    const TERMINATED: Self = Self {
+        code: None,
+        signal: Some(Signal::SIGTERM as i32),
+    };
+
+    /// Whether a process that got SIGTERM has crashed or reported an error. A shell reports a signal as 128 plus its
+    /// number, and SIGPIPE follows from the exit of the next process in a pipeline.
+    fn is_error(self) -> bool {
+        let signal = self
+            .signal
+            .or(self.code.filter(|code| *code != 0).map(|code| code - 128));
+        signal.is_some_and(|signal| {
+            !matches!(
+                signal.try_into(),
+                Ok(Signal::SIGTERM | Signal::SIGKILL | Signal::SIGPIPE)
+            )
+        })
+    }
 }
 
 /// The state of a component's process, kept across its restarts. In a container, it is also saved to a file.
@@ -57,6 +76,9 @@ pub(super) struct Process {
     /// How and when the main process exited, while the component's other processes are still exiting; otherwise `None`.
     #[serde(skip)]
     pub(super) leader_exit: Option<(Exit, Instant)>,
+    /// The first error with which an orphaned process of the component has exited after SIGTERM.
+    #[serde(skip)]
+    pub(super) orphan_error: Option<Exit>,
 }
 
 impl Process {
@@ -96,6 +118,8 @@ pub(super) struct Node {
     pub(super) clock: ClockSkew,
     /// The requests that wait for a component to exit, each with that component's index; `None` waits for all.
     exit_waiters: Vec<(Responder, Option<usize>)>,
+    /// The processes other than the main ones that got SIGTERM and have not been reaped: the component's index, by PID.
+    stopping: BTreeMap<u32, usize>,
 }
 
 impl Node {
@@ -110,6 +134,7 @@ impl Node {
             paused: false,
             clock: previous.map(|node| node.clock).unwrap_or_default(),
             exit_waiters: Vec::new(),
+            stopping: BTreeMap::new(),
         }
     }
 
@@ -294,6 +319,17 @@ impl Node {
         for process in self.selected(which).iter_mut().filter(is_alive) {
             process.grace_end = Some(process.grace_end.map_or(end, |earlier| earlier.min(end)));
         }
+        for (index, process) in self
+            .processes
+            .iter()
+            .enumerate()
+            .filter(|(_, process)| process.grace_end.is_some())
+        {
+            let children = members
+                .iter()
+                .filter(|member| Some(member.group) == process.group() && member.pid != member.group);
+            self.stopping.extend(children.map(|member| (member.pid, index)));
+        }
         match which.map(|index| self.processes[index].group()) {
             Some(Some(group)) => process_table::signal_group(group, Signal::SIGTERM),
             Some(None) => {}
@@ -319,8 +355,13 @@ impl Node {
         }
     }
 
-    /// Records the exit of child `pid`, if it is the main process of one of this node's components.
+    /// Records the exit of child `pid`, if it belongs to one of this node's components.
     pub(super) fn on_child_exit(&mut self, pid: u32, exit: Exit) {
+        if let Some(index) = self.stopping.remove(&pid)
+            && exit.is_error()
+        {
+            self.processes[index].orphan_error.get_or_insert(exit);
+        }
         for process in self.processes.iter_mut().filter(|process| process.group() == Some(pid)) {
             // A launcher script may exit on SIGTERM while its child is still shutting down. In any other case, a
             // surviving child would keep the component's ports and files open.
@@ -346,11 +387,13 @@ impl Node {
             if !self.processes.iter().any(Process::has_live_leader) {
                 left.extend(self.detached(members));
             }
+            // `members` lacks the zombies, whose exit codes are still to be read.
+            let is_unreaped = |(pid, of): (&u32, &usize)| *of == index && process_table::process_status(*pid).is_some();
+            if process.grace_end.is_some() && (!left.is_empty() || self.stopping.iter().any(is_unreaped)) {
+                continue;
+            }
             let mut result = Ok(());
             if !left.is_empty() {
-                if process.grace_end.is_some() {
-                    continue;
-                }
                 left.iter().for_each(|&pid| process_table::signal(pid, Signal::SIGKILL));
                 if since.elapsed() < KILL_TIMEOUT {
                     continue;
@@ -361,7 +404,12 @@ impl Node {
                 );
                 result = Err(self.error(InfraCode::NodeState, message));
             }
-            let log = match process.exit_requested {
+            // A launcher script that SIGTERM has terminated cannot report the exit of the node.
+            let exit = process
+                .orphan_error
+                .filter(|_| exit == Exit::TERMINATED)
+                .unwrap_or(exit);
+            let log = match process.exit_requested && !exit.is_error() {
                 true => ExitLog::default(),
                 false => (platform.exit_log(&self.def.name, &self.def.components[index].name, exit)).await,
             };
@@ -375,6 +423,7 @@ impl Node {
         let process = &mut self.processes[index];
         let Some(pid) = process.group() else { return };
         (process.running, process.grace_end, process.leader_exit) = (false, None, None);
+        self.stopping.retain(|_, of| *of != index);
         let event = NodeEvent::Exited {
             component: self.def.components[index].name.clone(),
             pid,

@@ -40,7 +40,7 @@ pub(super) trait Platform {
     /// Lists the live processes of all nodes, including every process in one of the process `groups`.
     fn members(&self, groups: &[u32]) -> Vec<Member>;
 
-    /// Returns the last output of a component that has exited unexpectedly.
+    /// Returns the last output of a component that has exited unexpectedly or with an error.
     async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;
 
     /// Saves the state of a process for the next container. Does nothing in the local supervisor, which never restarts.

@@ -4,9 +4,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::UNIX_EPOCH;
 
-use nix::errno::Errno;
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use trialnet_model::command::Exec;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
@@ -19,6 +16,7 @@ use super::state::State;
 use super::stressors::Stressors;
 use crate::process_table::{self, Member, ProcessId};
 use crate::runner::{Runner, Task};
+use crate::supervise::children::Children;
 use crate::supervise::node::{Exit, Process};
 use crate::supervise::probe::Prober;
 use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
@@ -42,7 +40,7 @@ pub(super) struct Container {
     pub(super) read_only: bool,
     /// The exit status of the component's process when it last exited.
     pub(super) last_exit: Exit,
-    child_signals: Signal,
+    children: Children,
     log: Log,
     /// The captured output of the latest process; `None` before the first start and after a call of [`Self::exit_log`].
     output: Option<Output>,
@@ -66,8 +64,7 @@ impl Container {
             runners: Vec::new(),
             read_only: false,
             last_exit: Exit::default(),
-            // Install the handler before starting any child, so that no exit is missed.
-            child_signals: signal(SignalKind::child())?,
+            children: Children::adopt()?,
             log: Log::stdout()?,
             output: None,
             oom_kills: 0,
@@ -159,25 +156,6 @@ impl Container {
             limit: self.spec.memory_limit.as_deref(),
         })
     }
-
-    /// Reaps one child, if any has exited.
-    fn reap(&self) -> Option<(u32, Exit)> {
-        loop {
-            let (pid, code, signal) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, Some(code), None),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, None, Some(signal as i32)),
-                // A signal that `nix` does not know has killed a child, whose PID is lost. It may be the component.
-                Err(Errno::EINVAL) => match self.state.process.group() {
-                    Some(pid) if process_table::process_status(pid).is_none() => return Some((pid, Exit::default())),
-                    _ => continue,
-                },
-                Ok(WaitStatus::StillAlive) => return None,
-                Ok(_) | Err(Errno::EINTR) => continue,
-                Err(_) => return None,
-            };
-            return Some((pid.as_raw().cast_unsigned(), Exit { code, signal }));
-        }
-    }
 }
 
 impl Platform for Container {
@@ -191,9 +169,9 @@ impl Platform for Container {
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
             launch::unset_inherited(&mut command, &self.spec.unset_env);
             command.envs(&component.env).current_dir(&node.home);
-            // `next_exit` reaps the child.
             let child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
             self.output = Some(output);
+            self.children.add_leader(child.id());
             Ok(child.id())
         };
         let failure = format!("cannot start {}", component.binary.display());
@@ -201,25 +179,20 @@ impl Platform for Container {
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {
-        loop {
-            let Some((pid, exit)) = self.reap() else {
-                self.child_signals.recv().await;
-                continue;
+        let (pid, exit) = self.children.next_exit().await;
+        self.prober.pids.remove(&pid);
+        let stressors = self.stressors.settings();
+        if let Some(fault) = self.stressors.forget(pid) {
+            let component = &self.spec.component;
+            let status = match (exit.code, exit.signal) {
+                (_, Some(signal)) => format!("signal {signal}"),
+                (code, None) => format!("exit code {}", code.unwrap_or_default()),
             };
-            self.prober.pids.remove(&pid);
-            let stressors = self.stressors.settings();
-            if let Some(fault) = self.stressors.forget(pid) {
-                let component = &self.spec.component;
-                let status = match (exit.code, exit.signal) {
-                    (_, Some(signal)) => format!("signal {signal}"),
-                    (code, None) => format!("exit code {}", code.unwrap_or_default()),
-                };
-                let message = format!("the stressor process of fault {fault} in {component} ended early with {status}");
-                let out_of_memory = self.oom_kill(exit).and_then(|kill| kill.infra_error(&stressors));
-                self.report(out_of_memory.unwrap_or_else(|| InfraError::new(InfraCode::StressEnded, message)));
-            }
-            return (pid, exit);
+            let message = format!("the stressor process of fault {fault} in {component} ended early with {status}");
+            let out_of_memory = self.oom_kill(exit).and_then(|kill| kill.infra_error(&stressors));
+            self.report(out_of_memory.unwrap_or_else(|| InfraError::new(InfraCode::StressEnded, message)));
         }
+        (pid, exit)
     }
 
     fn members(&self, _: &[u32]) -> Vec<Member> {
