@@ -220,6 +220,9 @@ pub enum RpcError {
         /// The error message, such as "no response within 2s".
         detail: String,
     },
+    /// The requested data is in the block at this height, which is not final yet.
+    #[error("block {0} is not final yet")]
+    NotFinal(u64),
     /// The node responded with an error.
     #[error("the node returned an error: {message} (code {code})")]
     Refused {
@@ -340,7 +343,7 @@ impl RpcError {
     pub fn to_failure(&self) -> (RpcFailure, String) {
         match self {
             Self::Failed { cause, detail } => (*cause, detail.clone()),
-            Self::Refused { .. } => (RpcFailure::InvalidResponse, self.to_string()),
+            Self::Refused { .. } | Self::NotFinal(_) => (RpcFailure::InvalidResponse, self.to_string()),
         }
     }
 
@@ -380,12 +383,6 @@ impl RpcError {
     pub(super) fn refused(code: impl TryInto<i64>, message: String) -> Self {
         let (code, message) = (code.try_into().unwrap_or(i64::MAX), json::truncate(message));
         Self::Refused { code, message }
-    }
-
-    /// Whether a transaction's lookup has found it in a block that is not final yet.
-    #[must_use]
-    pub fn is_not_final(&self) -> bool {
-        matches!(self, Self::Refused { code: 0, message } if message.ends_with("is not final yet"))
     }
 
     pub(crate) fn no_block(height: u64) -> Self {

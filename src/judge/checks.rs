@@ -60,7 +60,7 @@ impl Checks {
         Self {
             agreement: agreement::Agreement::default(),
             others: vec![
-                Box::new(regression::HeightRegression),
+                Box::new(regression::HeightRegression::default()),
                 Box::new(minority::Minority::default()),
                 Box::new(stall::Stall::default()),
                 Box::new(stall::FinalityStall::default()),

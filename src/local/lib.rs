@@ -257,15 +257,16 @@ impl Shared {
             nodes.extend(
                 tracked
                     .processes
-                    .values()
-                    .map(|(_, process)| (process.pid, name.clone())),
+                    .iter()
+                    .map(|(component, (_, process))| (process.pid, (name.clone(), component.clone()))),
             );
         }
         for (group, wait) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
-            let node = nodes[&group].clone();
-            self.record(Record::CpuWait { node, wait });
+            let (node, component) = nodes[&group].clone();
+            self.record(Record::CpuWait { node, component, wait });
         }
     }
+
     fn on_node_event(&self, node: &str, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
         if matches!(event, NodeEvent::Exited { requested: false, .. }) && lock(&self.oom_kills).poll() {

@@ -204,8 +204,8 @@ pub struct Invariants {
     pub max_stall: Ms,
     /// How many blocks a node may trail the height that a quorum has reached, unless a fault explains the lag.
     pub max_lag: u64,
-    /// How long the finalized height may stand still while a quorum is online; `None` unless the chain finalizes its
-    /// blocks by epoch.
+    /// How long the finalized height may stand still while a quorum is online; `None` if the chain reports no
+    /// finalized height, or may be idle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_finality_stall: Option<Ms>,
     /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.

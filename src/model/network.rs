@@ -136,6 +136,12 @@ impl Network {
         unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
     }
 
+    /// Whether the chain's definition has a query for the finalized height.
+    #[must_use]
+    pub fn reports_finalized(&self) -> bool {
+        self.queries().is_some_and(|queries| queries.finalized.is_some())
+    }
+
     /// Returns the duration of an epoch; `None` unless the chain finalizes its blocks by epoch.
     #[must_use]
     pub fn epoch(&self) -> Option<Ms> {

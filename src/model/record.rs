@@ -191,6 +191,9 @@ pub enum Record {
     CpuWait {
         /// The node that waited.
         node: NodeName,
+        /// The component whose processes were measured.
+        #[serde(default)]
+        component: String,
         /// The measurement.
         #[serde(flatten)]
         wait: CpuWait,

@@ -246,7 +246,9 @@ impl Summary<'_> {
             let cause = strip_controls(finding.observed.split([';', '\n']).next().unwrap_or_default());
             match index {
                 0 => suffix = format!("{suffix}: {cause}"),
-                _ => self.lines.push(format!("{}  {cause}", paint::warn("HOST EXHAUSTED"))),
+                _ => self
+                    .lines
+                    .push(format!("{}  {cause}", paint::warn("RESOURCE EXHAUSTED"))),
             }
         }
         self.push_headline(&suffix);
@@ -264,7 +266,9 @@ impl Summary<'_> {
             self.push_evidence(first, header_lines, if has_cause { TAIL_LINES - 1 } else { 0 });
         }
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
-        self.push_row("heights", &format_coverage(report), 1);
+        if self.plan.network.nodes.len() != 1 {
+            self.push_row("heights", &format_coverage(report), 1);
+        }
         if report.verdict == Verdict::Inconclusive {
             self.push_reasons("unchecked", ObligationState::Unchecked);
         }
@@ -378,7 +382,7 @@ fn format_coverage(report: &Report) -> String {
     let (compared, total) = (report.coverage.compared, report.coverage.total);
     match compared.saturating_mul(100).checked_div(total) {
         Some(percent) => format!("{compared} of {total} heights ({percent} %) compared on at least two nodes"),
-        None => "no blocks observed".to_owned(),
+        None => "no final blocks observed".to_owned(),
     }
 }
 
@@ -560,7 +564,7 @@ mod tests {
         };
         let mut report = sample::violated();
         report.findings.push(full.clone());
-        let expected = "HOST EXHAUSTED  the file system /data is full\nSAFETY VIOLATED";
+        let expected = "RESOURCE EXHAUSTED  the file system /data is full\nSAFETY VIOLATED";
         assert!(shown(&report, &[]).starts_with(expected));
         (report.verdict, report.findings) = (full.class, vec![full]);
         let text = shown(&report, &[]);

@@ -148,8 +148,9 @@ tables! {
         /// Maximum number of blocks that a node without an active fault may be behind the height that a quorum has
         /// reached.
         max_lag: u64,
-        /// With proof of stake: longest time that the chain may finalize no block while more than two thirds of the
-        /// stake are online. Default: 12 epochs.
+        /// Longest time that a chain with a finalized height may finalize no block while a quorum is online. Default:
+        /// 12 epochs with proof of stake, twice `max_stall` with BFT or Raft, and otherwise 128 blocks more than
+        /// `max_stall` and the finality depth.
         max_finality_stall: Ms,
         /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,

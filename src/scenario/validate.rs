@@ -320,8 +320,9 @@ impl<'a> Checker<'a> {
             self.plan.invariants.max_stall = max_stall;
             self.plan.invariants.max_lag = max_lag;
         }
-        self.max_finality_stall(raw.and_then(|raw| raw.max_finality_stall.as_ref()));
-        let Some(raw) = raw else { return };
+        let Some(raw) = raw else {
+            return self.max_finality_stall(None);
+        };
         let block_time = self.plan.network.block_time;
         if let Some(stall) = self.duration_in_range(&raw.max_stall, block_time.max(Ms(1)), Ms::secs(3600)) {
             self.plan.invariants.max_stall = stall;
@@ -331,6 +332,7 @@ impl<'a> Checker<'a> {
         }
         self.plan.invariants.disabled = raw::values(raw.disabled.as_ref()).into_iter().collect();
         self.plan.invariants.continue_on_failure = raw.r#continue.value() == Some(true);
+        self.max_finality_stall(raw.max_finality_stall.as_ref());
     }
 
     fn outcome(&mut self, raw: Option<&At<raw::Outcome>>) {

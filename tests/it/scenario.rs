@@ -657,3 +657,30 @@ fn a_certain_contradiction_is_an_error_and_is_reported_with_the_warnings() {
         ]
     );
 }
+
+#[test]
+fn a_finalized_height_has_a_stall_limit_without_epochs() {
+    for (consensus, invariants, limit) in [
+        ("bft", "", Some(10)),
+        ("unknown", "", Some(133)),
+        ("bft", "max_finality_stall = '7s'", Some(7)),
+        ("bft", "disabled = ['max-stall']", None),
+    ] {
+        let text = format!(
+            "format = 2
+            name = 'finality'
+            steps = [{{ wait = '1s' }}]
+            network.groups.node = {{ role = 'validator', count = 1 }}
+            [network.chain]
+            consensus = '{consensus}'
+            block_time = '1s'
+            components.node = {{ binary = 'node', args = '{{{{ node.ports.rpc }}}}', ports = {{ rpc = 8080 }} }}
+            queries = {{ height = '/head', finalized = '/final' }}
+            [invariants]
+            max_stall = '5s'
+            {invariants}"
+        );
+        let plan = load("finality.toml", &text, None).unwrap();
+        assert_eq!(plan.invariants.max_finality_stall, limit.map(trialnet_model::Ms::secs));
+    }
+}

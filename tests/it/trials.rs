@@ -220,7 +220,10 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Exhausted(resource, _) => {
             report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code().as_str()
         }
-        Defect::Flawed(_) => any(&|finding| finding.code.family() == "upgrade"),
+        // A node that passes its gate and stalls later costs the quorum in the next batch, which ends the run at once.
+        Defect::Flawed(flaw) => any(&|finding| {
+            finding.code.family() == "upgrade" || flaw == Flaw::Stalls && finding.code == "liveness/stall"
+        }),
         Defect::Planted(Planted { codes, class, node }) => {
             let is_it = |finding: &Finding| {
                 codes.contains(&finding.code.as_str()) && finding.class == class && finding.node.as_deref() == node

@@ -221,6 +221,17 @@ impl Memory {
         self.delay_revert().await;
         self.with(node, |node| node.set_paused(false))?
     }
+
+    async fn stop(&self, node: &str) -> Result<(), InfraError> {
+        let tamper = self.lock().tamper;
+        if let Tamper::StopLate(delay) = tamper {
+            tokio::time::sleep(delay.duration()).await;
+            if self.lock().renewed.elapsed() >= delay.duration() {
+                return Err(InfraError::new(InfraCode::LeaseLost, "the lease has expired"));
+            }
+        }
+        self.with(node, |node| node.exit(&self.events, Some(0), true))
+    }
 }
 
 #[async_trait]
@@ -229,7 +240,7 @@ impl Nodes for Memory {
         match op {
             ProcessOp::Start | ProcessOp::StartLeased => self.start(node).await,
             ProcessOp::Replace(spec, _) => self.replace(spec).await,
-            ProcessOp::Stop(..) => self.with(node, |node| node.exit(&self.events, Some(0), true)),
+            ProcessOp::Stop(..) => self.stop(node).await,
             ProcessOp::Crash(_) if self.has_pods() => self.exit_and_restart(node, |node| node.restarts += 1),
             // Only trialnet restarts a local process.
             ProcessOp::Kill(_) | ProcessOp::Crash(_) => self.kill(node),
@@ -306,6 +317,7 @@ impl Nodes for Memory {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
+        self.lock().renewed = tokio::time::Instant::now();
         Ok(())
     }
 }

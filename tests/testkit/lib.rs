@@ -87,6 +87,8 @@ pub enum Tamper {
     ClearLinksLate(Ms),
     /// `state` fails.
     StateFails,
+    /// A stop takes this long, and fails unless the leases are renewed meanwhile.
+    StopLate(Ms),
     /// `start` and `resume` take this long.
     RevertSlowly(Ms),
     /// `probe_kube_nodes` fails as if docker were unreachable.
@@ -196,6 +198,7 @@ impl Memory {
         let world = World {
             plan,
             tamper,
+            renewed: tokio::time::Instant::now(),
             flaws: Vec::new(),
             defects: Vec::new(),
             grows: None,

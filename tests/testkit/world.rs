@@ -25,6 +25,8 @@ const FIRST_PID: u32 = 1_000_000;
 pub(crate) struct World {
     pub(crate) plan: Arc<Plan>,
     pub(crate) tamper: Tamper,
+    /// When the leases were last renewed.
+    pub(crate) renewed: tokio::time::Instant,
     /// The defects of versions, on one node or on all.
     pub(crate) flaws: Vec<(Option<NodeName>, String, Flaw)>,
     /// The defects of nodes.

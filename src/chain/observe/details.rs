@@ -298,7 +298,7 @@ impl Details {
                     return Ok(());
                 }
                 Err(RpcError::Refused { .. }) => self.refusals = 0,
-                Err(RpcError::Failed { .. }) => {
+                Err(RpcError::Failed { .. } | RpcError::NotFinal(_)) => {
                     self.state = height - 1;
                     return Ok(());
                 }

@@ -12,7 +12,7 @@ const MAX_LENGTH: usize = 160;
 const LEVELS: [&str; 5] = ["err", "error", "erro", "crit", "fatal"];
 
 /// Returns the latest instance of the most frequent error line at the end of `files`, and the number of its instances.
-/// Lines that differ only in words with digits, such as times, heights and hashes, count as one error.
+/// Lines that differ only in tokens with digits, such as times, heights and hashes, count as one error.
 #[must_use]
 pub fn find_frequent_error(files: &[PathBuf]) -> Option<(String, u64)> {
     let tails = Vec::from_iter(files.iter().filter_map(|file| read_tail(file).ok()));

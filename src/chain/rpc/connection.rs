@@ -114,7 +114,7 @@ impl Received {
                 let (source, detail, body) = (&self.source, truncate(detail), quote(&self.body));
                 RpcError::invalid_response(format!("{source}: {detail}; received {body}"))
             }
-            RpcError::Refused { .. } => error,
+            RpcError::Refused { .. } | RpcError::NotFinal(_) => error,
         })
     }
 }

@@ -376,7 +376,7 @@ impl NodeClient for QueryClient {
                 && let Some(finalized) = self.query_finalized(tx.height + tx.confirmations).await?
                 && finalized < tx.height
             {
-                return Err(RpcError::refused(0, format!("block {} is not final yet", tx.height)));
+                return Err(RpcError::NotFinal(tx.height));
             }
             Ok(found)
         })

@@ -31,6 +31,7 @@ fn is_unusable(error: &RpcError) -> bool {
     match error {
         RpcError::Failed { cause, .. } => matches!(cause, RpcFailure::NotSent | RpcFailure::InvalidResponse),
         RpcError::Refused { code, .. } => *code == METHOD_NOT_FOUND,
+        RpcError::NotFinal(_) => false,
     }
 }
 
@@ -103,18 +104,10 @@ impl Network {
         tx.confirmations >= effects::finality_depth(&self.plan)
     }
 
-    /// Returns whether the nodes report a finalized height, which then decides when a transaction is final.
-    pub(super) fn reports_finalized(&self) -> bool {
-        self.plan
-            .network
-            .queries()
-            .is_some_and(|queries| queries.finalized.is_some())
-    }
-
     /// Returns whether a node that no longer finds the transaction `hash` of the block at `height` has lost it. A
     /// node's finalized height may go back after a crash, so the node first has to finalize that height again.
     pub(super) async fn is_lost(&self, rpc: &Rpc, hash: &str, height: u64) -> bool {
-        !self.reports_finalized()
+        !self.plan.network.reports_finalized()
             || rpc.status().await.is_ok_and(|status| status.finalized >= Some(height)) && rpc.tx(hash).await == Ok(None)
     }
 
@@ -143,7 +136,7 @@ impl Network {
             let error = found
                 .as_ref()
                 .err()
-                .filter(|error| !error.is_not_final())
+                .filter(|error| !matches!(error, RpcError::NotFinal(_)))
                 .map(RpcError::to_string);
             if error.is_some() != is_failing {
                 is_failing = error.is_some();
@@ -173,7 +166,7 @@ impl Network {
                 }
                 _ => {}
             }
-            let is_imminent = committed.is_none() && !self.reports_finalized();
+            let is_imminent = committed.is_none() && !self.plan.network.reports_finalized();
             let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
             tokio::time::sleep(wait.duration()).await;
         }
@@ -275,8 +268,7 @@ impl Network {
     /// final on the node.
     async fn final_balances(&self, rpc: &Rpc, height: u64) -> Result<Balances, RpcError> {
         if rpc.status().await?.height < height + effects::finality_depth(&self.plan) {
-            let message = format!("block {height} is not final yet");
-            return Err(RpcError::Refused { code: 0, message });
+            return Err(RpcError::NotFinal(height));
         }
         let queries = self.chain.capabilities().balances;
         let queries = queries.ok_or_else(|| RpcError::unsupported("balances"))?;

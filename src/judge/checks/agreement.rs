@@ -50,6 +50,9 @@ impl Check for Agreement {
             }
         }
         let Some(i) = view.observed_node(record) else { return };
+        if view.new_sample().is_some() {
+            self.audit.mark_tip(view, i);
+        }
         match record {
             // Without instant finality, the tip's hash may still change.
             Record::Sample(sample)

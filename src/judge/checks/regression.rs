@@ -1,8 +1,11 @@
-//! `height-regression`: a node's height never decreases, unless its data was removed.
+//! `height-regression`: a node's height never decreases, unless its data was removed. Nor does its finalized height
+//! while its process runs.
+
+use std::collections::BTreeMap;
 
 use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::Record;
+use trialnet_model::record::{Record, Sample};
 
 use crate::checks::Check;
 use crate::checks::responses::polled_throughout;
@@ -10,18 +13,42 @@ use crate::findings::{DraftFinding, Findings};
 use crate::obligations::Proof;
 use crate::view::View;
 
-#[derive(Clone, Debug)]
-pub(super) struct HeightRegression;
+#[derive(Clone, Debug, Default)]
+pub(super) struct HeightRegression {
+    /// The highest finalized height of each node since it may last have restarted. A node need not store this height.
+    finalized: BTreeMap<usize, u64>,
+}
+
+impl HeightRegression {
+    fn check_finalized(&mut self, view: &View, i: usize, sample: &Sample, findings: &mut Findings) {
+        let Some(finalized) = sample.finalized else { return };
+        let highest = self.finalized.entry(i).or_default();
+        if finalized >= *highest || view.is_restart_excused(i) {
+            *highest = finalized;
+            return;
+        }
+        let expected = format!("a finalized height of {highest} or more, as this node reported before");
+        let observed = format!("finalized height {finalized}");
+        let draft = DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed);
+        findings.add(view, draft.on_node(i).at_height(finalized));
+    }
+}
 
 impl Check for HeightRegression {
-    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        if view.net.consensus.builds_without_quorum() {
+            return;
+        }
+        if let (Record::Node { .. } | Record::RpcFailure { .. }, Some(i)) = (record, view.observed_node(record)) {
+            self.finalized.remove(&i);
+        }
         let Some((i, sample)) = view.new_sample() else { return };
         let node = &view.nodes[i];
         let floor = node.floor;
         let least = floor.saturating_sub(view.finality_depth.saturating_sub(1));
         let least = least.min(node.finalized.unwrap_or(u64::MAX));
-        if sample.height >= least || sample.sent < node.wiped || view.net.consensus.builds_without_quorum() {
-            return;
+        if sample.height >= least || sample.sent < node.wiped {
+            return self.check_finalized(view, i, sample, findings);
         }
         let before = if least == floor {
             "as this node reported before".to_owned()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{Invariant, Ms};
+use trialnet_model::{Invariant, Ms, crash};
 
 use crate::checks::Check;
 use crate::findings::{DraftFinding, Findings, Symptom};
@@ -48,6 +48,8 @@ impl Check for Shutdown {
                 code,
                 signal,
                 requested,
+                tail,
+                cause,
                 ..
             } => {
                 let was_running = self.running.remove(&(i, component.clone()));
@@ -61,7 +63,8 @@ impl Check for Shutdown {
                     Some(SIGKILL | SIGTERM) | None => {}
                     _ if code.is_some_and(|code| is_clean(view, code)) => {}
                     _ => {
-                        let observed = describe_exit(component, *code, *signal);
+                        let observed =
+                            describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
                         let draft = DraftFinding::new(
                             FindingCode::LivenessShutdown,
                             view.now,

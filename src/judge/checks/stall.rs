@@ -127,7 +127,12 @@ impl Check for FinalityStall {
         let (Some(ready), Some(since)) = (view.run.ready, view.liveness_view.finalizing_since) else {
             return;
         };
-        let Some(from) = self.timer.start(ready.max(since).max(view.finality.grew)) else {
+        let limit = match view.plan.network.epoch() {
+            Some(_) => limit,
+            None => limit + view.liveness_view.delay_allowance,
+        };
+        let began = ready.max(since).max(view.finality.grew).max(view.heights.synced);
+        let Some(from) = self.timer.start(began) else {
             return;
         };
         let duration = sample.sent.since(from);
@@ -149,9 +154,12 @@ impl Check for FinalityStall {
     fn proofs(&self, view: &View) -> Vec<Proof> {
         match view.plan.invariants.max_finality_stall {
             Some(_) => vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view))],
-            // Without epochs there is no limit, but `recovery` requires that the blocks of the steps become final.
+            // `recovery` still requires that the blocks of the steps become final.
             None if view.finality.height.is_some() => {
-                vec![Proof::waived(Invariant::MaxFinalityStall, "this chain has no epochs")]
+                vec![Proof::waived(
+                    Invariant::MaxFinalityStall,
+                    "it has no default, because `max-stall` is disabled",
+                )]
             }
             None => Vec::new(),
         }

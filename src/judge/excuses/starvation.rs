@@ -22,6 +22,8 @@ const CAPACITY: usize = 1024;
 const SPIN_FACTOR: u64 = 5;
 /// The least CPU time that a block is assumed to take.
 const MIN_BLOCK_COST: Ms = Ms(5);
+/// After this many blocks, a node's start no longer dominates its average CPU time per block.
+const WARM_UP_BLOCKS: u64 = 50;
 
 /// The recent signs of an overloaded host.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +37,8 @@ pub(crate) struct Starvation {
 struct NodeWaits {
     /// The quorum height when the node's process started.
     start_height: u64,
-    /// The lowest average CPU time per block that the current process has had before a wait.
-    block_cost: Option<Ms>,
+    /// The lowest average CPU time per block that each component has had before a wait, since the last start.
+    block_costs: BTreeMap<String, Ms>,
     waits: VecDeque<Wait>,
 }
 
@@ -55,21 +57,23 @@ impl Starvation {
     pub(super) fn observe(&mut self, view: &View, record: &Record) {
         match record {
             Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.now, *by)),
-            Record::CpuWait { wait, .. } if let Some(i) = view.observed_node(record) => self.add_wait(view, i, *wait),
+            Record::CpuWait { component, wait, .. } if let Some(i) = view.observed_node(record) => {
+                self.add_wait(view, i, component, *wait)
+            }
             Record::Node {
                 event: NodeEvent::Started { .. },
                 ..
             } if let Some(i) = view.observed_node(record) => {
                 let node = self.nodes.entry(i).or_default();
                 node.start_height = view.heights.quorum;
-                node.block_cost = None;
+                node.block_costs.clear();
             }
             _ => {}
         }
     }
 
     /// Notes that node `i` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
-    fn add_wait(&mut self, view: &View, i: usize, wait: CpuWait) {
+    fn add_wait(&mut self, view: &View, i: usize, component: &str, wait: CpuWait) {
         let from = view.now.since(wait.waited);
         let stresses = |tracked: &FaultTrack| {
             let was_active = tracked.is_declared() || tracked.revert_verified > Some(from);
@@ -80,9 +84,10 @@ impl Starvation {
         }
         let node = self.nodes.entry(i).or_default();
         let height = view.nodes[i].max_height;
-        let blocks = height.saturating_sub(node.start_height.max(view.heights.first_quorum));
+        let blocks = node.blocks_since_start(view, i);
         let cost = Ms(wait.used_before.0 / blocks.max(1)).max(MIN_BLOCK_COST);
-        node.block_cost = Some(node.block_cost.map_or(cost, |known| known.min(cost)));
+        let lowest = node.block_costs.entry(component.to_owned()).or_insert(cost);
+        *lowest = cost.min(*lowest);
         push_bounded(
             &mut node.waits,
             Wait {
@@ -165,6 +170,12 @@ impl Starvation {
 }
 
 impl NodeWaits {
+    fn blocks_since_start(&self, view: &View, i: usize) -> u64 {
+        view.nodes[i]
+            .max_height
+            .saturating_sub(self.start_height.max(view.heights.first_quorum))
+    }
+
     /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
     fn is_starved(&self, view: &View, i: usize, since: Ms, symptom: Symptom) -> bool {
         let waits = Vec::from_iter(self.waits.iter().filter(|wait| wait.to > since));
@@ -176,17 +187,23 @@ impl NodeWaits {
             return true;
         }
         let used: u64 = waits.iter().map(|wait| wait.used.0).sum();
-        let spins = self
-            .block_cost
-            .is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
+        let cost = self.block_costs.values().copied().reduce(|sum, cost| sum + cost);
+        let spins = cost.is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
         let is_caught_up = node.rpc_failure.is_none()
             && view.heights.quorum.saturating_sub(node.max_height) <= view.plan.invariants.max_lag;
         let period = view.now.since(since);
         let gained = view.heights.quorum.saturating_sub(view.heights.quorum_at(since));
         let productive = Ms(view.plan.network.block_time.0.saturating_mul(gained));
-        let keeps_pace = is_caught_up && period.since(productive) <= tolerable_delay(period);
+        // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
+        let misses_votes = view
+            .plan
+            .network
+            .epoch()
+            .is_some_and(|epoch| view.now.since(view.finality.grew) > epoch);
+        let keeps_pace = is_caught_up && !misses_votes && period.since(productive) <= tolerable_delay(period);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
-        let is_busy_without_blocks = blocks == 0 && Ms(used) > tolerable_delay(period);
+        let is_early = self.blocks_since_start(view, i) < WARM_UP_BLOCKS;
+        let is_busy_without_blocks = is_early && blocks == 0 && Ms(used) > tolerable_delay(period);
         !spins && !is_busy_without_blocks && !keeps_pace
     }
 }

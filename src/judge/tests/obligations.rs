@@ -360,6 +360,7 @@ fn a_block_needs_a_parent_other_than_itself() {
 fn the_audit_covers_the_first_blocks_of_a_node_whose_finalized_height_fell() {
     let mut plan = plan(4);
     plan.network.initial_height = None;
+    plan.invariants.disabled.insert(Invariant::HeightRegression);
     let mut sim = Sim::begin(&plan);
     sim.tip = 5;
     sim.finalized = Some(u64::MAX);
@@ -369,4 +370,47 @@ fn the_audit_covers_the_first_blocks_of_a_node_whose_finalized_height_fell() {
     sim.run(1000);
     sim.wrong_hashes.insert((2, 2), "X".to_owned());
     assert_eq!(sim.tear_down().verdict, Verdict::SafetyViolated);
+}
+
+#[test]
+fn pruning_does_not_waive_blocks_that_a_node_never_served() {
+    for (unread, verdict) in [(3, Verdict::Passed), (4, Verdict::Inconclusive)] {
+        let mut sim = Sim::up(&plan(4));
+        sim.mode[2] = Mode::Unpolled;
+        for _ in 0..unread {
+            sim.run(BLOCK);
+            sim.height[2] = sim.tip;
+            sim.sample(2, sim.tip);
+        }
+        let below = sim.tip + 1;
+        sim.mode[2] = Mode::Follows;
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(1000);
+        sim.push(Record::Pruned {
+            node: names(&[2]).concat(),
+            query: Query::Headers,
+            below,
+        });
+        sim.mode[2] = Mode::Unpolled;
+        sim.audit();
+        sim.headers(2, below, sim.tip);
+        (1..sim.tip).for_each(|height| sim.state(2, height, &format!("S{height}")));
+        assert_eq!(sim.tear_down().verdict, verdict);
+    }
+}
+
+#[test]
+fn a_finalized_height_may_fall_only_if_the_node_may_have_restarted() {
+    for (was_down, state) in [(false, Failed), (true, Held)] {
+        let mut sim = Sim::up(&plan(1));
+        sim.finalized = Some(4);
+        sim.run(1000);
+        if was_down {
+            sim.rpc_failure(0, RpcFailure::Refused);
+        }
+        sim.finalized = Some(3);
+        sim.run(BLOCK);
+        sim.finalized = Some(u64::MAX);
+        assert_eq!(states(&sim.finish(), "height-regression"), [(state, 1)]);
+    }
 }

@@ -9,6 +9,7 @@ fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
         for node in names(nodes) {
             sim.push(Record::CpuWait {
                 node,
+                component: "node".to_owned(),
                 wait: trialnet_model::record::CpuWait {
                     waited: Ms(800),
                     ..Default::default()
@@ -111,12 +112,15 @@ fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
 
 #[test]
 fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
-    for (used, used_before, code) in [
-        (100, 20, "liveness/stall"),
-        (400, 5000, "liveness/stall"),
-        (100, 5000, "evidence/starved"),
+    for (blocks, used, used_before, code) in [
+        (0, 100, 20, "liveness/stall"),
+        (0, 400, 5000, "liveness/stall"),
+        (0, 100, 5000, "evidence/starved"),
+        (60, 400, 30_000, "evidence/starved"),
+        (60, 400, 5000, "liveness/stall"),
     ] {
         let mut sim = Sim::up(&plan(4));
+        sim.run(blocks * BLOCK);
         sim.live = false;
         for _ in 0..5 {
             sim.run(1000);
@@ -127,9 +131,43 @@ fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
             };
             sim.push(Record::CpuWait {
                 node: names(&[0]).concat(),
+                component: "node".to_owned(),
                 wait,
             });
         }
         assert_eq!(sim.findings[0].code, code);
     }
+}
+
+#[test]
+fn starved_validators_may_build_blocks_and_still_miss_finality() {
+    let mut plan = plan(4);
+    plan.network.consensus = ConsensusModel::Gasper { slots_per_epoch: 4 };
+    plan.invariants.max_finality_stall = Some(Ms::secs(4));
+    let mut sim = Sim::up(&plan);
+    sim.finalized = Some(0);
+    starve(&mut sim, &[0, 1], 5);
+    assert_eq!(sim.findings[0].code, "evidence/starved");
+}
+
+#[test]
+fn a_component_is_not_in_a_livelock_because_another_one_is_idle() {
+    let mut sim = Sim::up(&plan(4));
+    sim.live = false;
+    for _ in 0..5 {
+        sim.run(1000);
+        for (component, used, used_before) in [("consensus", 100, 5000), ("execution", 1, 10)] {
+            let wait = trialnet_model::record::CpuWait {
+                waited: Ms(900),
+                used: Ms(used),
+                used_before: Ms(used_before),
+            };
+            sim.push(Record::CpuWait {
+                node: names(&[0]).concat(),
+                component: component.to_owned(),
+                wait,
+            });
+        }
+    }
+    assert_eq!(sim.findings[0].code, "evidence/starved");
 }

@@ -160,7 +160,11 @@ impl Node {
         let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
         if let Ok(Some(wait)) = control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await {
             let node = self.spec.name.clone();
-            pods.record(Record::CpuWait { node, wait });
+            pods.record(Record::CpuWait {
+                node,
+                component: supervisor.component.name.clone(),
+                wait,
+            });
         }
         (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
     }

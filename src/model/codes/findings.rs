@@ -101,7 +101,8 @@ finding_codes! {
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
          snapshot or a rollback. On Clique, the height may decrease by less than the finality depth. With \
-         proof of stake (`gasper`), any decrease is allowed.";
+         proof of stake (`gasper`), any decrease is allowed. On other chains, the finalized height may decrease \
+         only in a restart.";
     SafetyParentLink = "safety/parent-link",
         "a block's parent hash does not match the previous block",
         "The parent hash in a node's header for height h+1 differs from the hash that the same node reported for \

@@ -1,7 +1,10 @@
 //! Validates `expect.finality`, and the time limits of a chain that finalizes its blocks by epoch.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Condition, Expect, Finality, Ms};
+use trialnet_model::effects::finality_depth;
+use trialnet_model::load::FINALITY_BLOCKS;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::{Condition, Expect, Finality, Invariant, Invariants, Ms, Plan};
 
 use super::{Checker, StepContext};
 use crate::diag::Span;
@@ -20,8 +23,15 @@ impl Checker<'_> {
 
     /// Validates `invariants.max_finality_stall`, and sets it or its default in the plan.
     pub(super) fn max_finality_stall(&mut self, limit: Option<&At<Ms>>) {
-        let limit = limit.and_then(|limit| self.finality_duration(limit));
-        self.plan.invariants.max_finality_stall = limit.or(self.finality_timeout());
+        let network = &self.plan.network;
+        self.plan.invariants.max_finality_stall = if network.epoch().is_none() && network.reports_finalized() {
+            self.duration_in_range(&limit.cloned(), network.block_time, Ms::secs(3600))
+                .or(default_limit_without_epochs(&self.plan))
+        } else {
+            limit
+                .and_then(|limit| self.finality_duration(limit))
+                .or(self.finality_timeout())
+        };
     }
 
     pub(super) fn expect_finality(&mut self, ctx: &StepContext, raw: &At<raw::ExpectFinality>) -> Option<Expect> {
@@ -70,4 +80,18 @@ impl Checker<'_> {
             )
         })
     }
+}
+
+/// Returns the default `max_finality_stall` of a chain that reports a finalized height and has no epochs; `None` if the
+/// chain may be idle.
+fn default_limit_without_epochs(plan: &Plan) -> Option<Ms> {
+    let Invariants {
+        max_stall, disabled, ..
+    } = &plan.invariants;
+    let limit = match plan.network.consensus {
+        // Twice as long, so that a halt is reported as one.
+        ConsensusModel::Bft | ConsensusModel::Raft => *max_stall * 2,
+        _ => *max_stall + plan.network.block_time * (FINALITY_BLOCKS + finality_depth(plan)),
+    };
+    (!disabled.contains(&Invariant::MaxStall)).then_some(limit)
 }

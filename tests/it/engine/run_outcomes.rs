@@ -196,3 +196,9 @@ async fn the_run_timeout_aborts_the_steps() {
     ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes()[0].0, "run/timeout");
 }
+
+#[tokio::test(start_paused = true)]
+async fn leases_are_renewed_while_the_nodes_shut_down() {
+    let ended = run(plan(vec![("", progress(3))]), Tamper::StopLate(Ms::secs(9))).await;
+    ended.assert_verdict(Verdict::Passed);
+}

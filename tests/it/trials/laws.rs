@@ -155,6 +155,7 @@ fn draw_degradation(rng: &mut SeededRng, correct: bool) -> (Request, Degradation
 fn noise() -> Vec<Record> {
     let wait = |node: &str, used| Record::CpuWait {
         node: node.to_owned(),
+        component: "node".to_owned(),
         wait: CpuWait {
             waited: Ms(900),
             used: Ms(used),

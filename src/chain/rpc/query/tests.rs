@@ -20,7 +20,7 @@ async fn node() -> SocketAddr {
             ("/tip", _) => {
                 json!({ "tip": "0x3", "final": 2, "peers": [{ "id": "a", "stake": "7" }, { "id": 5, "stake": 1 }] })
             }
-            ("/block/2", _) => json!({ "block": { "id": "0xAb", "before": "cd" } }),
+            ("/block/2", _) => json!({ "block": { "id": "0xAb", "before": "cd", "root": null } }),
             ("/block/3", _) => json!({ "block": null }),
             ("/send", _) => json!({ "hash": format!("{}/{}", request["n"], request["text"]), "code": request["n"] }),
             ("/tx/old", _) => json!({ "height": "1", "code": 4 }),
@@ -327,4 +327,20 @@ async fn a_query_lists_the_signers_of_a_block() {
     let rpc = rpc(queries).await;
     assert!(rpc.shows_signers());
     assert_eq!(rpc.signers(2).await.unwrap(), ["A", "5"]);
+}
+
+#[tokio::test]
+async fn a_block_with_a_null_state_may_be_pruned() {
+    let queries = Queries {
+        block: Some(BlockQuery {
+            txs: None,
+            query: get("/block/{{ height }}", "/block"),
+            hash: "/id".into(),
+            parent: None,
+            state: Some("/root".into()),
+        }),
+        ..with_height(get("/tip", "/tip"))
+    };
+    let error = rpc(queries).await.app_state(2).await.unwrap_err();
+    assert!(crate::history::is_absence(&error), "{error}");
 }

@@ -93,7 +93,11 @@ impl Network {
     /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
     async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, node: &NodeName, begun: Instant) {
         let (id, mut counted) = (tracker.load.id.clone(), false);
-        let blocks = if self.reports_finalized() { FINALITY_BLOCKS } else { 0 };
+        let blocks = if self.plan.network.reports_finalized() {
+            FINALITY_BLOCKS
+        } else {
+            0
+        };
         let timeout = TRACK_TIMEOUT + Ms(blocks * self.plan.network.block_time.0);
         // The highest block that is known not to include the transaction.
         let mut excluded = self.quorum_height().await;
@@ -138,7 +142,7 @@ impl Network {
                 }
                 return;
             }
-            if self.reports_finalized() && counted {
+            if self.plan.network.reports_finalized() && counted {
                 // Hundreds of transactions wait for finality at once, and polling for each would overload the nodes.
                 excluded = self.wait_for_finalized_above(node, excluded).await.unwrap_or(excluded);
             } else {

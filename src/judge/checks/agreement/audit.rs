@@ -24,6 +24,8 @@ const MIN_REREAD: u64 = 10;
 const MAX_REQUESTED: usize = 2000;
 /// The audit does not try to read a node that claims more unread heights in a row than this.
 const MAX_UNREAD: u64 = 1_000_000;
+/// A node that reports this many new heights in a row and no header has failed to serve blocks that it had.
+const MAX_UNREAD_TIPS: usize = 5;
 
 /// The heights for which one node has reported one kind of data.
 #[derive(Clone, Debug, Default)]
@@ -32,8 +34,22 @@ struct Reported {
     in_audit: RangeInclusiveSet<u64>,
     /// The lowest height that the node serves, if it has pruned earlier ones.
     pruned_below: u64,
+    /// The latest heights that the node has reported since its last header.
+    unread_tips: Vec<u64>,
+    /// The heights that the node did not serve even while they were its latest. Pruning does not waive them.
+    withheld: RangeInclusiveSet<u64>,
     /// Whether a header above the first height has lacked the hash of its parent.
     lacks_parent: bool,
+}
+
+impl Reported {
+    /// Returns the heights from `first` to `last` that the node must report and has never reported.
+    fn unread_ranges(&self, first: u64, last: u64) -> RangeInclusiveSet<u64> {
+        let mut required = self.withheld.clone();
+        required.insert(self.pruned_below..=u64::MAX);
+        let unread = RangeInclusiveSet::from_iter(self.ever.gaps(&(first..=last)));
+        unread.intersection(&required).collect()
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -75,6 +91,7 @@ impl Audit {
     pub(super) fn mark_read(&mut self, i: usize, query: Query, height: u64) {
         let reported = self.reported.entry((i, query)).or_default();
         reported.ever.insert(height..=height);
+        reported.unread_tips.clear();
         if self.last.is_some() {
             reported.in_audit.insert(height..=height);
         }
@@ -84,6 +101,21 @@ impl Audit {
         self.mark_read(i, Query::Headers, header.height);
         if header.parent.is_empty() && header.height > first_height(view).max(view.heights.lowest_header.unwrap_or(0)) {
             self.reported.entry((i, Query::Headers)).or_default().lacks_parent = true;
+        }
+    }
+
+    /// Notes the latest final height of node `i`, whose header the observer requests next.
+    pub(super) fn mark_tip(&mut self, view: &View, i: usize) {
+        let tip = latest_height(view, i, Query::Headers);
+        let Reported {
+            unread_tips, withheld, ..
+        } = self.reported.entry((i, Query::Headers)).or_default();
+        if tip <= unread_tips.last().copied().unwrap_or(0) {
+            return;
+        }
+        unread_tips.push(tip);
+        if unread_tips.len() == MAX_UNREAD_TIPS {
+            withheld.insert(unread_tips.remove(0)..=tip);
         }
     }
 
@@ -117,11 +149,8 @@ impl Audit {
             .flatten()
             .filter(|((_, query), _)| is_required(view, *query));
         let is_feasible = |(key, last): &(&(usize, Query), &u64)| {
-            let reported = &self.reported[*key];
-            reported
-                .ever
-                .gaps(&(first_height(view)..=**last))
-                .all(|gap| gap.end() - gap.start() < MAX_UNREAD)
+            let unread = self.reported[*key].unread_ranges(first_height(view), **last);
+            unread.iter().all(|gap| gap.end() - gap.start() < MAX_UNREAD)
         };
         let requests = audited.filter(is_feasible).map(|(&(i, query), &last)| {
             let mut heights = self.unread(view, i, query, last);
@@ -139,14 +168,10 @@ impl Audit {
         requests.filter(|request| !request.heights.is_empty()).collect()
     }
 
-    /// Returns the first heights up to `last` that node `i` serves and has never reported.
+    /// Returns the first heights up to `last` that node `i` must report and has never reported.
     fn unread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
-        let reported = &self.reported[&(i, query)];
-        let served = first_height(view).max(reported.pruned_below)..=last;
-        if served.is_empty() {
-            return BTreeSet::new();
-        }
-        reported.ever.gaps(&served).flatten().take(MAX_REQUESTED).collect()
+        let ranges = self.reported[&(i, query)].unread_ranges(first_height(view), last);
+        ranges.into_iter().flatten().take(MAX_REQUESTED).collect()
     }
 
     /// Returns the heights of the sample that node `i` serves and has not reported during the audit.
