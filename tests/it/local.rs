@@ -555,8 +555,13 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
 async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let mut net = Net::up(dir.path(), NetConfig::default()).await;
-    let script = LAUNCHER.replace("; exit", "; exit 66");
-    net.local.apply(&[shell_node(&script)]).await.unwrap();
+    let script = LAUNCHER
+        .replace("; exit", "; exit $CODE")
+        .replace("setsid", "CODE=66 setsid");
+    net.local
+        .apply(&[shell_node(&format!("export CODE=0; {script}"))])
+        .await
+        .unwrap();
     wait_until("the children", async || net.log(0).matches("listening").count() == 2).await;
     net.local
         .control("n-0", ProcessOp::Stop(Ms::secs(30), None))

@@ -60,7 +60,10 @@ pub(super) fn build_tests(dir: &Path, packages: &BTreeSet<String>, mutants: &[&M
             let errors = String::from_iter(errors.filter_map(|error| error["rendered"].as_str()));
             return Err(format!("the build failed:\n{errors}{}", String::from_utf8_lossy(&output.stderr)).into());
         }
-        unviable.extend(failed);
+        // The type error of one replaced iterator spreads to the others of its function, which enclose it.
+        let failed = Vec::from_iter(mutants.iter().filter(|mutant| failed.contains(&mutant.id)));
+        let nested = failed.chunk_by(|a, b| a.span.start == b.span.start && a.replacement.starts_with("::std::iter"));
+        unviable.extend(nested.filter_map(|group| Some(group.last()?.id)));
     }
 }
 

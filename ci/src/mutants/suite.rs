@@ -56,15 +56,21 @@ impl<'a> Suite<'a> {
             .chain(by_binary.flat_map(|tests| tests.chunks(BATCH_SIZE)))
         {
             let usual: Duration = batch.iter().map(|test| test.duration).sum();
-            let output = test_command(batch[0].binary, Duration::from_secs(3) + usual * 5)
-                .args(batch.iter().map(|test| &test.name))
-                .env("ACTIVE_MUTANT", id.to_string())
-                .output()?;
+            let run = |active: usize| {
+                test_command(batch[0].binary, Duration::from_secs(3) + usual * 5)
+                    .args(batch.iter().map(|test| &test.name))
+                    .env("ACTIVE_MUTANT", active.to_string())
+                    .output()
+            };
+            let output = run(id)?;
             if !output.status.success() {
                 let stdout = String::from_utf8_lossy(&output.stdout);
                 let failed = stdout
                     .lines()
                     .find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+                if failed.is_none() && !run(usize::MAX)?.status.success() {
+                    return Err(format!("the tests crash without a mutant ({})", output.status).into());
+                }
                 return Ok(Outcome::Caught(failed.map(str::to_owned)));
             }
             outcome = Outcome::Survived;

@@ -330,6 +330,11 @@ impl Node {
                 .filter(|member| Some(member.group) == process.group() && member.pid != member.group);
             self.stopping.extend(children.map(|member| (member.pid, index)));
         }
+        // Only in a node with one component is it clear which component a detached process belongs to.
+        if which.is_none() && self.processes.len() == 1 && self.is_running() {
+            let detached = Vec::from_iter(self.detached(members));
+            self.stopping.extend(detached.into_iter().map(|pid| (pid, 0)));
+        }
         match which.map(|index| self.processes[index].group()) {
             Some(Some(group)) => process_table::signal_group(group, Signal::SIGTERM),
             Some(None) => {}

@@ -136,7 +136,8 @@ impl<P: Platform> Supervisor<P> {
                     .for_each(|process| process.held_down = true);
                 match request {
                     SupervisorRequest::Stop(grace) => {
-                        node.stop(which, grace.duration(), &platform.members(&[]), platform)
+                        let members = platform.members(&Vec::from_iter(node.groups()));
+                        node.stop(which, grace.duration(), &members, platform);
                     }
                     _ => node.kill(which, platform),
                 }

@@ -30,6 +30,8 @@ struct Fake {
     mode: Mode,
     height: u64,
     earliest: u64,
+    /// Whether the status claims that the node has every block.
+    hides_pruning: bool,
     /// The height from which its hashes diverge.
     fork_from: u64,
     /// Whether its `/block_results` has the state (0.38) or not (0.37).
@@ -46,6 +48,7 @@ impl Fake {
             mode: Mode::Healthy,
             height,
             earliest: 1,
+            hides_pruning: false,
             fork_from: u64::MAX,
             states: true,
             peers: vec!["b", "a"],
@@ -71,7 +74,7 @@ impl Fake {
                 "sync_info": {
                     "latest_block_height": self.height.to_string(),
                     "latest_block_hash": self.hash(self.height),
-                    "earliest_block_height": self.earliest.to_string(),
+                    "earliest_block_height": (if self.hides_pruning { 1 } else { self.earliest }).to_string(),
                     "catching_up": false,
                 },
             }),
@@ -317,12 +320,17 @@ async fn every_height_is_read_once() {
 #[tokio::test(start_paused = true)]
 async fn pruned_node_is_read_from_its_earliest_height() {
     step_clock();
-    let mut fake = Fake::at(50);
-    fake.earliest = 31;
-    let mut net = Net::of(vec![fake]).await;
-    net.wait_until("20 headers", |records| heights(records, "n0").len() >= 20)
+    for hides_pruning in [false, true] {
+        let mut net = Net::of(vec![Fake {
+            earliest: 31,
+            hides_pruning,
+            ..Fake::at(50)
+        }])
         .await;
-    assert_eq!(heights(&net.recorded, "n0"), (31..=50).collect::<Vec<_>>());
+        net.wait_until("20 headers", |records| heights(records, "n0").len() >= 20)
+            .await;
+        assert_eq!(heights(&net.recorded, "n0"), (31..=50).collect::<Vec<_>>());
+    }
 }
 
 #[tokio::test(start_paused = true)]

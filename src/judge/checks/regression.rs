@@ -21,7 +21,10 @@ pub(super) struct HeightRegression {
 
 impl HeightRegression {
     fn check_finalized(&mut self, view: &View, i: usize, sample: &Sample, findings: &mut Findings) {
-        let Some(finalized) = sample.finalized else { return };
+        // The client also reports 0 if the response has no finalized block.
+        let Some(finalized @ 1..) = sample.finalized else {
+            return;
+        };
         let highest = self.finalized.entry(i).or_default();
         if finalized >= *highest || view.is_restart_excused(i) {
             *highest = finalized;

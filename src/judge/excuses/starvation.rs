@@ -65,7 +65,7 @@ impl Starvation {
                 ..
             } if let Some(i) = view.observed_node(record) => {
                 let node = self.nodes.entry(i).or_default();
-                node.start_height = view.heights.quorum;
+                node.start_height = view.heights.quorum.max(view.nodes[i].max_height);
                 node.block_costs.clear();
             }
             _ => {}
@@ -85,9 +85,12 @@ impl Starvation {
         let node = self.nodes.entry(i).or_default();
         let height = view.nodes[i].max_height;
         let blocks = node.blocks_since_start(view, i);
-        let cost = Ms(wait.used_before.0 / blocks.max(1)).max(MIN_BLOCK_COST);
-        let lowest = node.block_costs.entry(component.to_owned()).or_insert(cost);
-        *lowest = cost.min(*lowest);
+        // Before its first block, a node may have used almost no CPU time.
+        if let Some(cost) = wait.used_before.0.checked_div(blocks) {
+            let cost = Ms(cost).max(MIN_BLOCK_COST);
+            let lowest = node.block_costs.entry(component.to_owned()).or_insert(cost);
+            *lowest = cost.min(*lowest);
+        }
         push_bounded(
             &mut node.waits,
             Wait {

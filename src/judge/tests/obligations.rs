@@ -297,6 +297,26 @@ fn an_attempt_must_succeed_before_its_fault_ends() {
 }
 
 #[test]
+fn a_command_must_succeed_under_its_fault() {
+    use trialnet_model::command::{CommandLine, Place, Run};
+
+    let mut plan = plan(4);
+    let delay = plan.with_delay("d", 10);
+    let mut sim = Sim::up(&plan);
+    sim.inject(delay);
+    let run = Action::Run(Run {
+        command: CommandLine::Text("true".to_owned()),
+        env: BTreeMap::new(),
+        place: Place::Host { directory: ".".into() },
+        rpc_node: "validator-0".to_owned(),
+        timeout: Ms(1000),
+        exit_code: 0,
+        window: Window::Within(Ms(1000)),
+    });
+    assert!(sim.judge.view().fault_scope(&run).is_some());
+}
+
+#[test]
 fn an_error_code_in_a_stop_step_is_a_failure() {
     let mut plan = plan(4);
     let stop = Disruption::Process(trialnet_model::ProcessAction::Stop);
@@ -401,14 +421,14 @@ fn pruning_does_not_waive_blocks_that_a_node_never_served() {
 
 #[test]
 fn a_finalized_height_may_fall_only_if_the_node_may_have_restarted() {
-    for (was_down, state) in [(false, Failed), (true, Held)] {
+    for (was_down, finalized, state) in [(false, 3, Failed), (true, 3, Held), (false, 0, Held)] {
         let mut sim = Sim::up(&plan(1));
         sim.finalized = Some(4);
         sim.run(1000);
         if was_down {
             sim.rpc_failure(0, RpcFailure::Refused);
         }
-        sim.finalized = Some(3);
+        sim.finalized = Some(finalized);
         sim.run(BLOCK);
         sim.finalized = Some(u64::MAX);
         assert_eq!(states(&sim.finish(), "height-regression"), [(state, 1)]);

@@ -89,6 +89,29 @@ fn a_height_that_starved_nodes_miss_is_inconclusive() {
 }
 
 #[test]
+fn spinning_nodes_do_not_excuse_a_missed_expectation() {
+    let mut plan = plan(4);
+    let step = plan.with_expect(Condition::Height(at_least(100)), None, Window::Within(Ms(2000)));
+    let mut sim = Sim::up(&plan);
+    sim.began(step);
+    sim.live = false;
+    for _ in 0..4 {
+        sim.run(1000);
+        let wait = trialnet_model::record::CpuWait {
+            waited: Ms(900),
+            used: Ms(400),
+            used_before: Ms(20),
+        };
+        sim.push(Record::CpuWait {
+            node: names(&[0]).concat(),
+            component: "node".to_owned(),
+            wait,
+        });
+    }
+    assert_eq!(sim.findings[0].class, Class::ExpectationFailed);
+}
+
+#[test]
 fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
     let mut plan = plan(4);
     let load = plan.with_load(2.0, &[0], 10_000);
@@ -119,7 +142,14 @@ fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
         (60, 400, 30_000, "evidence/starved"),
         (60, 400, 5000, "liveness/stall"),
     ] {
-        let mut sim = Sim::up(&plan(4));
+        let mut sim = Sim::begin(&plan(4));
+        // A wait during the start says nothing about the cost of a block.
+        sim.push(Record::CpuWait {
+            node: names(&[0]).concat(),
+            component: "node".to_owned(),
+            wait: Default::default(),
+        });
+        sim.ready();
         sim.run(blocks * BLOCK);
         sim.live = false;
         for _ in 0..5 {

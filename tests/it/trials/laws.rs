@@ -218,3 +218,16 @@ fn the_laws_hold_for_gasper() {
 fn the_laws_hold_for_an_unknown_consensus() {
     check_laws(ConsensusModel::Unknown);
 }
+
+#[test]
+fn a_network_in_which_every_node_prunes_passes() {
+    let trial = Trial {
+        steps: vec![r#"wait = "10s""#],
+        defect: Defect::Nothing,
+        degraded: Vec::from_iter((0..5).map(|node| (node, Request::Headers, Degradation::Pruned(15)))),
+        is_noisy: false,
+        after: [Ms(0); 3],
+    };
+    let report = runtime().block_on(trial.run(ConsensusModel::Bft));
+    assert_eq!(report.verdict, Verdict::Passed, "{:#?}", report.findings);
+}
