@@ -661,10 +661,10 @@ fn a_certain_contradiction_is_an_error_and_is_reported_with_the_warnings() {
 #[test]
 fn a_finalized_height_has_a_stall_limit_without_epochs() {
     for (consensus, invariants, limit) in [
-        ("bft", "", Some(10)),
-        ("unknown", "", Some(133)),
-        ("bft", "max_finality_stall = '7s'", Some(7)),
-        ("bft", "disabled = ['max-stall']", None),
+        ("consensus = 'bft'", "", Some(10)),
+        ("", "", Some(133)),
+        ("consensus = 'bft'", "max_finality_stall = '7s'", Some(7)),
+        ("consensus = 'bft'", "disabled = ['max-stall']", None),
     ] {
         let text = format!(
             "format = 2
@@ -672,7 +672,7 @@ fn a_finalized_height_has_a_stall_limit_without_epochs() {
             steps = [{{ wait = '1s' }}]
             network.groups.node = {{ role = 'validator', count = 1 }}
             [network.chain]
-            consensus = '{consensus}'
+            {consensus}
             block_time = '1s'
             components.node = {{ binary = 'node', args = '{{{{ node.ports.rpc }}}}', ports = {{ rpc = 8080 }} }}
             queries = {{ height = '/head', finalized = '/final' }}
