@@ -34,6 +34,9 @@ fn voting_powers_must_match_the_scenario() {
         (&[10, 10, 10, 10][..], true),
         (&[1, 1, 1, 1], true),
         (&[5_000_100, 5_000_000, 4_999_900, 5_000_000], true),
+        // A share may differ by 1% of the total.
+        (&[260, 250, 250, 240], true),
+        (&[261, 250, 250, 239], false),
         // Entries without voting power are ignored.
         (&[10, 10, 10, 10, 0], true),
         (&[70, 10, 10, 10], false),
@@ -56,6 +59,19 @@ fn voting_powers_must_match_the_scenario() {
             assert!(finding.expected.ends_with("10, 10, 10, 10"), "{finding:?}");
         }
     }
+}
+
+#[test]
+fn external_validators_are_not_judged() {
+    let (mut plan, _) = attached_plan();
+    plan.network.commits_evidence = true;
+    plan.network.nodes.iter_mut().for_each(|node| node.power = 0);
+    let mut sim = Sim::begin(&plan);
+    vote(&mut sim, 0, &[70, 10]);
+    assert!(sim.findings.is_empty());
+    let report = sim.report();
+    let check = report.checks.iter().find(|check| check.name == "double-sign").unwrap();
+    assert_eq!(check.obligations[0].reason, "the validators are external");
 }
 
 #[test]

@@ -75,6 +75,9 @@ fn a_node_that_does_not_recover_is_reported_during_the_run() {
         .expect("the timeout has expired");
     assert_eq!(found.node.as_deref(), Some("validator-1"));
     assert!(found.expected.contains("3s after kill chaos-1"), "{found:?}");
+    sim.run(400);
+    let reported = sim.tear_down().findings.into_iter().find(away).unwrap();
+    assert!(!reported.observed.contains("repeated"), "{reported:?}");
 }
 
 #[test]

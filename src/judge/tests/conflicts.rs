@@ -6,7 +6,7 @@ use trialnet_model::quorum::{Effect, NetworkModel};
 
 use super::super::effects::{Side, holds_quorum, net_of, sides};
 use super::*;
-use crate::checks::agreement::table::AgreementTable;
+use crate::checks::agreement::table::{AgreementTable, HashMatch};
 
 /// Returns a network in which the nodes have reported these application states, in order.
 fn with_states(nodes: usize, states: &[(usize, u64, &str)]) -> Sim {
@@ -143,6 +143,56 @@ fn a_parent_mismatch_is_reported_at_once_if_the_parent_is_confirmed() {
         summarize(&sim.findings),
         ["SafetyViolated safety/parent-link of 1 at 2"]
     );
+    assert_eq!(
+        sim.findings[0].expected,
+        "parent B1, as this node reported for height 1"
+    );
+}
+
+#[test]
+fn a_fork_in_status_responses_waits_for_the_headers_of_both_sides() {
+    let mut sim = Sim::up(&plan(3));
+    sim.wrong_hashes.insert((2, 3), "X".to_owned());
+    sim.at += BLOCK;
+    (0..3).for_each(|i| sim.sample(i, 3));
+    sim.headers(0, 3, 3);
+    assert!(sim.findings.is_empty());
+    sim.headers(2, 3, 3);
+    let fork = &sim.findings[0];
+    assert_eq!(
+        fork.expected,
+        "one block per height: B3 from validator-0 and 1 more (height 3, parent B2, time t)"
+    );
+    assert_eq!(fork.observed, "X from validator-2 (height 3, parent B2, time t)");
+}
+
+#[test]
+fn a_node_that_changes_sides_in_a_conflict_has_changed_its_hash() {
+    let mut table = AgreementTable::default();
+    let changed = HashMatch::Changed {
+        previous: "A".to_owned(),
+    };
+    // The indices span several words of the bit set.
+    for (node, hash, expected) in [
+        (128, "A", HashMatch::Agrees),
+        (0, "B", HashMatch::Differs),
+        (128, "A", HashMatch::Agrees),
+        (128, "B", changed),
+    ] {
+        assert_eq!(table.insert(node, 1, hash, None, Ms(0)), expected);
+    }
+}
+
+#[test]
+fn only_recent_heights_keep_their_headers() {
+    for (tip, is_kept) in [(1000, true), (1001, false)] {
+        let mut table = AgreementTable::default();
+        for height in 1..=tip {
+            table.insert(0, height, "A", Some(&Header::default()), Ms(0));
+        }
+        assert_eq!(table.insert(1, 1, "B", None, Ms(0)), HashMatch::Differs);
+        assert_eq!(table.conflicts[&1].groups[0].header.is_some(), is_kept);
+    }
 }
 
 #[test]

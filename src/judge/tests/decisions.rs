@@ -46,6 +46,18 @@ fn powers(sim: &mut Sim, i: usize, powers: &[u64]) {
 }
 
 #[test]
+fn a_bare_majority_confirms_a_jailing() {
+    let mut plan = plan(5);
+    plan.network.jails = true;
+    let mut sim = Sim::up(&plan);
+    for node in 0..3 {
+        assert!(sim.findings.is_empty());
+        powers(&mut sim, node, &[10; 4]);
+    }
+    assert_eq!(summarize(&sim.findings), ["Infrastructure infra/jailed of 4"]);
+}
+
+#[test]
 fn expectations_are_decided_on_time_without_records() {
     let height = || Condition::Height(at_least(10));
     let halt = || Condition::Halt { of: "f".to_owned() };

@@ -1,5 +1,10 @@
 //! The closing audit, the shutdown, and the obligations in the report.
 
+mod audit;
+mod liveness;
+mod processes;
+mod steps;
+
 use trialnet_model::verdict::ObligationState::{self, Failed, Held, Unchecked, Waived};
 
 use super::*;

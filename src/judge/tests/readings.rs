@@ -207,6 +207,49 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
 }
 
 #[test]
+fn never_waits_for_a_reading_from_after_the_last_step() {
+    for is_violated in [false, true] {
+        let query = query::Query {
+            request: query::Request::get("rpc", "/health"),
+            pointer: "/errors".to_owned(),
+        };
+        let mut sim = start(
+            Condition::Value(ValueSource::Response(query.into()), reaches(1)),
+            Window::Never,
+        );
+        let read = |sim: &mut Sim, i: usize, errors, took| {
+            sim.push(Record::Reading {
+                step: 0,
+                node: format!("validator-{i}"),
+                reading: value(errors),
+                took: Ms(took),
+            });
+        };
+        sim.ended(0);
+        sim.run(BLOCK);
+        (0..4).for_each(|i| read(&mut sim, i, 0, 0));
+        sim.run(400);
+        assert!(!sim.judge.awaits_readings());
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(1000);
+        assert!(sim.judge.view().is_settled() && sim.judge.awaits_readings());
+
+        (0..3).for_each(|i| read(&mut sim, i, 0, 0));
+        // This response arrives after the last step, but was requested before its end.
+        read(&mut sim, 3, 0, 1001);
+        assert!(sim.judge.awaits_readings());
+        read(&mut sim, 3, u64::from(is_violated), 0);
+        assert!(!sim.judge.awaits_readings());
+        let report = sim.tear_down();
+        if is_violated {
+            assert_only_finding(&report, "expect/rpc", Class::ExpectationFailed, Some(3));
+        } else {
+            assert_passed(&report);
+        }
+    }
+}
+
+#[test]
 fn a_response_beyond_a_limit_of_trialnet_is_an_infrastructure_error() {
     for window in [Window::Now, WITHIN, FOR, Window::Never] {
         let condition = Condition::Value(ValueSource::Metric(selector()), reaches(3));

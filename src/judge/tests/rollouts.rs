@@ -50,6 +50,29 @@ fn a_rollout_beyond_its_limit_fails_and_names_the_nodes() {
 }
 
 #[test]
+fn outages_must_overlap_for_a_second_and_late_polls_excuse_only_timeouts() {
+    use RpcFailure::{Refused, Timeout};
+
+    for (cause, code) in [(Refused, "expect/max-unavailable"), (Timeout, "evidence/starved")] {
+        let (plan, step) = rollout_plan(1);
+        let mut sim = Sim::up(&plan);
+        sim.began(step);
+        sim.fault("rollout", FaultState::Planned);
+        for pause in [BLOCK, 999, 1] {
+            sim.at += pause;
+            sim.push(Record::PollDelay {
+                by: Ms(900),
+                interval: Ms(BLOCK),
+            });
+            sim.rpc_failure(0, Refused);
+            assert!(sim.findings.is_empty());
+            sim.rpc_failure(1, cause);
+        }
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
 fn a_fault_that_has_just_ended_does_not_excuse_a_rollout() {
     let (mut plan, step) = rollout_plan(1);
     let restart = Disruption::Process(trialnet_model::ProcessAction::Restart);

@@ -44,6 +44,47 @@ fn an_exit_of_a_service_does_not_blame_the_chain() {
 }
 
 #[test]
+fn the_exit_of_a_service_before_the_network_is_ready_stops_the_run() {
+    let mut sim = Sim::begin(&plan_with_service(&[]));
+    sim.exited(SERVICE, false);
+    assert!(sim.judge.should_stop());
+}
+
+#[test]
+fn the_exit_of_a_required_service_stops_the_run_unless_a_halt_came_first() {
+    for (halted_for, stops) in [(0, true), (4000, false)] {
+        let mut plan = plan_with_service(&[1]);
+        plan.invariants.max_stall = Ms::secs(10);
+        let mut sim = up(&plan);
+        sim.live = false;
+        sim.run(halted_for);
+        sim.exited(SERVICE, false);
+        assert_eq!(sim.judge.should_stop(), stops);
+    }
+}
+
+#[test]
+fn a_lost_supervisor_explains_the_exit_of_a_service() {
+    let mut sim = up(&plan_with_service(&[]));
+    sim.push(infra_record("infra/supervisor-exited", None, "words"));
+    sim.exited(SERVICE, false);
+    assert_eq!(sim.codes(), ["infra/supervisor-exited"]);
+}
+
+#[test]
+fn neither_a_stopped_service_nor_a_node_that_requires_it_must_exit_cleanly() {
+    let mut plan = plan_with_service(&[1]);
+    let stops = [("service", SERVICE), ("node", 1)]
+        .map(|(id, i)| (plan.with_fault(id, sample::STOP, &[i], FaultDuration::UntilHealed), i));
+    let mut sim = up(&plan);
+    for (step, i) in stops {
+        sim.inject(step);
+        sim.stopped(i, 66);
+    }
+    assert!(sim.findings.is_empty(), "{:#?}", sim.findings);
+}
+
+#[test]
 fn the_restarts_of_a_service_can_be_expected() {
     for (exits, verdict) in [(false, Verdict::Passed), (true, Verdict::ExpectationFailed)] {
         let mut plan = plan_with_service(&[]);

@@ -164,6 +164,21 @@ fn upgrade_rows(report: &Report) -> Vec<UpgradeRow<'_>> {
 }
 
 #[test]
+fn an_upgrade_that_the_teardown_cuts_short_has_not_failed() {
+    let mut sim = Sim::up(&rolling(&[&[0]]));
+    sim.began(0);
+    sim.stop_batch("roll.1", &[0], false);
+    sim.push(Record::Phase(Phase::TearingDown));
+    let failed = UpgradeState::Failed {
+        code: parse_code("upgrade/gate"),
+        expected: "new blocks".to_owned(),
+        observed: "none".to_owned(),
+    };
+    sim.upgrade_state(0, false, failed);
+    assert!(sim.findings.is_empty(), "{:#?}", sim.findings);
+}
+
+#[test]
 fn batches_pass_their_gates() {
     let plan = rolling(&[&[0], &[1, 2]]);
     let mut sim = Sim::up(&plan);
