@@ -1,6 +1,11 @@
 //! Passing and failing cases for each kind of `expect` step.
 
+mod commands;
+mod descriptions;
 mod halts_and_recoveries;
+mod lifecycle;
+mod subjects;
+mod transaction_reports;
 mod transactions;
 
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
@@ -13,6 +18,29 @@ fn plan_expecting(condition: Condition, nodes: Option<&[usize]>, window: Window)
     let mut plan = plan(4);
     plan.with_expect(condition, nodes, window);
     plan
+}
+
+const WITHIN_A_SECOND: Window = Window::Within(Ms(1000));
+
+/// Returns a network whose first step has just begun.
+fn begin_step(plan: &Plan) -> Sim {
+    let mut sim = Sim::up(plan);
+    sim.began(0);
+    sim
+}
+
+/// Returns the kind and the text of the first step's outcome.
+fn first_outcome(sim: &Sim) -> (&'static str, String) {
+    match sim.judge.step_outcome(0) {
+        StepOutcome::Pending(text) => ("pending", text),
+        StepOutcome::Met(text) => ("met", text),
+        StepOutcome::Failed(text) => ("failed", text),
+        StepOutcome::Inconclusive(text) => ("inconclusive", text),
+    }
+}
+
+fn logs(text: &str) -> Condition {
+    Condition::Log(LogPattern::Contains(text.to_owned()))
 }
 
 /// Runs a plan with one expectation, and returns its outcome after `time` milliseconds and the report.

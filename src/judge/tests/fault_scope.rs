@@ -162,10 +162,10 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
 
 /// Returns a four-node network under the first of two one-second pauses of validator-3. Step 1, the expectation, has
 /// started.
-fn flapping(condition: Condition) -> Sim {
+fn flapping(condition: Condition, window: Window) -> Sim {
     let mut plan = plan(4);
     let step = plan.with_fault("flap", sample::PAUSE, &[3], FaultDuration::For(Ms(1000)));
-    plan.with_expect(condition, None, WITHIN);
+    plan.with_expect(condition, None, window);
     let mut fault = plan.fault("flap").unwrap().clone();
     fault.id = "flap-2".to_owned();
     plan.repeats.push(Repeat {
@@ -183,7 +183,7 @@ fn flapping(condition: Condition) -> Sim {
 fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
     for (fragile, met) in [(false, true), (true, false)] {
         let height = Sim::up(&plan(4)).judge.view.heights.quorum + 3;
-        let mut sim = flapping(Condition::Height(at_least(height)));
+        let mut sim = flapping(Condition::Height(at_least(height)), WITHIN);
         sim.live = !fragile;
         sim.run(1000);
         sim.revert("flap");
@@ -203,7 +203,7 @@ fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
 #[test]
 fn only_blocks_during_the_repetitions_of_a_fault_count() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let (mut sim, progress) = (flapping(Condition::Progress { blocks: 6 }), 1);
+        let (mut sim, progress) = (flapping(Condition::Progress { blocks: 6 }, WITHIN), 1);
         sim.live = !fragile;
         sim.run(1000);
         sim.revert("flap");
@@ -219,4 +219,84 @@ fn only_blocks_during_the_repetitions_of_a_fault_count() {
         assert_eq!(matches!(outcome, StepOutcome::Met(_)), met, "{outcome:?}");
         assert!(!matches!(outcome, StepOutcome::Pending(_)));
     }
+}
+
+#[test]
+fn progress_that_is_due_between_two_repetitions_fails_only_with_too_few_blocks_in_total() {
+    for (blocks, code) in [(4, "evidence/not-evaluated"), (50, "expect/progress")] {
+        let mut sim = flapping(Condition::Progress { blocks }, Window::Within(Ms(2000)));
+        sim.live = false;
+        sim.run(1000);
+        sim.revert("flap");
+        sim.live = true;
+        sim.run(1200);
+        let finding = &sim.findings[0];
+        assert_eq!(finding.code, code);
+        let text = "no block was committed during \"flap\" (1s), although";
+        assert!(finding.observed.contains(text), "{finding:?}");
+    }
+}
+
+#[test]
+fn blocks_under_the_fault_that_preceded_the_step_are_mentioned() {
+    let mut sim = killed_for(2000, Condition::Progress { blocks: 5 }, None);
+    sim.run(600);
+    let outcome = sim.expect(1, 0);
+    let note = "except blocks that preceded this step";
+    assert!(
+        matches!(&outcome, StepOutcome::Pending(text) if text.contains(note)),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn a_height_reached_after_an_infrastructure_error_has_ended_the_fault_is_not_met() {
+    let mut plan = plan(4);
+    let delay = plan.with_delay("slow", 50);
+    let step = plan.with_expect(Condition::Height(at_least(4)), Some(&[1]), Window::Within(Ms(1000)));
+    let mut sim = Sim::up(&plan);
+    sim.inject(delay);
+    sim.began(step);
+    sim.push(infra_record("infra/rpc", None, "words"));
+    sim.revert("slow");
+    sim.run(1200);
+    let outcome = sim.judge.step_outcome(step);
+    let reason = "possibly only after a fault had ended";
+    assert!(
+        matches!(&outcome, StepOutcome::Inconclusive(text) if text.contains(reason)),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn on_the_quorum_side_a_partition_limits_only_conditions_that_its_end_can_restore() {
+    let version = Condition::Version { is: "1".to_owned() };
+    for (condition, is_met) in [(Condition::Height(at_least(3)), false), (version, true)] {
+        let mut plan = plan(4);
+        let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
+        let step = plan.with_expect(condition, Some(&[0]), WITHIN);
+        let mut sim = Sim::up(&plan);
+        sim.inject(split);
+        sim.began(step);
+        sim.revert("split");
+        sim.run(400);
+        let outcome = sim.judge.step_outcome(step);
+        assert_eq!(matches!(outcome, StepOutcome::Met(_)), is_met, "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_chaos_fault_does_not_limit_an_expectation() {
+    let mut plan = super::chaos::chaos_plan(&[3]);
+    let step = plan.with_expect(Condition::Progress { blocks: 8 }, None, WITHIN);
+    let mut sim = Sim::up(&plan);
+    sim.inject_chaos("chaos-1", 3);
+    assert!(matches!(sim.expect(step, 1600), StepOutcome::Met(_)));
+}
+
+#[test]
+fn an_expired_fault_does_not_limit_an_expectation_even_before_its_revert() {
+    let mut sim = killed_for(200, Condition::Progress { blocks: 2 }, None);
+    sim.run(400);
+    assert!(matches!(sim.expect(1, 400), StepOutcome::Met(_)));
 }

@@ -97,3 +97,24 @@ fn every_node_must_log_the_line_unless_one_is_enough() {
         assert_eq!(sim.finish().verdict, verdict);
     }
 }
+
+#[test]
+fn an_action_in_another_network_makes_earlier_lines_too_old_but_an_expectation_does_not() {
+    for (keyword, is_met) in [("kill", false), ("expect", true)] {
+        let mut plan = plan(4);
+        let remote = networks::RemoteStep {
+            network: "other".to_owned(),
+            keyword: keyword.to_owned(),
+            duration: (Ms(0), Ms(0)),
+        };
+        let remote = plan.step(None, Action::Remote(remote));
+        let ready = Condition::Log(LogPattern::Contains("ready".to_owned()));
+        let log = plan.with_expect(ready, Some(&[0]), Window::Within(Ms(1000)));
+        let mut sim = Sim::up(&plan);
+        log_line(&mut sim, 0, "ready", "ready");
+        sim.run(200);
+        sim.began(remote);
+        sim.ended(remote);
+        assert_eq!(matches!(sim.expect(log, 0), StepOutcome::Met(_)), is_met, "{keyword}");
+    }
+}

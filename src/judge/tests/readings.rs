@@ -257,3 +257,56 @@ fn a_response_beyond_a_limit_of_trialnet_is_an_infrastructure_error() {
         assert_eq!(found, "validator-0 infra/rpc", "{window:?}");
     }
 }
+
+#[test]
+fn the_condition_and_readings_of_another_step_are_ignored() {
+    let mut sim = start(three_peers(), Window::Never);
+    let condition = Condition::Value(ValueSource::Metric(selector()), reaches(1));
+    sim.push(Record::Condition { step: 1, condition });
+    for (step, peers) in [(1, 3), (0, 2)] {
+        sim.push(Record::Reading {
+            step,
+            node: "validator-0".to_owned(),
+            reading: value(peers),
+            took: Ms(0),
+        });
+    }
+    assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
+}
+
+#[test]
+fn nodes_can_agree_on_an_empty_value_that_the_step_asks_for() {
+    let predicate = Predicate {
+        same: true,
+        equals: Some(json!("")),
+        ..Predicate::default()
+    };
+    let empty = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+    assert_eq!(outcome(empty, WITHIN, |_, _| Reading::Value(json!(""))), "passed");
+}
+
+#[test]
+fn a_value_that_no_other_node_shares_is_never_the_same() {
+    let predicate = Predicate {
+        same: true,
+        ..Predicate::default()
+    };
+    let same = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+    assert_eq!(outcome(same, Window::Never, |_, i| value(i as u64)), "passed");
+}
+
+#[test]
+fn a_step_without_any_node_to_check_is_inconclusive() {
+    let mut plan = plan(4);
+    let pause = plan.with_fault("p", sample::PAUSE, &[0, 1, 2, 3], FaultDuration::UntilHealed);
+    let step = plan.with_expect(three_peers(), None, WITHIN);
+    let mut sim = Sim::up(&plan);
+    sim.inject(pause);
+    sim.live = false;
+    let outcome = sim.expect(step, 2200);
+    let reason = "the value was not observed before the deadline; no node to check";
+    assert!(
+        matches!(&outcome, StepOutcome::Inconclusive(text) if text.starts_with(reason)),
+        "{outcome:?}"
+    );
+}

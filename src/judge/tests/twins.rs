@@ -127,3 +127,107 @@ fn a_twin_that_lags_or_exits_is_not_a_failure_of_the_chain() {
         Some(4),
     );
 }
+
+fn reports_double_sign(sim: &Sim) -> bool {
+    sim.findings.iter().any(|finding| finding.code == "safety/double-sign")
+}
+
+#[test]
+fn a_double_sign_from_before_the_run_is_ignored_only_on_an_attached_network() {
+    // The conflicting votes are at height 3.
+    for (is_attached, ready_height, is_reported) in [
+        (true, Some(2), true),
+        (true, Some(3), true),
+        (true, Some(4), false),
+        (true, None, false),
+        (false, Some(4), true),
+    ] {
+        let mut plan = plan(4);
+        plan.network.attach = is_attached.then(|| Attach {
+            namespace: "theirs".to_owned(),
+            selector: "app=node".to_owned(),
+            rpc_port: None,
+            ports: [].into(),
+            parts: Vec::new(),
+        });
+        let mut sim = Sim::begin(&plan);
+        if let Some(height) = ready_height {
+            sim.run(height * BLOCK);
+            sim.push(Record::Ready);
+        }
+        commit_evidence(&mut sim, 0);
+        assert_eq!(reports_double_sign(&sim), is_reported, "{is_attached} {ready_height:?}");
+    }
+}
+
+#[test]
+fn a_node_may_double_sign_once_a_step_has_tampered_with_its_signing_state() {
+    let id = || "s".to_owned();
+    let kill = |wipe, keep: Option<&str>| {
+        let fault = sample::fault(
+            "s",
+            sample::KILL,
+            Targets::Nodes(names(&[0])),
+            FaultDuration::UntilHealed,
+        );
+        let keep = Vec::from_iter(keep.map(str::to_owned));
+        Action::Fault(Fault { wipe, keep, ..fault })
+    };
+    let restore = |resets_signing_state| {
+        Action::Snapshot(Snapshot {
+            id: id(),
+            nodes: names(&[0]),
+            restore: true,
+            resets_signing_state,
+        })
+    };
+    let corrupt = Action::CorruptFiles(Corrupt {
+        id: id(),
+        nodes: names(&[0]),
+        file: "state.json".to_owned(),
+        bytes: 1,
+    });
+    for (action, tampers) in [
+        (kill(true, None), true),
+        (kill(true, Some("state.json")), false),
+        (kill(false, None), false),
+        (restore(true), true),
+        (restore(false), false),
+        (corrupt, true),
+    ] {
+        let mut plan = plan(4);
+        plan.step(Some("s"), action.clone());
+        for (has_begun, against, is_reported) in [(true, 0, !tampers), (false, 0, true), (true, 2, true)] {
+            let mut sim = Sim::up(&plan);
+            match action {
+                _ if !has_begun => {}
+                Action::Fault(_) => sim.kill(0, 0),
+                _ => sim.began(0),
+            }
+            commit_evidence(&mut sim, against);
+            assert_eq!(
+                reports_double_sign(&sim),
+                is_reported,
+                "{action:?} {has_begun} {against}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_missing_tombstone_is_mentioned_only_on_a_chain_that_jails() {
+    for (jails, suffix) in [(false, ""), (true, ", but it is not tombstoned")] {
+        let mut plan = plan(4);
+        plan.network.jails = jails;
+        let step = plan.with_expect(
+            Condition::Evidence { against: names(&[0]) },
+            None,
+            Window::Within(Ms(1000)),
+        );
+        let mut sim = Sim::up(&plan);
+        commit_evidence(&mut sim, 0);
+        sim.expect(step, 200);
+        let observed = format!("block 4 proves that validator-0 signed conflicting votes at height 3{suffix}");
+        assert_eq!(sim.report().steps[step].observed, observed);
+    }
+}
