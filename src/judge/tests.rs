@@ -18,6 +18,8 @@ mod finality;
 mod initial_height;
 mod invariants;
 mod load_goals;
+mod load_outcomes;
+mod load_rates;
 mod logs;
 mod obligations;
 mod properties;

@@ -1,3 +1,5 @@
+mod boundaries;
+
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use proptest::sample::Index;
