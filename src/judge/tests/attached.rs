@@ -96,3 +96,21 @@ fn a_chain_with_unknown_topology_may_halt_under_a_cut() {
         assert_eq!(stalls, known, "{:#?}", report.findings);
     }
 }
+
+#[test]
+fn a_node_that_is_not_started_is_not_a_missing_peer() {
+    let (mut plan, _) = attached_plan();
+    plan.network.nodes[3].start = Start::Manual;
+    let mut sim = Sim::up(&plan);
+    for node in names(&[0, 1, 2]) {
+        sim.push(Record::Peers {
+            node,
+            sent: Ms(sim.at),
+            count: 2,
+            names: Vec::new(),
+        });
+    }
+    sim.live = false;
+    sim.run(4400);
+    assert_eq!(sim.codes(), ["liveness/stall"]);
+}

@@ -200,13 +200,24 @@ fn growth_after_a_timed_fault_does_not_fail_the_halt() {
 }
 
 /// A stopped validator gets enough power to halt the chain, after the in-flight blocks on slow links. Once it is
-/// started, the chain may resume.
+/// started or a transaction changes a voting power, the chain may resume.
 #[test]
 fn a_validator_change_halts_the_chain_until_a_start_step() {
-    for (starts, late, expected) in [
-        (true, false, "inconclusive"),
-        (true, true, "inconclusive"),
-        (false, false, "failed"),
+    let start = Action::Start { nodes: names(&[4]) };
+    let tx = |body| {
+        Action::Tx(Tx {
+            id: "tx".to_owned(),
+            node: "validator-0".to_owned(),
+            body,
+        })
+    };
+    let validator = "validator-4".to_owned();
+    for (action, late, expected) in [
+        (start.clone(), false, "inconclusive"),
+        (start, true, "inconclusive"),
+        (tx(TxBody::Power { validator, power: 0 }), false, "inconclusive"),
+        (tx(TxBody::Raw("key=1".to_owned())), false, "failed"),
+        (Action::Wait(Ms(1)), false, "failed"),
     ] {
         let mut plan = plan(5);
         plan.network.nodes[4].power = 0;
@@ -227,12 +238,7 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
             }),
         );
         let halt = plan.with_expect(Condition::Halt { of: "grow".to_owned() }, None, Window::For(Ms(4000)));
-        let next = if starts {
-            Action::Start { nodes: names(&[4]) }
-        } else {
-            Action::Wait(Ms(1))
-        };
-        let next = plan.step(None, next);
+        let next = plan.step(None, action.clone());
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
         sim.began(grow);
@@ -257,6 +263,14 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
             sim.began(halt);
             sim.run(200);
         }
-        assert_eq!(outcome_name(&sim.judge.step_outcome(halt)), expected, "{starts} {late}");
+        assert_eq!(
+            outcome_name(&sim.judge.step_outcome(halt)),
+            expected,
+            "{action:?} {late}"
+        );
+        assert_eq!(
+            sim.report().steps[grow].observed,
+            "validator-4=30 in the validator set at height 2"
+        );
     }
 }

@@ -1,5 +1,7 @@
 //! Rollouts, in which a controller replaces pods.
 
+use trialnet_model::objects::{Change, GroupState, StepChange};
+
 use super::*;
 
 const DOWN: Mode = Mode::Unreachable(RpcFailure::Refused);
@@ -94,4 +96,24 @@ fn a_lost_port_forward_does_not_make_a_node_unavailable() {
     let report = roll_out(&mut Sim::up(&plan), step, lost, &[&[0, 1, 2]]);
     let mut codes = report.findings.iter().map(|finding| &finding.code);
     assert!(codes.all(|code| *code != "expect/max-unavailable"), "{report:#?}");
+}
+
+#[test]
+fn a_rollout_of_a_version_changes_the_version_of_its_nodes() {
+    let (mut plan, step) = rollout_plan(1);
+    let change = StepChange {
+        change: Change::Apply(Vec::new()),
+        group: Some(GroupState {
+            name: "validator".to_owned(),
+            version: "2".to_owned(),
+            replicas: 3,
+        }),
+        expect_version: Some("2".to_owned()),
+        within: Ms::secs(10),
+    };
+    plan.steps[step].change = Some(change);
+    let mut sim = Sim::up(&plan);
+    sim.inject(step);
+    sim.revert("rollout");
+    assert_eq!([2, 3].map(|i| sim.judge.view().nodes[i].version.as_str()), ["2", "1"]);
 }

@@ -64,3 +64,40 @@ fn only_a_seed_node_may_stop_following_the_chain() {
         assert_eq!(sim.codes(), codes);
     }
 }
+
+#[test]
+fn a_seed_node_that_a_fault_disconnects_may_lag() {
+    let mut plan = with_sentry();
+    plan.network.nodes[3].power = 0;
+    plan.network.discovery.seeds = [(4, 3)].into();
+    let kill = plan.with_fault("f", sample::KILL, &[4], FaultDuration::UntilHealed);
+    let lag = plan.with_expect(Condition::Lag(at_most(2)), None, Window::For(Ms(1000)));
+    let mut sim = Sim::up(&plan);
+    sim.mode[3] = Mode::Stalled;
+    sim.kill(kill, 4);
+    sim.run(1000);
+    assert!(matches!(sim.expect(lag, 2000), StepOutcome::Met(_)));
+}
+
+/// Validator 1 dials validators 2 and 3, its seed node 4, and node 5, which is not started. Only the first two count.
+#[test]
+fn a_quorum_relies_on_a_node_only_once_it_has_discovered_its_peers() {
+    for (count, codes) in [(1, vec![]), (2, vec!["liveness/stall"])] {
+        let mut plan = plan(6);
+        plan.network.nodes[4..].iter_mut().for_each(|node| node.power = 0);
+        plan.network.nodes[5].start = Start::Manual;
+        plan.network.discovery.seeds = [(1, 4)].into();
+        let kill = plan.with_fault("f", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.push(Record::Peers {
+            node: "validator-1".to_owned(),
+            sent: Ms(sim.at),
+            count,
+            names: Vec::new(),
+        });
+        sim.kill(kill, 3);
+        sim.live = false;
+        sim.run(4400);
+        assert_eq!(sim.codes(), codes, "{count} peers");
+    }
+}

@@ -231,3 +231,16 @@ fn a_missing_tombstone_is_mentioned_only_on_a_chain_that_jails() {
         assert_eq!(sim.report().steps[step].observed, observed);
     }
 }
+
+#[test]
+fn a_fault_on_a_twin_alone_ends_with_the_progress_of_the_other_nodes() {
+    let mut plan = with_twin();
+    let pause = plan.with_fault("f", sample::PAUSE, &[4], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    start_twin(&mut sim);
+    sim.inject(pause);
+    sim.mode[4] = Mode::Stalled;
+    sim.revert("f");
+    sim.run(1000);
+    assert_eq!(sim.report().faults[1].recovery_ms, Some(600));
+}

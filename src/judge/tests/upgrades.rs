@@ -243,11 +243,8 @@ fn batches_pass_their_gates() {
     assert_eq!(versions, ["2", "2", "2", "1"]);
     let faults: Vec<&str> = report.faults.iter().map(|fault| fault.id.as_str()).collect();
     assert_eq!(faults, ["roll.1", "roll.2"]);
-    assert!(
-        report.steps[0].observed.starts_with("3 of 3 nodes upgraded to 2"),
-        "{:?}",
-        report.steps
-    );
+    assert_eq!(report.steps[0].observed, "3 of 3 nodes upgraded to 2");
+    assert_eq!(report.upgrades[0].nodes[0].from, "1");
 }
 
 /// A node exits on the new version. It is rolled back, and judged normally from then on.
@@ -578,7 +575,7 @@ fn an_exit_at_the_height_of_a_plan_is_expected_if_the_node_is_upgraded_later() {
         (2, "panic: halt at 1.", vec!["liveness/exit"]),
         (1, "panic: halt at 2.", vec!["liveness/exit"]),
     ] {
-        let mut upgrade = upgrade(&[&[upgraded]]);
+        let mut upgrade = upgrade(&[&[0], &[upgraded]]);
         upgrade.halt_messages = vec!["halt at {height}.".to_owned()];
         let mut plan = plan(4);
         plan.step(Some("roll"), Action::Upgrade(upgrade));
@@ -764,12 +761,14 @@ fn voting_power_moves_with_the_key() {
     tell(&mut sim, 2);
     sim.began(0);
     sim.stop_batch("roll.1", &[3, 4], false);
+    // The power moves only when the new holder has the key.
+    sim.start_batch("roll.1", &[3], false);
     assert_eq!(
         sim.judge.view().describe_validators(),
         "validator-0=10, validator-1=10, validator-2=10, validator-3=10"
     );
     sim.run(400);
-    sim.start_batch("roll.1", &[3, 4], false);
+    sim.start_batch("roll.1", &[4], false);
     for height in [2, 9] {
         let now = "validator-0=10, validator-1=10, validator-2=10, validator-4=10";
         assert_eq!(sim.judge.view().describe_validators(), now);
