@@ -163,9 +163,13 @@ fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
 /// Returns a four-node network under the first of two one-second pauses of validator-3. Step 1, the expectation, has
 /// started.
 fn flapping(condition: Condition, window: Window) -> Sim {
+    flapping_on(None, condition, window)
+}
+
+fn flapping_on(nodes: Option<&[usize]>, condition: Condition, window: Window) -> Sim {
     let mut plan = plan(4);
     let step = plan.with_fault("flap", sample::PAUSE, &[3], FaultDuration::For(Ms(1000)));
-    plan.with_expect(condition, None, window);
+    plan.with_expect(condition, nodes, window);
     let mut fault = plan.fault("flap").unwrap().clone();
     fault.id = "flap-2".to_owned();
     plan.repeats.push(Repeat {
@@ -299,4 +303,18 @@ fn an_expired_fault_does_not_limit_an_expectation_even_before_its_revert() {
     let mut sim = killed_for(200, Condition::Progress { blocks: 2 }, None);
     sim.run(400);
     assert!(matches!(sim.expect(1, 400), StepOutcome::Met(_)));
+}
+
+#[test]
+fn the_progress_of_named_nodes_between_two_repetitions_does_not_count() {
+    let mut sim = flapping_on(Some(&[0]), Condition::Progress { blocks: 6 }, WITHIN);
+    sim.live = false;
+    sim.run(1000);
+    sim.revert("flap");
+    sim.live = true;
+    sim.run(2000);
+    for state in [FaultState::Planned, FaultState::Injected, FaultState::Verified] {
+        sim.fault("flap-2", state);
+    }
+    assert!(matches!(sim.judge.step_outcome(1), StepOutcome::Inconclusive(_)));
 }

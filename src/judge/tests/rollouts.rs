@@ -115,5 +115,8 @@ fn a_rollout_of_a_version_changes_the_version_of_its_nodes() {
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     sim.revert("rollout");
-    assert_eq!([2, 3].map(|i| sim.judge.view().nodes[i].version.as_str()), ["2", "1"]);
+    assert_eq!(
+        Vec::from_iter(sim.report().versions.into_values()),
+        ["2", "2", "2", "1"]
+    );
 }

@@ -80,8 +80,9 @@ impl View {
         if !matches!(window, Window::Within(_)) {
             return None;
         }
-        let accumulates =
-            matches!(action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
+        // Only the blocks of the whole chain are counted per repetition.
+        let accumulates = named.is_none()
+            && matches!(action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
         // An expectation that names a node which the fault has taken out is waiting for that node to return.
         let named = self.node_indices(named.unwrap_or_default());
         let awaits_target = |tracked: &FaultTrack| {

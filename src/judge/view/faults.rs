@@ -402,6 +402,7 @@ impl View {
             for i in &tracked.targets {
                 self.nodes[*i].version.clone_from(&group.version);
             }
+            self.upgrades.changes_versions = true;
             self.update_mixed_periods();
         }
     }

@@ -48,6 +48,8 @@ pub(crate) struct Upgrades {
     /// The heights of the passed proposals that the chain has reached.
     reached: Vec<u64>,
     nodes: Vec<NodeUpgrade>,
+    /// Whether an upgrade has begun, or a controller has rolled out a version.
+    pub(crate) changes_versions: bool,
     /// The periods during an upgrade in which the network ran more than one version.
     pub(crate) mixed_periods: Vec<MixedReport>,
 }
@@ -98,6 +100,7 @@ impl View {
                 begun_ms: now_ms,
                 ..MoveReport::default()
             };
+            self.upgrades.changes_versions = true;
             self.upgrades.nodes.push(NodeUpgrade {
                 step,
                 node: i,
@@ -198,7 +201,7 @@ impl View {
     /// Starts or ends a period of mixed versions if the set of running versions has changed. Does nothing before an
     /// upgrade.
     pub(crate) fn update_mixed_periods(&mut self) {
-        if self.upgrades.nodes.is_empty() {
+        if !self.upgrades.changes_versions {
             return;
         }
         let from_ms = self.since_ready(self.now);
@@ -467,7 +470,7 @@ impl View {
 
     /// Returns the version that each node runs now; empty if no node was upgraded.
     pub(crate) fn current_versions(&self) -> BTreeMap<NodeName, String> {
-        let nodes = self.chain_nodes().iter().filter(|_| !self.upgrades.nodes.is_empty());
+        let nodes = self.chain_nodes().iter().filter(|_| self.upgrades.changes_versions);
         nodes.map(|node| (node.name.clone(), node.version.clone())).collect()
     }
 }

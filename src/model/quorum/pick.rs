@@ -107,7 +107,11 @@ fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> 
     // Nodes also relay messages, so losing fewer of them may partition the network. And a key that several nodes
     // sign with costs more than one failure.
     let state = NetworkState::new(net, effects);
-    if state.uncertain.is_empty() && net.signs_for.is_empty() && state.stays_connected(by_power.len()) {
+    if state.uncertain.is_empty()
+        && net.signs_for.is_empty()
+        && net.twins.is_empty()
+        && state.stays_connected(by_power.len())
+    {
         return Ok(by_power);
     }
     let mut budget = SEARCH_BUDGET / state.cost();

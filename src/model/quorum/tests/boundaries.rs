@@ -108,3 +108,15 @@ fn a_search_is_exhaustive_only_within_its_budget() {
     let order = Vec::from_iter(0..88);
     assert_eq!(pick(&net, &[], &order, Pick::FPlusOne).unwrap(), order[..30]);
 }
+
+#[test]
+fn f_plus_one_skips_a_validator_whose_twin_keeps_signing() {
+    let net = NetworkModel {
+        twins: [(4, 0)].into(),
+        ..bft(&[10, 10, 10, 10, 0])
+    };
+    assert_eq!(
+        pick(&net, &[Effect::Twinned([0].into())], &[0, 1, 2, 3], Pick::FPlusOne).unwrap(),
+        [1, 2]
+    );
+}
