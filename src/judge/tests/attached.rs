@@ -114,3 +114,60 @@ fn a_node_that_is_not_started_is_not_a_missing_peer() {
     sim.run(4400);
     assert_eq!(sim.codes(), ["liveness/stall"]);
 }
+
+#[test]
+fn a_chain_must_progress_once_its_nodes_report_a_full_mesh() {
+    let (plan, split) = attached_plan();
+    let mut sim = Sim::up(&plan);
+    sim.inject(split);
+    sim.live = false;
+    for node in names(&[0, 1, 2, 3]) {
+        sim.push(Record::Peers {
+            node,
+            sent: Ms(sim.at),
+            count: 3,
+            names: Vec::new(),
+        });
+    }
+    sim.run(4000);
+    assert_eq!(sim.codes(), ["liveness/stall"]);
+}
+
+#[test]
+fn a_node_that_reports_other_voting_powers_is_no_longer_judged() {
+    let mut sim = Sim::up(&attached_plan().0);
+    vote(&mut sim, 0, &[11, 10, 10, 10]);
+    sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);
+    sim.run(4400);
+    assert_eq!(sim.codes(), ["infra/attach-powers"]);
+}
+
+#[test]
+fn a_run_continues_after_a_pod_deletion_only_if_it_is_attached_and_allows_restarts() {
+    for (mut plan, allows_restarts, code) in [
+        (attached_plan().0, true, "liveness/stall"),
+        (attached_plan().0, false, "infra/pod-deleted"),
+        (plan(4), true, "infra/pod-deleted"),
+    ] {
+        plan.invariants
+            .disabled
+            .extend(allows_restarts.then_some(Invariant::Restarts));
+        let mut sim = Sim::up(&plan);
+        sim.push(infra_record("infra/pod-deleted", Some(1), "the pod is gone"));
+        sim.live = false;
+        sim.run(4000);
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
+fn a_node_must_return_after_a_tolerated_pod_deletion() {
+    let (mut plan, _) = attached_plan();
+    plan.invariants.disabled.insert(Invariant::Restarts);
+    let mut sim = Sim::up(&plan);
+    sim.push(infra_record("infra/pod-deleted", Some(1), "the pod is gone"));
+    sim.mode[1] = Mode::Unreachable(RpcFailure::Refused);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(6000);
+    assert_eq!(sim.tear_down().verdict, Verdict::LivenessFailed);
+}

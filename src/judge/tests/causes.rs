@@ -70,3 +70,36 @@ fn missing_evidence_quotes_the_invalid_response() {
         "{finding:?}"
     );
 }
+
+#[test]
+fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
+    for query in [Query::Headers, Query::AppState, Query::Peers, Query::Validators] {
+        let mut sim = Sim::up(&plan(4));
+        let (node, sent) = ("validator-2".to_owned(), Ms(sim.at));
+        sim.push(Record::InvalidResponse {
+            node: node.clone(),
+            query,
+            detail: "HTTP 404".to_owned(),
+        });
+        assert_ne!(sim.judge.view().describe_invalid_response(2, query), "");
+        match query {
+            Query::Headers | Query::AppState => sim.run(BLOCK),
+            Query::Peers => sim.push(Record::Peers {
+                node,
+                sent,
+                count: 3,
+                names: Vec::new(),
+            }),
+            Query::Validators => {
+                let powers = names(&[0, 1, 2, 3]).into_iter().zip([10; 4]).collect();
+                sim.push(Record::Validators {
+                    node,
+                    sent,
+                    height: 1,
+                    powers,
+                });
+            }
+        }
+        assert_eq!(sim.judge.view().describe_invalid_response(2, query), "", "{query:?}");
+    }
+}

@@ -296,3 +296,41 @@ fn the_blocks_of_the_steps_must_be_finalized_after_the_last_step() {
         "{report:?}"
     );
 }
+
+#[test]
+fn the_report_has_the_finalized_height_and_the_reorgs() {
+    let (mut sim, head) = finalizing(5);
+    for depth in [3, 1] {
+        sim.push(Record::Reorg {
+            node: "validator-1".to_owned(),
+            height: head,
+            depth,
+        });
+    }
+    let expected = verdict::FinalityReport {
+        head,
+        finalized: 5,
+        reorgs: 2,
+        max_reorg_depth: 3,
+    };
+    assert_eq!(sim.report().finality, Some(expected));
+    assert_eq!(sim.judge.view().finalized_height("validator-1"), Some(5));
+}
+
+#[test]
+fn a_finality_stall_is_measured_from_the_head_of_the_listed_nodes_and_an_advance_from_the_highest_head() {
+    for (finality, start) in [(Finality::Stalls, 17), (Finality::Advances(1), 19)] {
+        let mut plan = plan(4);
+        let step = plan.with_expect(Condition::Finality(finality), Some(&[2, 3]), Window::For(Ms(3000)));
+        let mut sim = gasper(plan);
+        sim.mode[2] = Mode::Stalled;
+        sim.mode[3] = Mode::Unreachable(RpcFailure::Refused);
+        sim.run(2 * BLOCK);
+        sim.began(step);
+        let nodes = "validator-2 10, validator-3 unreachable (connection refused)";
+        assert_eq!(
+            sim.judge.view().describe_finality(step, &[2, 3]),
+            format!("head went from {start} to 19; finalized: {nodes}")
+        );
+    }
+}

@@ -72,3 +72,10 @@ fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block(
     sim.sample(3, FIRST + 1);
     assert!(sim.judge.view().is_ready());
 }
+
+#[test]
+fn a_header_at_height_zero_is_not_the_first_block() {
+    let mut sim = started(&mut plan(4), false, 3);
+    sim.headers(3, 0, 0);
+    assert_eq!(sim.judge.view().blocks_behind(FIRST + 1, 0), 2);
+}

@@ -49,6 +49,7 @@ fn a_rollout_beyond_its_limit_fails_and_names_the_nodes() {
     let finding = assert_only_finding(&report, "expect/max-unavailable", Class::ExpectationFailed, None);
     assert!(finding.observed.starts_with("validator-1"), "{finding:?}");
     assert!(finding.observed.contains("validator-2"), "{finding:?}");
+    assert!(!finding.observed.contains("repeated"), "{finding:?}");
 }
 
 #[test]

@@ -129,3 +129,15 @@ fn the_exit_of_a_service_does_not_hide_a_halt() {
         assert_eq!(sim.tear_down().verdict, verdict);
     }
 }
+
+#[test]
+fn the_exit_of_a_service_excuses_a_command_that_fails_afterwards() {
+    let mut plan = plan_with_service(&[]);
+    let step = plan.step(None, Action::Wait(Ms(BLOCK)));
+    let mut sim = up(&plan);
+    sim.began(step);
+    sim.exited(SERVICE, false);
+    sim.run(BLOCK);
+    explanations::fail_step(&mut sim, step, "expect/command");
+    assert_finding(&sim.tear_down(), "expect/command", Class::Infrastructure, None);
+}

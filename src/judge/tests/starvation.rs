@@ -1,5 +1,6 @@
 //! Failures while the nodes wait for a CPU.
 
+use super::explanations::{fail_step, plan_with_steps};
 use super::*;
 
 /// Runs the network for `seconds`, during most of which the `nodes` wait for a CPU.
@@ -200,4 +201,132 @@ fn a_component_is_not_in_a_livelock_because_another_one_is_idle() {
         }
     }
     assert_eq!(sim.findings[0].code, "evidence/starved");
+}
+
+/// Records that validator-0 has waited for a CPU, with the CPU time that it has used meanwhile and before.
+fn wait_for_cpu(sim: &mut Sim, waited: u64, used: u64, used_before: u64) {
+    sim.push(Record::CpuWait {
+        node: "validator-0".to_owned(),
+        component: "node".to_owned(),
+        wait: trialnet_model::record::CpuWait {
+            waited: Ms(waited),
+            used: Ms(used),
+            used_before: Ms(used_before),
+        },
+    });
+}
+
+#[test]
+fn a_waiting_node_is_starved_unless_it_spins_or_keeps_pace() {
+    // The blocks before the step and the CPU time of each, then the blocks and the CPU time in the step's two seconds.
+    for case @ (earlier, cost, blocks, used, is_starved) in [
+        // A block, including the unfinished one, may cost five times as much as before.
+        (10, 20, 0, 100, true),
+        (10, 20, 0, 101, false),
+        (10, 20, 3, 400, true),
+        (10, 20, 3, 404, false),
+        // Before its 50th block, a node without progress may be busy for a fifth of the time.
+        (10, 500, 0, 400, true),
+        (10, 500, 1, 401, true),
+        (49, 500, 0, 401, false),
+        (50, 500, 0, 401, true),
+        (51, 500, 0, 401, true),
+        // Four fifths of the blocks are a normal pace.
+        (10, 20, 7, 0, true),
+        (10, 20, 8, 0, false),
+    ] {
+        let mut sim = Sim::up(&plan_with_steps(1));
+        sim.run((earlier - 1) * BLOCK);
+        // This CPU time precedes the step and does not count.
+        wait_for_cpu(&mut sim, 1000, 1000, earlier * cost);
+        sim.began(0);
+        sim.live = false;
+        sim.run(1000);
+        wait_for_cpu(&mut sim, 1000, used, earlier * cost + 1000);
+        sim.tip += blocks;
+        sim.run(1000);
+        fail_step(&mut sim, 0, "run/when");
+        assert_eq!(sim.codes() == ["evidence/starved"], is_starved, "{case:?}");
+    }
+}
+
+#[test]
+fn a_poll_excuses_a_timeout_if_it_is_late_by_more_than_a_fifth_of_it() {
+    for (by, code) in [(200, "run/when"), (201, "evidence/starved")] {
+        let mut sim = Sim::up(&plan_with_steps(1));
+        sim.began(0);
+        sim.run(1000);
+        sim.push(Record::PollDelay {
+            by: Ms(by),
+            interval: Ms(BLOCK),
+        });
+        fail_step(&mut sim, 0, "run/when");
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
+fn a_wait_that_began_under_stress_excuses_nothing() {
+    for (since_revert, code) in [(800, "liveness/stall"), (1000, "evidence/starved")] {
+        let mut plan = plan(4);
+        let stress = Disruption::Stress { cpu: 4, memory: 0 };
+        let step = plan.with_fault("s", stress, &[0], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.live = false;
+        sim.run(400);
+        sim.revert("s");
+        sim.run(since_revert);
+        wait_for_cpu(&mut sim, 1000, 0, 0);
+        sim.run(3000);
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
+fn a_starved_node_without_voting_power_does_not_excuse_a_stall() {
+    let mut plan = plan(4);
+    plan.network.nodes[3].power = 0;
+    let mut sim = Sim::up(&plan);
+    sim.live = false;
+    starve(&mut sim, &[3], 4);
+    assert_eq!(sim.codes(), ["liveness/stall"]);
+}
+
+#[test]
+fn only_its_own_starvation_excuses_a_node_that_lags_or_hangs() {
+    for (mode, failure) in [
+        (Mode::Stalled, "liveness/lag"),
+        (Mode::Unreachable(RpcFailure::Timeout), "liveness/hang"),
+    ] {
+        for (starved, code) in [(3, "evidence/starved"), (0, failure)] {
+            let mut sim = Sim::up(&plan(4));
+            sim.mode[3] = mode;
+            starve(&mut sim, &[starved], 7);
+            assert_eq!(sim.findings[0].code, code);
+        }
+    }
+}
+
+#[test]
+fn the_host_limits_a_slow_load_if_nodes_wait_for_more_than_a_fifth_of_it() {
+    for (waited, limit) in [(400, load::Limit::SlowResponses), (401, load::Limit::HostCpu)] {
+        let mut plan = plan(4);
+        let step = plan.with_load(100.0, &[0], 2000);
+        let mut sim = Sim::up(&plan);
+        sim.began(step);
+        sim.run(2000);
+        wait_for_cpu(&mut sim, waited, 0, 0);
+        let counts = load::LoadCounts {
+            sent: 20,
+            accepted: 20,
+            ..Default::default()
+        };
+        sim.push(Record::Load {
+            id: "l".to_owned(),
+            counts,
+        });
+        sim.ended(step);
+        assert_eq!(sim.report().load[0].limit, Some(limit));
+    }
 }
