@@ -83,6 +83,8 @@ fn distance_from_cause(entry: &FindingEntry) -> u8 {
         // An exhausted resource of the whole host names the cause best.
         _ if is_exhaustion(draft.code) => u8::from(draft.node.is_some()),
         _ if entry.excuse.is_some() && entry.class() == Class::Infrastructure => 5,
+        // An excused failure is the reason why other evidence is missing.
+        _ if entry.excuse.is_some() => 1,
         _ if draft.class != Class::LivenessFailed => 2,
         Symptom::WrongValue | Symptom::Error => 2,
         _ if draft.step.is_none() => 3,

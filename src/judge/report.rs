@@ -67,7 +67,6 @@ impl Judge {
         let track = &view.steps[step.index];
         let fault = view.faults.iter().find(|tracked| tracked.step == Some(step.index));
         let (state, observed) = match self.step_outcome(step.index) {
-            StepOutcome::Pending(_) if track.began.is_none() => (StepEnd::NotReached, String::new()),
             StepOutcome::Pending(observed) => (StepEnd::NotReached, observed),
             StepOutcome::Met(observed) => (StepEnd::Ok, observed),
             StepOutcome::Failed(observed) => (StepEnd::Failed, observed),

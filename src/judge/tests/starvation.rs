@@ -330,3 +330,17 @@ fn the_host_limits_a_slow_load_if_nodes_wait_for_more_than_a_fifth_of_it() {
         assert_eq!(sim.report().load[0].limit, Some(limit));
     }
 }
+
+#[test]
+fn a_starved_stall_precedes_the_steps_that_it_has_prevented() {
+    let mut plan = plan(4);
+    plan.with_expect(Condition::Height(at_least(100)), None, Window::Within(Ms(2000)));
+    let mut sim = Sim::up(&plan);
+    sim.live = false;
+    starve(&mut sim, &[0], 5);
+    let report = sim.tear_down();
+    assert_eq!(
+        Vec::from_iter(report.findings.iter().map(|finding| finding.code.as_str())),
+        ["evidence/starved", "evidence/no-progress", "evidence/not-evaluated"]
+    );
+}
