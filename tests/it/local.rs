@@ -559,7 +559,7 @@ async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
         .replace("; exit", "; exit $CODE")
         .replace("setsid", "CODE=66 setsid");
     net.local
-        .apply(&[shell_node(&format!("export CODE=0; {script}"))])
+        .apply(&[shell_node(&format!("export CODE=0; trap : TERM; {script}"))])
         .await
         .unwrap();
     wait_until("the children", async || net.log(0).matches("listening").count() == 2).await;

@@ -36,10 +36,11 @@ impl Exit {
         code: None,
         signal: Some(Signal::SIGKILL as i32),
     };
-    const TERMINATED: Self = Self {
-        code: None,
-        signal: Some(Signal::SIGTERM as i32),
-    };
+
+    /// Whether SIGTERM has terminated the process, or has interrupted the `wait` of a shell.
+    fn is_sigterm(self) -> bool {
+        self.signal.or(self.code.map(|code| code - 128)) == Some(Signal::SIGTERM as i32)
+    }
 
     /// Whether a process that got SIGTERM has crashed or reported an error. A shell reports a signal as 128 plus its
     /// number, and SIGPIPE follows from the exit of the next process in a pipeline.
@@ -410,10 +411,7 @@ impl Node {
                 result = Err(self.error(InfraCode::NodeState, message));
             }
             // A launcher script that SIGTERM has terminated cannot report the exit of the node.
-            let exit = process
-                .orphan_error
-                .filter(|_| exit == Exit::TERMINATED)
-                .unwrap_or(exit);
+            let exit = process.orphan_error.filter(|_| exit.is_sigterm()).unwrap_or(exit);
             let log = match process.exit_requested && !exit.is_error() {
                 true => ExitLog::default(),
                 false => (platform.exit_log(&self.def.name, &self.def.components[index].name, exit)).await,

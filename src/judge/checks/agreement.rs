@@ -50,7 +50,11 @@ impl Check for Agreement {
             }
         }
         let Some(i) = view.observed_node(record) else { return };
-        if view.new_sample().is_some() {
+        // A node that syncs from a snapshot may report heights whose blocks it never stores.
+        if view
+            .new_sample()
+            .is_some_and(|(_, sample)| view.lag(sample) <= view.plan.invariants.max_lag)
+        {
             self.audit.mark_tip(view, i);
         }
         match record {

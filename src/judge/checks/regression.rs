@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{Record, Sample};
+use trialnet_model::record::{Record, RpcFailure, Sample};
 
 use crate::checks::Check;
 use crate::checks::responses::polled_throughout;
@@ -42,7 +42,13 @@ impl Check for HeightRegression {
         if view.net.consensus.builds_without_quorum() {
             return;
         }
-        if let (Record::Node { .. } | Record::RpcFailure { .. }, Some(i)) = (record, view.observed_node(record)) {
+        let may_have_restarted = match record {
+            Record::Node { .. } => true,
+            // The record of a restart may follow the first response of the new process.
+            Record::RpcFailure { cause, .. } => *cause != RpcFailure::InvalidResponse,
+            _ => false,
+        };
+        if let Some(i) = view.observed_node(record).filter(|_| may_have_restarted) {
             self.finalized.remove(&i);
         }
         let Some((i, sample)) = view.new_sample() else { return };

@@ -399,15 +399,22 @@ fn the_audit_covers_the_first_blocks_of_a_node_whose_finalized_height_fell() {
 
 #[test]
 fn pruning_does_not_waive_blocks_that_a_node_never_served() {
-    for (unread, verdict) in [(3, Verdict::Passed), (4, Verdict::Inconclusive)] {
-        let mut sim = Sim::up(&plan(4));
+    for (unread, behind, verdict) in [
+        (3, 0, Verdict::Passed),
+        (4, 0, Verdict::Inconclusive),
+        (4, 6, Verdict::Passed),
+    ] {
+        let mut plan = plan(4);
+        plan.invariants.disabled.insert(Invariant::MaxLag);
+        let mut sim = Sim::up(&plan);
         sim.mode[2] = Mode::Unpolled;
+        sim.run(behind * BLOCK);
         for _ in 0..unread {
             sim.run(BLOCK);
-            sim.height[2] = sim.tip;
-            sim.sample(2, sim.tip);
+            sim.height[2] += 1;
+            sim.sample(2, sim.height[2]);
         }
-        let below = sim.tip + 1;
+        let below = sim.height[2] + 1;
         sim.mode[2] = Mode::Follows;
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
@@ -426,12 +433,21 @@ fn pruning_does_not_waive_blocks_that_a_node_never_served() {
 
 #[test]
 fn a_finalized_height_may_fall_only_if_the_node_may_have_restarted() {
-    for (was_down, finalized, state) in [(false, 3, Failed), (true, 3, Held), (false, 0, Held)] {
+    for (between, finalized, state) in [
+        ("nothing", 3, Failed),
+        ("error", 3, Failed),
+        ("outage", 3, Held),
+        ("start", 3, Held),
+        ("nothing", 0, Held),
+    ] {
         let mut sim = Sim::up(&plan(1));
         sim.finalized = Some(4);
         sim.run(1000);
-        if was_down {
-            sim.rpc_failure(0, RpcFailure::Refused);
+        match between {
+            "error" => sim.rpc_failure(0, RpcFailure::InvalidResponse),
+            "outage" => sim.rpc_failure(0, RpcFailure::Refused),
+            "start" => sim.started(0, 1),
+            _ => {}
         }
         sim.finalized = Some(finalized);
         sim.run(BLOCK);
