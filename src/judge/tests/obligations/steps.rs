@@ -68,7 +68,7 @@ fn a_step_that_the_infrastructure_fails_is_unchecked() {
 
 #[test]
 fn the_host_excuses_a_late_step_but_not_a_wrong_result() {
-    for trouble in [
+    for error in [
         Record::PollDelay {
             by: Ms(900),
             interval: Ms(BLOCK),
@@ -77,10 +77,10 @@ fn the_host_excuses_a_late_step_but_not_a_wrong_result() {
     ] {
         for (code, is_excused) in [("upgrade/gate", true), ("upgrade/version", false)] {
             let mut sim = in_step();
-            sim.push(trouble.clone());
+            sim.push(error.clone());
             fail_step(&mut sim, code);
             let finding = sim.findings.iter().find(|finding| finding.step == Some(0)).unwrap();
-            assert_eq!(finding.excuse.is_some(), is_excused, "{code} after {trouble:?}");
+            assert_eq!(finding.excuse.is_some(), is_excused, "{code} after {error:?}");
         }
     }
 }
