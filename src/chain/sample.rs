@@ -96,6 +96,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         },
         steps: Vec::new(),
         outcome: None,
+        sent_steps: 0,
         repeats: Vec::new(),
         services: Vec::new(),
         quorum: Vec::new(),

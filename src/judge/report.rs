@@ -62,7 +62,9 @@ impl Judge {
         }
     }
 
-    fn step_report(&self, step: &Step) -> StepReport {
+    /// Returns the current result of a step of the run's plan.
+    #[must_use]
+    pub fn step_report(&self, step: &Step) -> StepReport {
         let view = &self.view;
         let track = &view.steps[step.index];
         let fault = view.faults.iter().find(|tracked| tracked.step == Some(step.index));

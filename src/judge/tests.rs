@@ -147,6 +147,7 @@ fn plan(nodes: usize) -> Plan {
         },
         steps: Vec::new(),
         outcome: None,
+        sent_steps: 0,
         repeats: Vec::new(),
         services: Vec::new(),
         quorum: Vec::new(),

@@ -343,6 +343,7 @@ impl View {
                 self.run.ready_height = self.heights.quorum;
                 self.views_stale = true;
             }
+            Record::StepSent(sent) => self.add_step(sent),
             Record::Step { step, state } => self.on_step_state(*step, state),
             Record::Fault {
                 id,

@@ -33,6 +33,7 @@ pub mod reading;
 pub mod record;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;
+pub mod sent;
 pub mod service;
 pub mod spec;
 pub mod sync;

@@ -60,6 +60,9 @@ pub struct Network {
     pub signs_for: BTreeMap<NodeName, NodeName>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
+    /// The resources for steps that are sent during the run.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub preparation: crate::sent::Preparation,
     /// The names of the ports that peers dial; empty for only `p2p`. Each pair in `links` has one link per port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_ports: Vec<String>,

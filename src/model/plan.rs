@@ -45,8 +45,11 @@ pub struct Plan {
     pub timeouts: Timeouts,
     /// The properties that are checked throughout the run.
     pub invariants: Invariants,
-    /// The steps, in execution order.
+    /// The steps of the scenario file in execution order, followed by those that were sent during the run.
     pub steps: Vec<Step>,
+    /// How many of `steps` were sent during the run.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub sent_steps: usize,
     /// The second and later occurrences of repeated faults (`every`, `times`), ordered by step and start time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repeats: Vec<Repeat>,
@@ -229,11 +232,11 @@ impl Plan {
         })
     }
 
-    /// Returns the step that sends transactions for the whole run, if the scenario has one. It is always the last step.
+    /// Returns the step that sends transactions for the whole run, if the scenario has one.
     #[must_use]
     pub fn whole_run_load(&self) -> Option<&Step> {
         let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
-        self.steps.last().filter(whole)
+        self.steps.iter().rfind(whole)
     }
 
     /// Returns every voting power change in step order: the step, the validator and its new power.
@@ -323,7 +326,10 @@ impl Plan {
     /// Returns the operations that the plan's faults need from the node agent (trialnet's privileged DaemonSet).
     #[must_use]
     pub fn agent_requirements(&self) -> AgentRequirements {
-        let mut needs = AgentRequirements::default();
+        let mut needs = AgentRequirements {
+            disks: !self.network.preparation.disks.is_empty(),
+            ..AgentRequirements::default()
+        };
         let disruptions = self.every_fault().flat_map(|fault| {
             let attached = fault.targets.nodes().iter().any(|node| self.is_attached(node));
             fault.disruptions().iter().map(move |disruption| (disruption, attached))
@@ -368,7 +374,9 @@ impl Plan {
     /// Returns the nodes that must access their home through trialnet's FUSE file system from their first start.
     #[must_use]
     pub fn fuse_nodes(&self) -> BTreeSet<NodeName> {
-        self.targets_of(|disruption| matches!(disruption, Disruption::DiskIo(_) | Disruption::DiscardWrites))
+        let targets =
+            self.targets_of(|disruption| matches!(disruption, Disruption::DiskIo(_) | Disruption::DiscardWrites));
+        &targets | &self.network.preparation.disks
     }
 
     /// Returns whether link faults are applied to packets by the node agent, instead of by TCP proxies.
@@ -414,7 +422,8 @@ impl Plan {
             Action::Evict { nodes, drain: true } => nodes.clone(),
             _ => Vec::new(),
         };
-        self.steps.iter().flat_map(of_step).collect()
+        let targets: BTreeSet<NodeName> = self.steps.iter().flat_map(of_step).collect();
+        &targets | &self.network.preparation.kube_nodes
     }
 
     /// Returns whether the plan makes cluster nodes or the API server fail, which only some clusters support.

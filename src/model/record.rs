@@ -15,7 +15,8 @@ use crate::verdict::{Finding, Report};
 use crate::{BackendKind, Ms, NodeName};
 
 /// An event that the engine sends to a run's reporters.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Event {
     /// A record, after the judge has processed it.
     Record(TimedRecord),
@@ -71,6 +72,10 @@ pub enum Record {
     Milestone(Milestone),
     /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
+    /// A step was sent to the run, and is now the last step of its plan.
+    StepSent(Box<crate::sent::SentStep>),
+    /// The run has failed, and its network stays up for inspection. The records end without a teardown.
+    Held,
     /// An event of a node's process.
     Node {
         /// The node whose process or data changed.

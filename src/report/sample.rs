@@ -87,6 +87,7 @@ pub fn plan() -> Plan {
             disabled: [Invariant::AppState].into(),
             continue_on_failure: false,
         },
+        sent_steps: 0,
         repeats: Vec::new(),
         services: Vec::new(),
         quorum: (0..steps.len()).map(sum).collect(),

@@ -246,6 +246,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         },
         steps: Vec::new(),
         outcome: None,
+        sent_steps: 0,
         repeats: Vec::new(),
         services: Vec::new(),
         quorum: Vec::new(),

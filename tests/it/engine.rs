@@ -109,6 +109,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             continue_on_failure: false,
         },
         steps: actions.into_iter().enumerate().map(step).collect(),
+        sent_steps: 0,
         outcome: None,
         repeats: Vec::new(),
         services: Vec::new(),

@@ -1,13 +1,15 @@
-//! Tracks the state  of each step.
+//! Tracks the state of each step.
 
 use std::sync::Arc;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::StepState;
+use trialnet_model::sent::SentStep;
 use trialnet_model::{Action, Expect, Ms, Step, Window};
 
 use crate::view::View;
 use crate::view::fault_scope::FaultScope;
+use crate::view::faults::FaultTrack;
 use crate::view::load::LoadTrack;
 
 /// The state of a step, built from the records.
@@ -40,6 +42,19 @@ impl StepTrack {
 }
 
 impl View {
+    /// Appends a step to the plan, and starts tracking the step and its faults.
+    pub(crate) fn add_step(&mut self, sent: &SentStep) {
+        Arc::make_mut(&mut self.plan).add_step(sent);
+        self.steps.push(StepTrack::default());
+        for planned in FaultTrack::all(&self.plan) {
+            match self.fault_index(&planned.fault.id) {
+                // The new step may be the `expect.recovery` of an earlier fault.
+                Some(at) => self.faults[at].recovery_timeout = planned.recovery_timeout,
+                None => self.faults.push(planned),
+            }
+        }
+    }
+
     pub(crate) fn on_step_state(&mut self, step: usize, state: &StepState) {
         let plan = Arc::clone(&self.plan);
         let Some(Step { action, .. }) = plan.steps.get(step) else {
@@ -79,7 +94,12 @@ impl View {
         let mut actions = (0..step)
             .rev()
             .filter(|at| !is_never && !self.is_expect(*at) && !is_remote_expect(*at));
-        let logs_since = actions.find_map(|at| self.steps[at].began);
+        let logs_since = if self.plan.is_sent(step) {
+            // Sent steps run between those of the file, so the indices are not in chronological order.
+            actions.filter_map(|at| self.steps[at].began).max()
+        } else {
+            actions.find_map(|at| self.steps[at].began)
+        };
         let scope = self.fault_scope(&self.plan.steps[step].action);
         let track = &mut self.steps[step];
         track.began = Some(self.now);

@@ -69,6 +69,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         },
         steps: Vec::new(),
         outcome: None,
+        sent_steps: 0,
         repeats: Vec::new(),
         services: Vec::new(),
         quorum: Vec::new(),

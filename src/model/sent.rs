@@ -1,0 +1,58 @@
+//! Steps that are sent to a run in progress, and the preparation of a network for them.
+
+use std::collections::BTreeSet;
+
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeName, Plan, Repeat, Step, StepQuorum, Version};
+
+/// The resources that a network gets before its start although no step of its scenario needs them, because they cannot
+/// be added to running nodes. Prepared twins are among the network's nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Preparation {
+    /// The nodes that run on the FUSE file system for disk faults.
+    pub disks: BTreeSet<NodeName>,
+    /// The nodes that each get a cluster node of their own.
+    pub kube_nodes: BTreeSet<NodeName>,
+    /// The number of accounts that the genesis funds for the transactions of sent steps.
+    pub senders: usize,
+}
+
+/// A validated step that extends the plan of a run in progress.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SentStep {
+    /// The step. [`Plan::add_step`] assigns its index.
+    pub step: Step,
+    /// The later occurrences of the step's fault, if it repeats.
+    pub repeats: Vec<Repeat>,
+    /// The versions that the step uses and that the plan lacks, by name.
+    pub versions: IndexMap<String, Version>,
+    /// The quorum analysis of the step, for display.
+    pub quorum: Option<StepQuorum>,
+}
+
+impl Plan {
+    /// Appends a step, and returns its index. The indices of the other steps do not change.
+    pub fn add_step(&mut self, sent: &SentStep) -> usize {
+        let index = self.steps.len();
+        let sent = sent.clone();
+        self.steps.push(Step { index, ..sent.step });
+        for repeat in sent.repeats {
+            self.repeats.push(Repeat { step: index, ..repeat });
+        }
+        if let Some(quorum) = sent.quorum {
+            self.quorum.push(StepQuorum { step: index, ..quorum });
+        }
+        self.versions.extend(sent.versions);
+        self.sent_steps += 1;
+        index
+    }
+
+    /// Returns whether the step with this index was sent during the run, rather than written in the scenario file.
+    #[must_use]
+    pub const fn is_sent(&self, step: usize) -> bool {
+        step >= self.steps.len().saturating_sub(self.sent_steps)
+    }
+}
