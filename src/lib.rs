@@ -38,6 +38,26 @@
 //! }
 //! ```
 //!
+//! # Control a network from a test
+//!
+//! [`up`] starts a network without steps, and [`RunHandle`] sends it any step. The judge runs throughout.
+//!
+//! ```no_run
+//! # async fn test() -> Result<(), Box<dyn std::error::Error>> {
+//! use trialnet::{BackendKind, RunOptions, Verdict};
+//!
+//! let scenario = trialnet::load("scenarios/quickstart.toml".as_ref(), BackendKind::Local, None)?;
+//! // The test harness has its own `main`, so the helper processes come from the installed binary.
+//! let options = RunOptions { exe: "trialnet".into(), ..RunOptions::new()? };
+//! let run = trialnet::up(&scenario, options).await?;
+//! run.step(r#"kill = { nodes = ["validator-0"] }"#).await?;
+//! run.step(r#"expect.progress = { blocks = 3, within = "30s" }"#).await?;
+//! let result = run.finish().await?;
+//! assert_eq!(result.verdict, Verdict::Passed, "{}", result.summary);
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Run scenarios as tests
 //!
 //! Add a test target with `harness = false`. Each scenario file becomes one test.
@@ -52,9 +72,10 @@
 //!
 //! The `trialnet-*` crates behind this one are internal and have no stable API.
 
-pub use trialnet_cli::libtest_main;
+pub use trialnet_cli::control::{RunHandle, api as control};
 pub use trialnet_cli::process::run_subcommand;
 pub use trialnet_cli::run::{RunOptions, RunOutcome, load, load_all, run};
+pub use trialnet_cli::{UpError, libtest_main, up};
 pub use trialnet_engine::{Cancel, Keep};
 pub use trialnet_kubernetes::provider::Flags as ClusterOptions;
 pub use trialnet_model::codes::FindingCode;

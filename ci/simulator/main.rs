@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         records,
         events,
         cancel: Cancel::default(),
-        heal_requests: trialnet_engine::heal_channel().1,
+        control: trialnet_engine::Control::default(),
         sink: &mut |event| run_dir.event(&event).expect("the run directory is writable"),
         keep: Keep::Never,
     }))

@@ -160,7 +160,13 @@ fn run_state(state: char) -> RunState {
 #[must_use]
 pub fn pids_of_run(run: &str) -> Vec<u32> {
     let others = list_pids().filter(|&pid| pid != std::process::id());
-    others.filter(|&pid| environment_in_run(pid, run).is_some()).collect()
+    others.filter(|&pid| is_in_run(pid, run)).collect()
+}
+
+/// Returns whether the environment of process `pid` marks it as part of `run`.
+#[must_use]
+pub fn is_in_run(pid: u32, run: &str) -> bool {
+    environment_in_run(pid, run).is_some()
 }
 
 /// Returns the NUL-separated environment of a process; `None` unless its [`RUN_VARIABLE`] is `run`.

@@ -48,9 +48,6 @@ pub struct RunEntry {
     /// The location of a Kubernetes run; `None` for a local run. [`gc`] skips Kubernetes runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterLocation>,
-    /// Whether the run is a session, which outlives the trialnet process that started it.
-    #[serde(default)]
-    pub session: bool,
 }
 
 /// The Kubernetes cluster and namespace that a run uses.
@@ -82,7 +79,7 @@ pub fn pid_namespace() -> String {
 /// Whether a registered run is active, is being cleaned up, or was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunLiveness {
-    /// The trialnet process that started the run is alive, or the run is a session whose supervisor is alive.
+    /// The trialnet process that started the run is alive.
     Up,
     /// Trialnet has exited, and the process that cleans up after it ([`RunEntry::supervisor`]) is still running.
     CleaningUp,
@@ -115,14 +112,13 @@ impl RunEntry {
             started_at: Ms::from(UNIX_EPOCH.elapsed().unwrap_or_default()).0,
             pid_namespace: pid_namespace(),
             cluster: None,
-            session: false,
         })
     }
 
     /// Returns whether the run is active, being cleaned up or abandoned, by checking `owner` and `supervisor`.
     #[must_use]
     pub fn liveness(&self) -> RunLiveness {
-        if self.owner.is_alive() || (self.session && self.supervisor.is_alive()) {
+        if self.owner.is_alive() {
             RunLiveness::Up
         } else if self.supervisor.is_alive() {
             RunLiveness::CleaningUp
@@ -231,6 +227,13 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
             remove_entry(state_dir, run);
         }
     }
+    // A run on attached pods may have no cleanup process.
+    for socket in list_sockets(state_dir) {
+        let connection = std::os::unix::net::UnixStream::connect(&socket);
+        if !dry_run && connection.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            drop(std::fs::remove_file(socket));
+        }
+    }
     GcReport { done, left: failures }
 }
 
@@ -279,7 +282,7 @@ pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
     files::write_atomically(&entry_path(state_dir, &entry.run), &serde_json::to_vec(entry)?, 0o644)
 }
 
-/// Removes a run's registry entry and, if the run is a session, its Unix socket. Ignores missing files.
+/// Removes a run's registry entry and its control socket. Ignores missing files.
 pub fn remove_entry(state_dir: &Path, run: &str) {
     // An entry that cannot be removed is listed as left over, and the next `gc` retries.
     drop(std::fs::remove_file(socket_path(state_dir, run)));
@@ -305,10 +308,23 @@ pub fn remove_cluster_run(state_dir: &Path, run: &str) {
     }
 }
 
-/// Returns the path of the Unix socket on which a session's local supervisor accepts requests.
+/// Returns the path of the Unix socket on which a run serves its control API.
 #[must_use]
 pub fn socket_path(state_dir: &Path, run: &str) -> PathBuf {
     state_dir.join("runs").join(format!("{run}.sock"))
+}
+
+/// Returns the control sockets in `state_dir`, including any that a killed run has left.
+#[must_use]
+pub fn list_sockets(state_dir: &Path) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(state_dir.join("runs"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    files
+        .map(|file| file.path())
+        .filter(|path| path.extension() == Some("sock".as_ref()))
+        .collect()
 }
 
 fn entry_path(state_dir: &Path, run: &str) -> PathBuf {
@@ -417,7 +433,6 @@ mod tests {
             started_at: 5,
             pid_namespace: pid_namespace(),
             cluster: None,
-            session: false,
         }
     }
 

@@ -44,7 +44,7 @@ use super::membership::has_action_id;
 use super::path::{self, PathError};
 use super::render::{genesis_validators, json_file};
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
-use super::tx::{sender, senders};
+use super::tx::{funded_name, sender, senders};
 use super::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
@@ -319,6 +319,7 @@ fn is_sdk_key(key: &str) -> bool {
 
 /// Derives an account from the plan's seed and a `name` that is used only within trialnet, such as a step ID.
 fn account(plan: &Plan, name: &str) -> Account {
+    let name = &funded_name(plan, name);
     let prefix = plan.network.config.get(BECH32_PREFIX).and_then(Value::as_str);
     Account::derive(plan.seed, name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
 }
@@ -350,13 +351,15 @@ fn operator(node: &str) -> String {
 fn accounts(plan: &Plan) -> Vec<String> {
     let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
     names.extend(senders(plan));
-    names.extend(plan.proposals().map(|(_, id, _)| id.to_owned()));
+    let planned = plan.proposals().filter(|(step, ..)| !plan.is_sent(step.index));
+    names.extend(planned.map(|(_, id, _)| id.to_owned()));
     names.extend(plan.network.overrides.accounts.keys().map(|name| key_name(name)));
     names
 }
 
 /// Returns the number that the chain assigns to the genesis account derived from `name`.
 fn account_number(plan: &Plan, name: &str) -> u64 {
+    let name = &funded_name(plan, name);
     let index = accounts(plan).iter().position(|other| other == name);
     (plan.network.overrides.first_account_number.unwrap_or(0)).saturating_add(index.unwrap_or(0) as u64)
 }

@@ -22,7 +22,7 @@ use crate::accounts::account_key;
 use crate::keys::Purpose;
 use crate::rpc::BatchFuture;
 use crate::rpc::{EthClient, Rpc};
-use crate::tx::{sender, senders};
+use crate::tx::{funded_name, sender, senders};
 use crate::{Accounts, Contracts, Transactions, chain_id};
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
@@ -109,7 +109,7 @@ pub(crate) fn genesis_alloc(plan: &Plan) -> Value {
 
 /// Returns the key of the account that is derived from `name`, such as the ID of a `tx` step.
 fn account(plan: &Plan, name: &str) -> Key {
-    Key::derive(plan.seed, Purpose::Account, name)
+    Key::derive(plan.seed, Purpose::Account, &funded_name(plan, name))
 }
 
 /// Returns the addresses that the `tx` and `load` steps send from.
@@ -119,7 +119,7 @@ fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
 
 /// Returns the key of the account that receives all transfers from the account `from`.
 fn receiver(plan: &Plan, from: &str) -> Key {
-    account(plan, &format!("to {from}"))
+    account(plan, &format!("to {}", funded_name(plan, from)))
 }
 
 /// Builds a transaction from the account `from`. If `of` is `None`, it deploys the hex code `data`. Otherwise it calls

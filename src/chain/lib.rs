@@ -54,7 +54,7 @@ use trialnet_model::definition::{Component, Definition};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput, NodeSpec, Port, SOCKETS};
 use trialnet_model::{Ms, Network, Node, NodeName, Plan, Role, Version};
-pub use tx::{SENDERS, load_tx, parse_messages, tx_bytes};
+pub use tx::{SENDERS, count_spare_senders, load_tx, parse_messages, tx_bytes};
 
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";

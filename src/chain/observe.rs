@@ -96,6 +96,31 @@ pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: 
     })
 }
 
+/// Polls only the peers and the validator sets of the nodes, beside an observer, until `out` is closed.
+pub async fn poll_membership(mut config: Config, clock: Clock, out: mpsc::Sender<Record>) {
+    let output = Output { out, clock };
+    // The observer has reported the same error.
+    let Ok(client) = Client::new() else { return };
+    let targets = std::mem::take(&mut config.targets);
+    let config = Arc::new(config);
+    let always_reachable = watch::Sender::new(NodeView {
+        reachable: true,
+        ..NodeView::default()
+    });
+    let mut tasks = JoinSet::new();
+    for target in targets {
+        let rpc = client.node(target.endpoint, target.client, config.timeout);
+        let recorder = QueryRecorder {
+            node: target.node,
+            output: output.clone(),
+            failing: BTreeSet::new(),
+        };
+        let membership = membership::Membership::new(recorder, rpc, config.clone());
+        tasks.spawn(membership.run(always_reachable.subscribe(), Duration::ZERO, Duration::ZERO));
+    }
+    tasks.join_next().await;
+}
+
 /// The channel to which the observer sends its records, and the clock that timestamps them.
 #[derive(Clone)]
 struct Output {

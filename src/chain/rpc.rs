@@ -18,7 +18,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 pub use comet::CometClient;
-pub use connection::{Client, Connection, MAX_BODY};
+pub use connection::{Client, Connection, MAX_BODY, unix_http_client};
 pub use eth::EthClient;
 pub use grpc::select_descriptors;
 pub(crate) use query::QueryClient;

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use trialnet_model::membership::PowerChange;
-use trialnet_model::{Action, Call, Load, Plan, Tx, TxBody};
+use trialnet_model::{Action, Call, Load, Plan, Step, Tx, TxBody};
 
 use super::membership::power_tx;
 use super::rpc::Rpc;
@@ -89,17 +89,54 @@ pub(crate) fn sender(load: &Load, n: u64) -> String {
     format!("{}/{}", load.id, n % SENDERS)
 }
 
-/// Returns the names from which the sending accounts of all `tx` and `load` steps are derived.
+/// Returns the names from which the funded accounts are derived: the senders of the `tx` and `load` steps in the
+/// scenario's file, and then the spare accounts for steps that are sent during the run.
 pub(crate) fn senders(plan: &Plan) -> Vec<String> {
+    let planned = plan.steps.iter().filter(|step| !plan.is_sent(step.index));
+    let spare = (0..plan.network.preparation.senders).map(spare_name);
+    planned.flat_map(senders_of).chain(spare).collect()
+}
+
+fn senders_of(step: &Step) -> Vec<String> {
+    match &step.action {
+        Action::Tx(tx) => vec![tx.id.clone()],
+        Action::Load(load) => (0..SENDERS).map(|slot| sender(load, slot)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the senders of the steps that were sent during the run, in the order in which they get spare accounts.
+fn late_senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
-    for step in &plan.steps {
-        match &step.action {
-            Action::Tx(tx) => names.push(tx.id.clone()),
-            Action::Load(load) => names.extend((0..SENDERS).map(|slot| sender(load, slot))),
-            _ => {}
+    for step in plan.steps.iter().filter(|step| plan.is_sent(step.index)) {
+        // An account of the scenario or of an operator sends such a transaction.
+        if !matches!(&step.action, Action::Tx(tx) if matches!(tx.body, TxBody::Messages(_) | TxBody::Power { .. })) {
+            names.extend(senders_of(step));
         }
+        let proposals = plan.proposals().filter(|(of, ..)| of.index == step.index);
+        names.extend(proposals.map(|(_, id, _)| id.to_owned()));
     }
     names
+}
+
+/// No step can have this name as its ID.
+fn spare_name(number: usize) -> String {
+    format!("spare {number}")
+}
+
+/// Returns the name from which the account of `sender` is derived. The genesis precedes a sent step, so its senders use
+/// spare accounts.
+pub(crate) fn funded_name(plan: &Plan, sender: &str) -> String {
+    let spare = late_senders(plan).iter().position(|name| name == sender);
+    spare.map_or_else(|| sender.to_owned(), spare_name)
+}
+
+/// Returns how many spare accounts the sent steps of `plan` use; 0 if the chain's transactions need no accounts.
+#[must_use]
+pub fn count_spare_senders(chain: &dyn Chain, plan: &Plan) -> usize {
+    let capabilities = chain.capabilities();
+    let has_accounts = capabilities.contracts.is_some() || capabilities.messages.is_some();
+    if has_accounts { late_senders(plan).len() } else { 0 }
 }
 
 pub(crate) fn transaction_error(id: &str, reason: &str) -> ChainError {

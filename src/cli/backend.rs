@@ -15,67 +15,47 @@ use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, quorum};
 
 use crate::run::RunOptions;
 
-/// The backend that runs a network: local processes, new pods or existing pods. Clones control the same network.
-#[derive(Clone)]
-pub(crate) enum Backend {
-    Local(Local),
-    Kubernetes(Kubernetes),
-    Clusters(Arc<Clusters>),
-    Attached(Arc<Attached>),
-}
-
-impl Backend {
-    /// Creates the backend that the plan names, without starting anything. The backend sends its records to `records`.
-    /// In a cluster, a fault is reverted automatically if trialnet has not renewed it for the duration `lease`.
-    pub(crate) fn new(
-        plan: &Plan,
-        run_id: &str,
-        run_dir: &Path,
-        options: &RunOptions,
-        lease: Ms,
-        records: UnboundedSender<Record>,
-    ) -> Self {
-        if plan.backend != BackendKind::Kubernetes {
-            let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
-            local.scenario.clone_from(&plan.scenario);
-            local.fuse_nodes = plan.fuse_nodes();
-            return Self::Local(Local::new(local, records));
-        }
-        let (voting, min_available) = min_available(plan).unzip();
-        let options = KubernetesOptions {
-            exe: options.exe.clone(),
-            run_dir: run_dir.to_owned(),
-            run_id: run_id.to_owned(),
-            scenario: plan.scenario.clone(),
-            settings: plan.kubernetes.clone(),
-            flags: options.cluster.clone(),
-            persistence: plan.network.persistence,
-            lease,
-            start: plan.timeouts.start,
-            voting: voting.unwrap_or_default(),
-            min_available,
-            agent_requirements: plan.agent_requirements(),
-            dedicated: plan.dedicated_nodes(),
-            fuse_nodes: plan.fuse_nodes(),
-            outages: plan.has_cluster_outage(),
-        };
-        match plan.network.attach.clone() {
-            None if !plan.kubernetes.contexts.is_empty() => {
-                let nodes: Vec<NodeName> = plan.target_names().cloned().collect();
-                Self::Clusters(Arc::new(Clusters::new(&options, &nodes, &records)))
-            }
-            None => Self::Kubernetes(Kubernetes::new(options, records)),
-            Some(attach) => Self::Attached(Arc::new(Attached::new(options, attach, records))),
-        }
+/// Creates the backend that the plan names, without starting anything. The backend sends its records to `records`.
+/// In a cluster, a fault is reverted automatically if trialnet has not renewed it for the duration `lease`.
+pub(crate) fn create_deployer(
+    plan: &Plan,
+    run_id: &str,
+    run_dir: &Path,
+    options: &RunOptions,
+    lease: Ms,
+    records: UnboundedSender<Record>,
+) -> Arc<dyn Deployer> {
+    if plan.backend != BackendKind::Kubernetes {
+        let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
+        local.scenario.clone_from(&plan.scenario);
+        local.fuse_nodes = plan.fuse_nodes();
+        return Arc::new(Local::new(local, records));
     }
-
-    pub(crate) fn deployer(&self) -> Arc<dyn Deployer> {
-        match self.clone() {
-            Self::Local(local) => Arc::new(local),
-            Self::Kubernetes(kubernetes) => Arc::new(kubernetes),
-            Self::Clusters(clusters) => clusters,
-            Self::Attached(attached) => attached,
+    let (voting, min_available) = min_available(plan).unzip();
+    let options = KubernetesOptions {
+        exe: options.exe.clone(),
+        run_dir: run_dir.to_owned(),
+        run_id: run_id.to_owned(),
+        scenario: plan.scenario.clone(),
+        settings: plan.kubernetes.clone(),
+        flags: options.cluster.clone(),
+        persistence: plan.network.persistence,
+        lease,
+        start: plan.timeouts.start,
+        voting: voting.unwrap_or_default(),
+        min_available,
+        agent_requirements: plan.agent_requirements(),
+        dedicated: plan.dedicated_nodes(),
+        fuse_nodes: plan.fuse_nodes(),
+        outages: plan.has_cluster_outage(),
+    };
+    match plan.network.attach.clone() {
+        None if !plan.kubernetes.contexts.is_empty() => {
+            let nodes: Vec<NodeName> = plan.target_names().cloned().collect();
+            Arc::new(Clusters::new(&options, &nodes, &records))
         }
+        None => Arc::new(Kubernetes::new(options, records)),
+        Some(attach) => Arc::new(Attached::new(options, attach, records)),
     }
 }
 

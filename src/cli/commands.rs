@@ -2,6 +2,7 @@
 
 mod chain;
 mod doctor;
+mod exec;
 mod faults;
 pub mod files;
 mod gc;
@@ -20,6 +21,7 @@ mod report;
 mod run;
 mod session;
 mod shrink;
+mod status;
 mod validate;
 mod watch;
 
@@ -91,11 +93,13 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::List(args) => list::run(args, ui),
         Command::Faults(args) => Box::pin(faults::run(args, ui)).await,
         Command::Up(args) => Box::pin(session::up(args, context)).await,
-        Command::Status(args) => Box::pin(session::status(args, context)).await,
+        Command::Status(args) => Box::pin(status::run(args, context)).await,
         Command::Logs(args) => Box::pin(logs::run(args, context)).await,
         Command::Inject(args) => Box::pin(session::inject(args, context)).await,
         Command::Heal(args) => Box::pin(session::heal(args, context)).await,
         Command::Down(args) => Box::pin(session::down(args, context)).await,
+        Command::Exec(args) => Box::pin(exec::run(args, ui)).await,
+        Command::Env(args) => Box::pin(status::print_env(args, ui)).await,
         Command::Ps(args) => Box::pin(ps::run(args, ui)).await,
         Command::Schema(args) => reference::schema(args, ui),
         Command::Explain(args) => reference::explain(args, ui),
@@ -143,18 +147,22 @@ pub(crate) enum Command {
     /// Start a scenario's network and leave it running as an interactive session.
     Up(session::UpArgs),
     /// Show the nodes and active faults of a running network.
-    Status(session::StatusArgs),
+    Status(status::StatusArgs),
     /// Print the logs of a node in a running network.
     Logs(logs::LogsArgs),
-    /// Inject a fault, start a node or send a transaction in a running network, and verify the effect.
+    /// Run a command in a node of a running network.
+    Exec(exec::ExecArgs),
+    /// Print the addresses and accounts of a running network as shell variables.
+    Env(status::StatusArgs),
+    /// Run any step in a running network: a fault, an upgrade, an expectation or a command.
     Inject(session::InjectArgs),
     /// Revert faults in a running network, and verify the revert.
     Heal(session::HealArgs),
-    /// Stop and remove a running network.
+    /// End a run, remove its network and print the verdict.
     Down(session::DownArgs),
     /// List active and left-over runs on this host and in the cluster.
     Ps(ps::PsArgs),
-    /// Print the JSON schema of scenario files or chain definitions.
+    /// Print the JSON schema of scenario files, chain definitions or the control API.
     Schema(reference::SchemaArgs),
     /// Explain an error or finding code; without a code, list all codes.
     Explain(reference::ExplainArgs),
@@ -186,11 +194,8 @@ impl Command {
     /// Returns the message to print on the first termination signal; `None` if a signal simply ends the command.
     pub(crate) const fn interrupt_message(&self) -> Option<&'static str> {
         match self {
-            Self::Inject(_) => Some("reverting the fault; interrupt twice more to exit immediately"),
+            Self::Down(_) => Some("removing the network without the final checks"),
             Self::Logs(_) | Self::Watch(_) => Some("exiting"),
-            Self::Status(_) | Self::Heal(_) | Self::Down(_) => {
-                Some("finishing this command; interrupt twice more to exit immediately")
-            }
             Self::Run(_)
             | Self::Chain(_)
             | Self::Up(_)
@@ -216,14 +221,8 @@ mod tests {
 
     #[test]
     fn allow_remote_requires_context() {
-        for command in [&["gc"][..], &["down"], &["heal"], &["inject", "kill = {}"]] {
-            let args = [&["trialnet"], command, &["--context", "far"]].concat();
-            assert!(Cli::try_parse_from(&args).is_ok(), "{args:?}");
-            let allowed = [&args[..], &["--allow-remote"]].concat();
-            assert!(Cli::try_parse_from(&allowed).is_ok(), "{allowed:?}");
-            let unnamed = [&["trialnet"], command, &["--allow-remote"]].concat();
-            assert!(Cli::try_parse_from(&unnamed).is_err(), "{unnamed:?}");
-        }
+        assert!(Cli::try_parse_from(["trialnet", "gc", "--context", "far", "--allow-remote"]).is_ok());
+        assert!(Cli::try_parse_from(["trialnet", "gc", "--allow-remote"]).is_err());
     }
 
     #[test]

@@ -2,10 +2,11 @@
 
 use std::error::Error;
 
-use trialnet_model::error::{InfraCode, InfraError, with_causes};
+use trialnet_model::error::{InfraError, with_causes};
 use trialnet_report::run_dir::RunDirError;
 use trialnet_report::ui::Ui;
 
+use crate::control::api::ControlError;
 use crate::exit;
 
 /// The result of a command: its exit code, or an error that has not been printed yet.
@@ -77,11 +78,14 @@ impl CommandError {
 
 impl From<InfraError> for CommandError {
     fn from(error: InfraError) -> Self {
-        let exit_code = match error.code() {
-            InfraCode::SessionNotFound | InfraCode::SessionAmbiguous | InfraCode::SessionFault => exit::USAGE,
-            _ => exit::INFRASTRUCTURE,
-        };
-        Self::wrap(exit_code, &error).with_help(format!("run `trialnet explain {}` for details", error.code()))
+        ControlError::from(error).into()
+    }
+}
+
+impl From<ControlError> for CommandError {
+    fn from(error: ControlError) -> Self {
+        Self::new(error.exit_code, error.message)
+            .with_help(format!("run `trialnet explain {}` for details", error.code))
     }
 }
 

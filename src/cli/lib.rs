@@ -2,14 +2,16 @@
 
 mod backend;
 pub mod commands;
+pub mod control;
+mod detached;
 mod error;
 pub mod exit;
 mod libtest;
 pub mod process;
 pub mod run;
-mod session;
 mod shrink;
 
+pub use detached::{UpError, up};
 pub use libtest::{OutcomeMismatch, check_outcome, libtest_main};
 
 /// Parses the arguments of this process, runs the command and returns the exit code.

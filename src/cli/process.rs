@@ -31,6 +31,7 @@ const DEFAULT_LOG: &str = "warn,kube_client=off";
 #[command(name = "trialnet", disable_help_subcommand = true)]
 enum Internal {
     SuperviseLocal,
+    RunDetached,
     Reaper(ReaperArgs),
     #[command(flatten)]
     Pod(trialnet_pod::Command),
@@ -41,6 +42,12 @@ enum Internal {
 pub fn run_subcommand() -> Option<ExitCode> {
     Some(match parse_internal(&trialnet_pod::args())? {
         Ok(Internal::SuperviseLocal) => trialnet_agent::supervise::local::run(),
+        Ok(Internal::RunDetached) => {
+            let ui = Ui::new(trialnet_report::ui::Color::Never);
+            run_main(&ui, Some("ending the run"), async |exe, cancel| {
+                crate::detached::serve(exe, cancel).await
+            })
+        }
         Ok(Internal::Reaper(args)) => trialnet_kubernetes::reaper::run(&args),
         Ok(Internal::Pod(command)) => command.run(),
         Err(error) => {
@@ -67,6 +74,14 @@ fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
 #[must_use]
 pub fn run_cli(cli: Cli) -> ExitCode {
     let ui = Ui::new(cli.color);
+    let message = cli.command.interrupt_message();
+    run_main(&ui, message, async |exe, cancel| {
+        Box::pin(crate::commands::run(cli, &ui, exe, cancel)).await
+    })
+}
+
+/// Runs `main` with the path of this binary. With a `message`, a termination signal prints it and cancels `main`.
+fn run_main(ui: &Ui, message: Option<&str>, main: impl AsyncFnOnce(&std::path::Path, &Cancel) -> u8) -> ExitCode {
     init_logging(&env::log_filter().unwrap_or_else(|| DEFAULT_LOG.to_owned()));
     let (exe, runtime) = match std::env::current_exe().and_then(|exe| Ok((exe, runtime()?))) {
         Ok(both) => both,
@@ -76,18 +91,17 @@ pub fn run_cli(cli: Cli) -> ExitCode {
         }
     };
     let cancel = Cancel::default();
-    let message = cli.command.interrupt_message();
     let _progress = ui.show_progress();
     let code = runtime.block_on(async {
         let Some(message) = message else {
-            return Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)).await;
+            return Box::pin(main(&exe, &cancel)).await;
         };
         // Install the handlers before starting any work that needs cleanup.
         let streams = install_signal_handlers();
         tokio::select! {
-            code = Box::pin(crate::commands::run(cli, &ui, &exe, &cancel)) => code,
+            code = Box::pin(main(&exe, &cancel)) => code,
             // Only the third signal gets here. The local supervisors and reapers continue the cleanup.
-            code = handle_signals(streams, &ui, &cancel, message) => code,
+            code = handle_signals(streams, ui, &cancel, message) => code,
         }
     });
     runtime.shutdown_background();

@@ -1,28 +1,32 @@
 //! Runs a scenario from file to verdict. The entry point for `trialnet run`, the test runner and library users.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use trialnet_agent::host;
-use trialnet_engine::{Cancel, HealRequests, Keep, Setup};
+use trialnet_agent::{host, registry};
+use trialnet_engine::backend::Deployer;
+use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::error::{InfraCode, InfraError, with_causes};
+use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::exhaustion::is_exhaustion;
-use trialnet_model::record::{Event, Record};
+use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::spec::Capabilities;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, Ms, Plan, env};
-use trialnet_report::heal_socket;
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-use crate::backend::Backend;
+use crate::backend::create_deployer;
+use crate::control::api::RunInfo;
+use crate::control::{self, LiveRun};
 
 /// Options for running a scenario.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunOptions {
     /// The run directory, which must be new or empty. `None`: a new one under `.trialnet/runs` in the current
     /// directory.
@@ -35,6 +39,7 @@ pub struct RunOptions {
     /// The options that select the cluster. Only the Kubernetes backend uses them.
     pub cluster: Flags,
     /// The handle with which the caller can interrupt the run.
+    #[serde(skip)]
     pub cancel: Cancel,
 }
 
@@ -66,7 +71,7 @@ fn lease() -> Ms {
 }
 
 /// The result of a finished run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunOutcome {
     /// The verdict and its evidence.
     pub report: Report,
@@ -117,77 +122,10 @@ pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
 pub async fn run(
     loaded: LoadedScenario,
     options: RunOptions,
-    mut watch: impl FnMut(&Path, &Event) + Send,
-) -> Result<RunOutcome, RunDirError> {
-    if !loaded.plan.networks.is_empty() {
-        return Box::pin(run_networks(loaded, options, watch)).await;
-    }
-    let (launch, mut store) = Launch::prepare(loaded, options, lease())?;
-    let run_dir = launch.run_dir.clone();
-    let (_listener, heal_requests) = listen_for_heals(&launch.run_id);
-    let mut sink = |event| watch(&run_dir, &store.store(event));
-    let finished = Box::pin(trialnet_engine::run(launch.into_setup(heal_requests, &mut sink))).await;
-    Ok(RunOutcome {
-        report: store.with_write_error(finished.report),
-        leftovers: finished.leftovers,
-        run_dir,
-    })
-}
-
-/// Runs a scenario with `[networks]`. Each network has its own run ID, backend and run directory.
-async fn run_networks(
-    loaded: LoadedScenario,
-    options: RunOptions,
     watch: impl FnMut(&Path, &Event) + Send,
 ) -> Result<RunOutcome, RunDirError> {
-    let (plan, watch) = (&loaded.plan, &Mutex::new(watch));
-    let path = choose_run_dir(&options, plan, &run_id())?;
-    let mut store = EventStore::new(RunDir::create(&path, plan, &loaded.text)?, mpsc::unbounded_channel().0);
-    let run_dir = std::path::absolute(&path).unwrap_or(path);
-    let (mut launches, mut stores) = (Vec::new(), Vec::new());
-    for network in &plan.networks {
-        let (mut loaded, mut options) = (loaded.clone(), options.clone());
-        (loaded.plan, options.run_dir) = (network.clone(), Some(network_path(&run_dir, network)));
-        let (launch, store) = Launch::prepare(loaded, options, lease())?;
-        stores.push((launch.run_dir.clone(), store));
-        launches.push(launch);
-    }
-    let sinks = stores.iter_mut().map(|(run_dir, store)| {
-        move |event: Event| {
-            let event = store.store(event);
-            (*lock(watch))(run_dir, &event);
-        }
-    });
-    let (mut sinks, mut setups, mut listeners) = (sinks.collect::<Vec<_>>(), Vec::new(), Vec::new());
-    for (launch, sink) in launches.into_iter().zip(&mut sinks) {
-        let (listener, heal_requests) = listen_for_heals(&launch.run_id);
-        listeners.push(listener);
-        setups.push(launch.into_setup(heal_requests, sink));
-    }
-    let results = trialnet_engine::run_networks(setups).await;
-    drop((sinks, listeners));
-    let (mut reports, mut leftovers) = (Vec::new(), Vec::new());
-    for (finished, (_, store)) in results.into_iter().zip(&stores) {
-        reports.push(store.with_write_error(finished.report));
-        leftovers.extend(finished.leftovers);
-    }
-    let report = Report::combine(plan, reports);
-    (*lock(watch))(&run_dir, &store.store(Event::Done(report.clone())));
-    Ok(RunOutcome {
-        report: store.with_write_error(report),
-        leftovers,
-        run_dir,
-    })
-}
-
-/// Accepts requests from other processes to heal faults of a run, until the first returned value is dropped.
-fn listen_for_heals(run_id: &str) -> (impl Send + use<>, HealRequests) {
-    let (healer, heal_requests) = trialnet_engine::heal_channel();
-    let listener = heal_socket::listen(run_id, move |fault| {
-        let healer = healer.clone();
-        async move { healer.heal(&fault).await }
-    });
-    (listener, heal_requests)
+    let launch = Launch::prepare(loaded, options, Mode::Foreground)?;
+    Ok(Box::pin(launch.run(watch)).await)
 }
 
 /// Returns the run directory that `options` name, or else a new one in the default location.
@@ -196,64 +134,216 @@ fn choose_run_dir(options: &RunOptions, plan: &Plan, run_id: &str) -> Result<Pat
     options.run_dir.clone().map_or_else(default, Ok)
 }
 
-/// A run or session that is ready to start: its run directory and backend exist, but no node runs yet.
+/// When a run ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Mode {
+    /// After the steps of its scenario.
+    Foreground,
+    /// After the steps of its scenario or, if it fails, on request.
+    HoldOnFailure,
+    /// On request.
+    Session,
+}
+
+/// A run that is ready to start: its directories exist, but no node runs yet.
 pub(crate) struct Launch {
-    pub(crate) run_id: String,
-    /// The absolute path of the run directory. A relative path would not work for nodes, which run in other
-    /// directories.
-    pub(crate) run_dir: PathBuf,
-    pub(crate) backend: Backend,
+    pub(crate) live: Arc<LiveRun>,
     plan: Plan,
     options: RunOptions,
-    records: (mpsc::UnboundedSender<Record>, mpsc::UnboundedReceiver<Record>),
+    networks: Vec<NetworkLaunch>,
+    /// The store of each network and, with `[networks]`, then that of the whole run.
+    stores: Vec<EventStore>,
+}
+
+/// The parts of a [`Launch`] that each network has for itself.
+struct NetworkLaunch {
+    run_id: String,
+    deployer: Arc<dyn Deployer>,
+    control: Control,
+    records: mpsc::UnboundedSender<Record>,
+    events: mpsc::UnboundedReceiver<Record>,
 }
 
 impl Launch {
-    /// Creates the run directory and the backend. In a cluster, a fault is reverted automatically if trialnet has not
-    /// renewed it for the duration `lease`, as after a crash.
-    pub(crate) fn prepare(
-        LoadedScenario { plan, text, .. }: LoadedScenario,
-        options: RunOptions,
-        lease: Ms,
-    ) -> Result<(Self, EventStore), RunDirError> {
-        let run_id = run_id();
-        let path = choose_run_dir(&options, &plan, &run_id)?;
-        let records = mpsc::unbounded_channel();
-        let store = EventStore::new(RunDir::create(&path, &plan, &text)?, records.0.clone());
+    /// Creates the run directories and the backends.
+    pub(crate) fn prepare(loaded: LoadedScenario, options: RunOptions, mode: Mode) -> Result<Self, RunDirError> {
+        let plan = loaded.plan.clone();
+        let run = run_id();
+        let path = choose_run_dir(&options, &plan, &run)?;
+        let mut outer = Some(RunDir::create(&path, &plan, &loaded.text)?);
+        // Nodes run in other directories.
         let run_dir = std::path::absolute(&path).unwrap_or(path);
-        let launch = Self {
-            backend: Backend::new(&plan, &run_id, &run_dir, &options, lease, records.0.clone()),
-            run_id,
+        // The backend reports a state directory that cannot be opened.
+        let socket = registry::socket_path(
+            &registry::state_dir().and_then(std::path::absolute).unwrap_or_default(),
+            &run,
+        );
+        let control_options = ControlOptions {
+            is_open_ended: mode == Mode::Session,
+            holds_on_failure: mode != Mode::Foreground,
+            host_env: [(env::CONTROL.to_owned(), socket.display().to_string())].into(),
+        };
+        let mut networks = Vec::new();
+        let mut stores = Vec::new();
+        for network in plan.each_network() {
+            // The first network has the ID of the run, so its cleanup process also removes the control socket.
+            let run_id = if networks.is_empty() { run.clone() } else { run_id() };
+            let directory = match outer.take_if(|_| plan.networks.is_empty()) {
+                Some(directory) => directory,
+                None => RunDir::create(&network_path(&run_dir, network), network, &loaded.text)?,
+            };
+            let (records, events) = mpsc::unbounded_channel();
+            let store = EventStore::new(directory, records.clone());
+            networks.push(NetworkLaunch {
+                deployer: create_deployer(network, &run_id, &store.path, &options, lease(), records.clone()),
+                control: Control::new(control_options.clone()),
+                run_id,
+                records,
+                events,
+            });
+            stores.push(store);
+        }
+        stores.extend(outer.map(|directory| EventStore::new(directory, mpsc::unbounded_channel().0)));
+        let info = RunInfo {
+            run,
+            scenario: plan.scenario.clone(),
+            backend: plan.backend,
+            pid: std::process::id(),
+            detached: mode != Mode::Foreground,
             run_dir,
+            control: socket,
+        };
+        let controls = networks
+            .iter()
+            .map(|network| (network.run_id.clone(), network.control.clone()));
+        let live = LiveRun::new(
+            info,
+            loaded,
+            self::options(plan.backend, Some(plan.seed)),
+            controls.collect(),
+        );
+        Ok(Self {
+            live: Arc::new(live),
             plan,
             options,
-            records,
-        };
-        Ok((launch, store))
+            networks,
+            stores,
+        })
     }
 
-    /// Converts this prepared run into the engine's input. The engine will pass every event of the run to `sink`.
-    pub(crate) fn into_setup(self, heal_requests: HealRequests, sink: &mut (dyn FnMut(Event) + Send)) -> Setup<'_> {
-        Setup {
-            chain: trialnet_chain::chain_by_name(&self.plan.network.chain),
-            plan: Arc::new(self.plan),
-            run: self.run_id,
-            deployer: self.backend.deployer(),
-            records: self.records.0,
-            events: self.records.1,
-            cancel: self.options.cancel,
-            heal_requests,
-            sink,
-            keep: self.options.keep,
+    /// Runs the networks and serves the control API, until the networks have been removed. See [`run`] for `watch`.
+    pub(crate) async fn run(self, mut watch: impl FnMut(&Path, &Event) + Send) -> RunOutcome {
+        let Self {
+            live,
+            plan,
+            options,
+            networks,
+            stores,
+        } = self;
+        let outputs = &Mutex::new(Outputs {
+            live: &live,
+            plan: &plan,
+            stores,
+            reports: BTreeMap::new(),
+            server: None,
+            watch: &mut watch,
+        });
+        let mut sinks = Vec::new();
+        for index in 0..networks.len() {
+            sinks.push(move |event| lock(outputs).process(index, event));
+        }
+        let mut setups = Vec::new();
+        for ((network, plan), sink) in networks.into_iter().zip(plan.each_network()).zip(&mut sinks) {
+            setups.push(Setup {
+                chain: trialnet_chain::chain_by_name(&plan.network.chain),
+                plan: Arc::new(plan.clone()),
+                run: network.run_id,
+                deployer: network.deployer,
+                records: network.records,
+                events: network.events,
+                cancel: options.cancel.clone(),
+                control: network.control,
+                sink,
+                keep: options.keep,
+            });
+        }
+        let results = trialnet_engine::run_networks(setups).await;
+        let leftovers = Vec::from_iter(results.into_iter().flat_map(|finished| finished.leftovers));
+        drop(live.leftovers.set(leftovers.clone()));
+        let server = lock(outputs).server.take();
+        if let Some(server) = server {
+            server.close().await;
+        }
+        RunOutcome {
+            report: live.report.wait().await.clone(),
+            leftovers,
+            run_dir: live.info.run_dir.clone(),
         }
     }
 }
 
+/// Passes the events of all networks to the run directories, the control API and the caller.
+struct Outputs<'a> {
+    live: &'a Arc<LiveRun>,
+    plan: &'a Plan,
+    stores: Vec<EventStore>,
+    /// The reports of the networks whose records have ended, by position.
+    reports: BTreeMap<usize, Report>,
+    server: Option<control::Server>,
+    watch: &'a mut (dyn FnMut(&Path, &Event) + Send),
+}
+
+impl Outputs<'_> {
+    fn process(&mut self, network: usize, event: Event) {
+        let event = self.stores[network].store(event);
+        self.live.apply(network, &event);
+        (self.watch)(&self.stores[network].path, &event);
+        match event {
+            // From this phase on, a cleanup process removes the socket if this one is killed.
+            Event::Record(timed) if network == 0 && timed.record == Record::Phase(Phase::Starting) => {
+                self.start_server()
+            }
+            Event::Done(report) => {
+                self.reports.insert(network, report);
+                if self.reports.len() == self.plan.each_network().len() {
+                    self.combine_reports();
+                }
+            }
+            Event::Record(_) | Event::Finding(_) => {}
+        }
+    }
+
+    fn start_server(&mut self) {
+        let failure = format!("cannot listen on {}", self.live.info.control.display());
+        match control::serve(Arc::clone(self.live)).context(InfraCode::Control, failure) {
+            Ok(server) => self.server = Some(server),
+            // No command could end such a run.
+            Err(error) if self.live.info.detached => {
+                drop(self.stores[0].records.send(error.into()));
+                self.live.request_finish(false);
+            }
+            Err(error) => tracing::warn!("{}", with_causes(&error)),
+        }
+    }
+
+    fn combine_reports(&mut self) {
+        let mut report = Report::combine(self.plan, self.reports.values().cloned().collect());
+        if let Some(outer) = self.stores.get_mut(self.reports.len()) {
+            let event = outer.store(Event::Done(report.clone()));
+            (self.watch)(&outer.path, &event);
+            report = outer.with_write_error(report);
+        }
+        drop(self.live.report.set(report));
+    }
+}
+
 /// Stores events in the run directory and tracks write errors.
-pub(crate) struct EventStore {
+struct EventStore {
     run_dir: RunDir,
+    /// The absolute path of the run directory.
+    path: PathBuf,
     /// The first error in writing to the run directory; `None` if all writes succeeded.
-    pub(crate) write_error: Option<RunDirError>,
+    write_error: Option<RunDirError>,
     /// The error to report if a write failed because the disk is full. Only the first failed write is considered.
     disk_full: Option<InfraError>,
     /// The channel that carries records to the engine. It is used to tell the engine that the disk is full.
@@ -261,8 +351,9 @@ pub(crate) struct EventStore {
 }
 
 impl EventStore {
-    const fn new(run_dir: RunDir, records: mpsc::UnboundedSender<Record>) -> Self {
+    fn new(run_dir: RunDir, records: mpsc::UnboundedSender<Record>) -> Self {
         Self {
+            path: std::path::absolute(run_dir.path()).unwrap_or_else(|_| run_dir.path().to_owned()),
             run_dir,
             write_error: None,
             disk_full: None,
@@ -272,7 +363,7 @@ impl EventStore {
 
     /// Writes an event to the run directory and returns it. If any write has failed, the report in [`Event::Done`] gets
     /// a finding about that failure.
-    pub(crate) fn store(&mut self, event: Event) -> Event {
+    fn store(&mut self, event: Event) -> Event {
         // Include an earlier write error in the stored report, in case that can still be written.
         let event = match event {
             Event::Done(report) => Event::Done(self.with_write_error(report)),
@@ -298,7 +389,7 @@ impl EventStore {
 
     /// Adds an infrastructure finding to `report` if a write to the run directory failed, because `trialnet judge`
     /// cannot recompute the verdict from incomplete files. If the report's verdict is more severe, it stays unchanged.
-    pub(crate) fn with_write_error(&self, mut report: Report) -> Report {
+    fn with_write_error(&self, mut report: Report) -> Report {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.
         let is_reported = report.findings.iter().any(|finding| is_exhaustion(finding.code));

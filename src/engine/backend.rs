@@ -27,7 +27,7 @@ use trialnet_model::process::{KubeNodeEvidence, NodeState, Replacement, StressEv
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::traffic::Traffic;
 use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
-use trialnet_model::{Ms, NodeName, Outage, Removal, Stress};
+use trialnet_model::{AgentRequirements, Ms, NodeName, Outage, Removal, Stress};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed.
 #[async_trait]
@@ -45,6 +45,7 @@ pub trait Deployer: Send + Sync {
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError>;
 
     /// Checks in advance that the binaries exist for the specs that nodes may get later through [`ProcessOp::Replace`].
+    /// Called again after `apply` for each upgrade that is sent during the run.
     async fn prepare_replacements(&self, _specs: &[NodeSpec]) -> Result<(), InfraError> {
         Ok(())
     }
@@ -80,6 +81,17 @@ pub trait Deployer: Send + Sync {
     /// Creates the nodes, and returns the operations on them. Writes their files and, in parallel, starts those with
     /// `started = true`, without waiting for them to respond. After an error, `destroy` removes what was started.
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError>;
+
+    /// Deploys the node agents, if the backend has them, for a fault that is sent during the run. Checks that they
+    /// support the required operations.
+    async fn prepare_agents(&self, _requirements: AgentRequirements) -> Result<(), InfraError> {
+        Ok(())
+    }
+
+    /// Checks, for a step that is sent during the run, that cluster nodes and the API server can be made to fail.
+    async fn check_outages(&self) -> Result<(), InfraError> {
+        Ok(())
+    }
 
     /// Describes why nodes are still pending, for the message of a start timeout; empty if unknown.
     fn pending_reason(&self) -> String {

@@ -100,7 +100,7 @@ impl Network {
         self.engine
             .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
             .await;
-        let is_searched = |name: &NodeName| self.logs.as_ref().is_some_and(|logs| logs.is_searched(name));
+        let is_searched = |name: &NodeName| self.logs.is_searched(name);
         let services = Vec::from_iter(
             self.plan
                 .services

@@ -35,6 +35,8 @@ struct Member {
     /// The last stage in which the network has work of its own.
     last_work: Stage,
     has_failed: bool,
+    /// Whether the network has failed and stays up for inspection.
+    is_held: bool,
     /// The network, once its nodes have been started.
     network: Weak<Network>,
 }
@@ -48,20 +50,21 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Adds the network of `plan`, and returns its handle.
-    pub(crate) fn add(&self, plan: &Plan) -> Self {
+    /// Adds the network of `plan`, and returns its handle. An open-ended network has work until it is told to finish.
+    pub(crate) fn add(&self, plan: &Plan, is_open_ended: bool) -> Self {
         let load = plan.whole_run_load().map(|step| step.index);
         let own = (plan.steps.iter()).filter(|step| step.remote().is_none() && Some(step.index) != load);
         let stages = own.map(|step| match step.background {
             true => Stage::Finishing,
             false => Stage::Step(step.index),
         });
-        let chaos = plan.chaos.as_ref().map(|_| Stage::Finishing);
+        let until_end = (plan.chaos.is_some() || is_open_ended).then_some(Stage::Finishing);
         let member = Member {
             name: plan.network_name().unwrap_or_default().to_owned(),
             stage: Stage::Starting,
-            last_work: stages.chain(chaos).max().unwrap_or(Stage::Running),
+            last_work: stages.chain(until_end).max().unwrap_or(Stage::Running),
             has_failed: false,
+            is_held: false,
             network: Weak::new(),
         };
         let (index, members) = (self.members.borrow().len(), self.members.clone());
@@ -86,6 +89,15 @@ impl Coordinator {
     /// Tells the other networks that this one has ended early.
     pub(crate) fn fail(&self) {
         self.update(|own| own.has_failed = true);
+    }
+
+    /// Tells the other networks that this one stays up, so that they do too.
+    pub(crate) fn hold(&self) {
+        self.update(|own| own.is_held = true);
+    }
+
+    pub(crate) fn is_any_held(&self) -> bool {
+        self.members.borrow().iter().any(|member| member.is_held)
     }
 
     /// Makes the started network available to the others.

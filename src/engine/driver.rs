@@ -1,10 +1,11 @@
 //! The phases of a run: prepare, start the nodes, run the steps, wait for recovery, audit the nodes, and tear down.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
 use futures::future::try_join;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,14 +23,15 @@ use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::no_blocks;
+use crate::control::Request;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
-use crate::faults::{FaultSet, RELEASE_TIMEOUT};
-use crate::logs::{Logs, READ_TIMEOUT};
+use crate::faults::RELEASE_TIMEOUT;
+use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
-use crate::prepare::{Prepared, RenderInputs, observer, observer_config, prepare};
-use crate::steps::{Abort, StepFailure};
-use crate::{Cancel, HealRequests, Keep};
+use crate::prepare::{Prepared, observer, observer_config, prepare};
+use crate::steps::{Abort, SentSteps, StepFailure};
+use crate::{Cancel, Control, Inspector, Keep};
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -44,10 +46,6 @@ const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
 
-/// What a run leaves behind: descriptions of the resources that teardown could not remove, and the [`RenderInputs`] of
-/// the network if [`crate::up`] left it running.
-type Remains = (Vec<String>, Option<RenderInputs>);
-
 /// Runs the phases of a run, and tears the network down afterwards.
 pub(crate) struct RunDriver {
     pub(crate) plan: Arc<Plan>,
@@ -61,8 +59,9 @@ pub(crate) struct RunDriver {
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
     pub(crate) keep: Keep,
-    /// Whether to leave the network running once it is ready.
-    pub(crate) detach: bool,
+    pub(crate) control: Control,
+    /// Whether the network has become ready.
+    pub(crate) was_ready: AtomicBool,
     pub(crate) coordinator: Coordinator,
     /// The running network; set once the nodes have been started.
     pub(crate) network: OnceLock<Arc<Network>>,
@@ -70,11 +69,12 @@ pub(crate) struct RunDriver {
 
 impl RunDriver {
     /// Runs all phases and records the end of the run. Tears the network down even if the driver itself panics.
-    pub(crate) async fn run(self: Arc<Self>, heal_requests: HealRequests) -> Remains {
-        let result = tokio::spawn(Box::pin(Arc::clone(&self).run_and_tear_down(heal_requests))).await;
+    /// Returns descriptions of the resources that could not be removed.
+    pub(crate) async fn run(self: Arc<Self>) -> Vec<String> {
+        let result = tokio::spawn(Box::pin(Arc::clone(&self).run_and_tear_down())).await;
         self.over.cancel();
-        let remains = match result {
-            Ok(remains) => remains,
+        let leftovers = match result {
+            Ok(leftovers) => leftovers,
             Err(panic) => {
                 self.coordinator.fail();
                 self.coordinator.enter(Stage::Closed);
@@ -88,22 +88,22 @@ impl RunDriver {
                         "teardown did not finish: {error}; the remaining resources are removed when this process exits"
                     )]
                 };
-                (destroyed.unwrap_or_else(failed), None)
+                destroyed.unwrap_or_else(failed)
             }
         };
         self.engine.record(Record::End);
-        remains
+        leftovers
     }
 
-    /// Runs all phases and then tears the network down, even after an error. With `detach`, a network that became ready
-    /// is left running instead.
-    async fn run_and_tear_down(self: Arc<Self>, heal_requests: HealRequests) -> Remains {
+    /// Runs all phases and then tears the network down, even after an error.
+    async fn run_and_tear_down(self: Arc<Self>) -> Vec<String> {
         // A separate task turns a panic into an error, so that the network is still torn down.
-        let mut phases = tokio::spawn(Box::pin(Arc::clone(&self).run_phases(heal_requests)));
+        let mut phases = tokio::spawn(Box::pin(Arc::clone(&self).run_phases()));
         let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).watch_resources()));
         let ended = tokio::select! {
             biased;
             () = self.cancel.stop.cancelled() => None,
+            () = self.control.interrupted.cancelled() => None,
             () = self.abort.cancelled() => Some(Ok(Err(Abort::Recorded))),
             ended = &mut phases => Some(ended),
             network = self.coordinator.wait_for_failure() => Some(Ok(Err(Abort::Stopped(network)))),
@@ -115,17 +115,14 @@ impl RunDriver {
         let is_complete = matches!(ended, Some(Ok(Ok(()))));
         match ended {
             None => self.engine.record(Record::Interrupted {
-                signal: self.cancel.reason(),
+                signal: match self.control.interrupted.is_cancelled() {
+                    true => "a request to finish".to_owned(),
+                    false => self.cancel.reason(),
+                },
             }),
             Some(Ok(Err(Abort::InfraError(error)))) => self.engine.record(error),
             Some(Ok(Err(Abort::Stopped(network)))) => self.engine.record(Record::Stopped { network }),
             Some(Err(panic)) => self.engine.record(bug(format!("cannot run the steps: {panic}"))),
-            Some(Ok(Ok(()))) if self.detach => {
-                return (
-                    Vec::new(),
-                    self.network.get().and_then(|network| network.prepared.inputs.clone()),
-                );
-            }
             Some(Ok(_)) => {}
         }
         let before_teardown = async {
@@ -133,7 +130,7 @@ impl RunDriver {
             let _late = timeout(RECHECK_TIMEOUT.duration(), self.recheck_faults()).await;
         };
         self.cancel.stop.run_until_cancelled(Box::pin(before_teardown)).await;
-        (Box::pin(self.tear_down(is_complete)).await, None)
+        Box::pin(self.tear_down(is_complete)).await
     }
 
     /// Checks the host's resources periodically until one is exhausted, and records that as an infrastructure error.
@@ -155,7 +152,12 @@ impl RunDriver {
         if let Some(network) = self.network.get() {
             if !is_complete {
                 // A node that has lost commits in a power loss may be why the run has failed.
-                if self.plan.every_fault().any(|fault| fault.impact().discards_writes) {
+                if network
+                    .faults
+                    .current_plan()
+                    .every_fault()
+                    .any(|fault| fault.impact().discards_writes)
+                {
                     let _late = timeout(
                         self.plan.timeouts.settle.duration(),
                         Box::pin(network.audit_transactions()),
@@ -181,8 +183,8 @@ impl RunDriver {
     }
 
     async fn read_logs(&self, timeout: Ms) {
-        if let Some(logs) = self.network.get().and_then(|network| network.logs.as_ref()) {
-            logs.read_to_end(None, timeout).await;
+        if let Some(network) = self.network.get() {
+            network.logs.read_to_end(None, timeout).await;
         }
     }
 
@@ -198,48 +200,15 @@ impl RunDriver {
         }
     }
 
-    async fn run_phases(self: Arc<Self>, heal_requests: HealRequests) -> Result<(), Abort> {
+    async fn run_phases(self: Arc<Self>) -> Result<(), Abort> {
         let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
+        let inbox = self.control.take_inbox();
         let network = self.start().await.map_err(Abort::InfraError)?;
-        if self.detach {
-            // A node may have exited while another was starting, and a session has no judge to report that later.
-            let has_findings = engine.verdict().await < Verdict::Infrastructure;
-            return if has_findings { Err(Abort::Recorded) } else { Ok(()) };
-        }
+        self.was_ready.store(true, Ordering::Relaxed);
 
         engine.record(Record::Phase(Phase::Running));
         network.start_scraping();
-        let _manual_heals =
-            AbortOnDropHandle::new(tokio::spawn(Arc::clone(&network).serve_heal_requests(heal_requests)));
-        // An early end of the steps also ends the chaos schedule and the load; otherwise all run to completion.
-        let steps = async {
-            try_join(Box::pin(network.run_steps()), Box::pin(network.run_chaos()).map(Ok)).await?;
-            network.steps_done.cancel();
-            Ok(())
-        };
-        let load = async {
-            let Some(step) = self.plan.whole_run_load() else {
-                return Ok(());
-            };
-            Box::pin(network.run_step(step)).await
-        };
-        let Ok(ended) = timeout(timeouts.run.duration(), try_join(steps, load)).await else {
-            // The network that runs the current step reports the timeout.
-            if let Some(Stage::Step(step)) = self.coordinator.stage()
-                && let Some(remote) = self.plan.steps[step].remote()
-            {
-                return Err(Abort::Stopped(remote.network.clone()));
-            }
-            let expected = format!("the last step ends within timeouts.run = {}", timeouts.run);
-            let failure = StepFailure::unmet(
-                FindingCode::RunTimeout,
-                expected,
-                "the steps are still running; raise timeouts.run or shorten the steps",
-            );
-            network.record_step(network.current_step.load(Ordering::Relaxed), failure.into());
-            return Err(Abort::Recorded);
-        };
-        ended?;
+        Box::pin(self.run_all_steps(&network, inbox)).await?;
         self.coordinator.synchronize(Stage::Finished).await;
 
         engine.record(Record::Phase(Phase::Settling));
@@ -268,6 +237,65 @@ impl RunDriver {
         Ok(())
     }
 
+    /// Runs the scenario's steps, its chaos schedule, its load and the steps that are sent meanwhile. A failure of the
+    /// scenario's steps or load ends the others; otherwise all run to completion.
+    async fn run_all_steps(
+        &self,
+        network: &Arc<Network>,
+        inbox: mpsc::UnboundedReceiver<Request>,
+    ) -> Result<(), Abort> {
+        let wait_for_finish = || async {
+            if self.control.options.is_open_ended {
+                self.control.finished.cancelled().await;
+            }
+        };
+        let closed = CancellationToken::new();
+        let own_steps = async {
+            try_join(Box::pin(network.run_steps()), Box::pin(network.run_chaos()).map(Ok)).await?;
+            wait_for_finish().await;
+            closed.cancel();
+            Ok(())
+        };
+        let sent_steps = SentSteps::new(Arc::clone(network), Arc::clone(&self.deployer), self.clock);
+        let steps = async {
+            try_join(own_steps, sent_steps.serve(inbox, &closed)).await?;
+            network.steps_done.cancel();
+            Ok(())
+        };
+        let load = async {
+            let Some(step) = self.plan.whole_run_load() else {
+                return Ok(());
+            };
+            Box::pin(network.run_step(step)).await
+        };
+        let deadline = async {
+            wait_for_finish().await;
+            tokio::time::sleep(self.plan.timeouts.run.duration()).await;
+        };
+        tokio::select! {
+            biased;
+            ended = try_join(steps, load) => ended.map(drop),
+            () = deadline => Err(self.record_run_timeout(network)),
+        }
+    }
+
+    fn record_run_timeout(&self, network: &Network) -> Abort {
+        // The network that runs the current step reports the timeout.
+        if let Some(Stage::Step(step)) = self.coordinator.stage()
+            && let Some(remote) = self.plan.steps[step].remote()
+        {
+            return Abort::Stopped(remote.network.clone());
+        }
+        let expected = format!("the last step ends within timeouts.run = {}", self.plan.timeouts.run);
+        let failure = StepFailure::unmet(
+            FindingCode::RunTimeout,
+            expected,
+            "the steps are still running; raise timeouts.run or shorten the steps",
+        );
+        network.record_step(network.current_step.load(Ordering::Relaxed), failure.into());
+        Abort::Recorded
+    }
+
     /// Prepares and starts the network, and waits until it is ready.
     async fn start(&self) -> Result<Arc<Network>, InfraError> {
         let (engine, deployer, limit) = (&self.engine, &*self.deployer, self.plan.timeouts.start);
@@ -283,8 +311,7 @@ impl RunDriver {
 
         engine.record(Record::Phase(Phase::Starting));
         let begun = self.clock.now();
-        // A session is observed only until it is ready; nothing would fetch later records.
-        let in_cluster = observer(&self.plan, self.chain, &prepared.rendered).filter(|_| !self.detach);
+        let in_cluster = observer(&self.plan, self.chain, &prepared.rendered);
         let dialer = in_cluster
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
@@ -295,6 +322,7 @@ impl RunDriver {
         })??;
         let network = self.connect(ops, prepared, dialer)?;
         self.coordinator.publish(&network);
+        self.control.set_inspector(Some(Inspector(Arc::clone(&network))));
         let mut first_tx = network.start_block_txs();
         // These come first, because the chain may be waiting for one of them.
         Box::pin(network.start_services(ServiceStart::WithNodes)).await?;
@@ -321,7 +349,7 @@ impl RunDriver {
             .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())
             .await;
         Box::pin(network.faults.check_peer_ports()).await?;
-        Box::pin(network.faults.calibrate_clocks()).await?;
+        Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
         self.coordinator.synchronize(Stage::Ready).await;
         Box::pin(network.start_services(ServiceStart::Auto)).await?;
@@ -336,18 +364,17 @@ impl RunDriver {
     /// nodes, and renewing the faults' leases. `dialer` connects to the in-cluster observer, if there is one.
     fn connect(&self, ops: NodeOps, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
         let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
-        let faults = FaultSet::initial(plan);
         let mut network = Network::new(
             Arc::clone(plan),
             self.chain,
             engine.clone(),
             ops,
             prepared,
-            faults,
+            self.clock,
             over.clone(),
         )?;
         network.coordinator = self.coordinator.clone();
-        network.logs = Some(Logs::start(&network, self.clock));
+        network.host_env.clone_from(&self.control.options.host_env);
         if let Some(dialer) = dialer {
             stream::follow(dialer, self.clock, engine.observer_events.clone(), over.clone());
         } else {
@@ -360,7 +387,7 @@ impl RunDriver {
 
     /// Reverts the faults and removes the network. If the run `is_complete`, first shuts the nodes down in order.
     /// Returns descriptions of the resources that could not be removed.
-    async fn tear_down(&self, is_complete: bool) -> Vec<String> {
+    async fn tear_down(&self, mut is_complete: bool) -> Vec<String> {
         let Cancel { stop, kill, .. } = &self.cancel;
         self.engine.record(Record::Phase(Phase::TearingDown));
         // The in-cluster observer is removed with the nodes, so fetch its records first.
@@ -372,11 +399,26 @@ impl RunDriver {
             () = self.engine.call(|_| ()) => {}
             () = cancelled => self.engine.release_observer(),
         }
+        // The judge is gone after a hold.
+        let mut final_verdict = None;
+        let should_hold = self.should_hold().await;
+        if should_hold {
+            self.coordinator.hold();
+        }
         // The services of another network may use this one for as long as that network is judged.
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
             .await;
         self.over.cancel();
         if let Some(network) = self.network.get() {
+            if should_hold || self.coordinator.is_any_held() {
+                if is_complete {
+                    kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
+                }
+                final_verdict = Some(self.engine.verdict().await);
+                self.hold(network).await;
+                is_complete = false;
+            }
+            self.control.set_inspector(None);
             // A stopped node would start again if its lease expired during the shutdown.
             let renewals = renew_leases(Arc::clone(&network.ops.nodes), self.engine.clone());
             let _renewals = is_complete.then(|| AbortOnDropHandle::new(tokio::spawn(renewals)));
@@ -386,17 +428,48 @@ impl RunDriver {
                 kill.run_until_cancelled(Box::pin(network.shut_down())).await;
                 kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
             }
-            network.logs.iter().for_each(Logs::stop);
+            network.logs.stop();
         }
         let keep_homes = match self.keep {
             Keep::Never => false,
             Keep::Always => true,
-            Keep::OnFailure => !matches!(self.engine.verdict().await, Verdict::Passed | Verdict::Interrupted),
+            Keep::OnFailure => {
+                let verdict = match final_verdict {
+                    Some(verdict) => verdict,
+                    None => self.engine.verdict().await,
+                };
+                !matches!(verdict, Verdict::Passed | Verdict::Interrupted)
+            }
         };
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,
         }
+    }
+
+    /// Returns whether the run has failed, and the caller wants to inspect its network.
+    async fn should_hold(&self) -> bool {
+        let Control { options, finished, .. } = &self.control;
+        // The caller of an open-ended run waits for a ready network, and would not know that it must remove this one.
+        let has_started = match options.is_open_ended {
+            true => self.was_ready.load(Ordering::Relaxed),
+            false => self.network.get().is_some(),
+        };
+        let is_wanted = options.holds_on_failure && !finished.is_cancelled() && !self.cancel.stop.is_cancelled();
+        is_wanted && has_started && self.engine.verdict().await <= Verdict::Infrastructure
+    }
+
+    /// Ends the records, which makes the verdict final, and keeps the faults in place until the caller ends the run.
+    async fn hold(&self, network: &Network) {
+        network.logs.stop();
+        self.engine.record(Record::Held);
+        self.engine.record(Record::End);
+        let renewals = renew_leases(Arc::clone(&network.ops.nodes), self.engine.clone());
+        let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));
+        self.cancel
+            .stop
+            .run_until_cancelled(self.control.finished.cancelled())
+            .await;
     }
 
     async fn destroy(&self, grace: Ms, keep_homes: bool) -> Vec<String> {

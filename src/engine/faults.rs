@@ -21,6 +21,7 @@ mod routes;
 mod state;
 mod twins;
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
@@ -37,8 +38,8 @@ use trialnet_model::{NodeName, Plan};
 
 use self::recheck::Changes;
 pub(crate) use self::revert::RELEASE_TIMEOUT;
+pub use self::state::FaultSnapshot;
 use self::state::{ActiveFault, State};
-pub use self::state::{FaultSet, StoredFault};
 use crate::dispatcher::{EngineHandle, bug};
 use crate::probe::{ProbeFailure, Prober};
 
@@ -64,6 +65,7 @@ pub(crate) type Outcome<T = ()> = BoxFuture<'static, Result<T, FaultError>>;
 
 /// Injects, verifies and reverts faults, and owns the set of active faults.
 pub(crate) struct FaultController {
+    /// The plan at the start of the run; see [`State::plan`] for all steps.
     plan: Arc<Plan>,
     engine: EngineHandle,
     pub(crate) prober: Prober,
@@ -79,18 +81,15 @@ pub(crate) struct FaultController {
 }
 
 impl FaultController {
-    /// Creates a controller for which `faults` are already active. Its tasks run until `stop` is cancelled.
+    /// Creates a controller without faults. Its tasks run until `stop` is cancelled.
     pub(crate) fn new(
         plan: Arc<Plan>,
         engine: EngineHandle,
         prober: Prober,
         key_files: Vec<String>,
-        faults: FaultSet,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        let state = State::new(Arc::clone(&plan), faults);
-        // In a session, the packet rules of earlier commands are already in force.
-        prober.rules.begin_update(state.desired().link_state().packets);
+        let state = State::new(Arc::clone(&plan));
         Arc::new(Self {
             state: Mutex::new(state),
             key_files,
@@ -103,9 +102,24 @@ impl FaultController {
         })
     }
 
-    /// Returns the active faults.
-    pub(crate) fn fault_set(&self) -> FaultSet {
-        lock(&self.state).to_fault_set()
+    /// Returns the active faults, in injection order.
+    pub(crate) fn list_active(&self) -> Vec<FaultSnapshot> {
+        lock(&self.state).active.iter().map(ActiveFault::to_snapshot).collect()
+    }
+
+    /// Returns the nodes and services that have been started at least once.
+    pub(crate) fn started_nodes(&self) -> BTreeSet<NodeName> {
+        lock(&self.state).present.clone()
+    }
+
+    /// Returns the plan, including the steps that were sent during the run.
+    pub(crate) fn current_plan(&self) -> Arc<Plan> {
+        Arc::clone(&lock(&self.state).plan)
+    }
+
+    /// Replaces the plan by one with more steps.
+    pub(crate) fn set_plan(&self, plan: Arc<Plan>) {
+        lock(&self.state).plan = plan;
     }
 
     /// Sets whether `nodes` are part of the network, after a controller has added or removed their pods.

@@ -8,16 +8,17 @@ mod access;
 pub mod backend;
 mod blocks;
 mod closing;
+mod control;
 mod coordinator;
 mod dispatcher;
 mod driver;
 mod faults;
+mod inspect;
 mod logs;
 mod network;
 mod objects;
 mod prepare;
 mod probe;
-mod session;
 mod signers;
 mod steps;
 
@@ -32,13 +33,13 @@ use trialnet_model::verdict::Report;
 use trialnet_model::{FORMAT, Ms, Plan};
 
 use crate::backend::Deployer;
+pub use crate::control::{AcceptedStep, Control, ControlOptions};
 use crate::coordinator::Coordinator;
 use crate::dispatcher::Dispatcher;
 use crate::driver::RunDriver;
-pub use crate::faults::{FaultSet, StoredFault, all_links};
-pub use crate::prepare::{RenderInputs, node_requests, observer, render_upgrades};
-pub use crate::session::SessionClient;
-pub use crate::steps::manual_heal::{HealError, HealRequests, Healer, heal_channel};
+pub use crate::faults::{FaultSnapshot, all_links};
+pub use crate::inspect::{Inspector, NodeSnapshot};
+pub use crate::prepare::{node_requests, observer, render_upgrades};
 
 /// The inputs of a run.
 pub struct Setup<'a> {
@@ -56,8 +57,8 @@ pub struct Setup<'a> {
     pub chain: &'static dyn Chain,
     /// The handle with which the caller ends the run early.
     pub cancel: Cancel,
-    /// The channel on which the run receives a user's requests to heal faults.
-    pub heal_requests: HealRequests,
+    /// The handle with which the caller inspects the network and sends it steps.
+    pub control: Control,
     /// The callback that receives the run's records, its findings and its final report, in order.
     pub sink: &'a mut (dyn FnMut(Event) + Send),
     /// When to keep the nodes' home directories after the run.
@@ -65,7 +66,7 @@ pub struct Setup<'a> {
 }
 
 /// When to keep the nodes' home directories after the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Keep {
     /// Always remove the nodes' home directories.
     #[default]
@@ -119,28 +120,25 @@ pub struct Finished {
 
 /// Runs a plan from deployment to teardown.
 pub async fn run(setup: Setup<'_>) -> Finished {
-    Box::pin(execute(setup, false, Coordinator::default())).await.0
+    Box::pin(execute(setup, Coordinator::default())).await
 }
 
 /// Runs the networks of one scenario together, given one setup for each of [`Plan::each_network`]. Returns their
 /// results in the same order.
 pub async fn run_networks(setups: Vec<Setup<'_>>) -> Vec<Finished> {
-    let (all, mut runs) = (Coordinator::default(), Vec::new());
+    let all = Coordinator::default();
+    let mut runs = Vec::new();
     for setup in setups {
-        let coordinator = all.add(&setup.plan);
-        runs.push(Box::pin(execute(setup, false, coordinator)));
+        let coordinator = match setup.plan.network_name() {
+            Some(_) => all.add(&setup.plan, setup.control.options.is_open_ended),
+            None => Coordinator::default(),
+        };
+        runs.push(Box::pin(execute(setup, coordinator)));
     }
-    let results = futures::future::join_all(runs).await;
-    results.into_iter().map(|(finished, _)| finished).collect()
+    futures::future::join_all(runs).await
 }
 
-/// Starts a plan's network and leaves it running, without executing the steps. A network that does not become ready is
-/// torn down, and the [`RenderInputs`] are `None`.
-pub async fn up(setup: Setup<'_>) -> (Finished, Option<RenderInputs>) {
-    Box::pin(execute(setup, true, Coordinator::default())).await
-}
-
-async fn execute(setup: Setup<'_>, detach: bool, coordinator: Coordinator) -> (Finished, Option<RenderInputs>) {
+async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
     let (plan, clock, abort) = (setup.plan, Clock::start(), CancellationToken::new());
     let (engine, inbox) = dispatcher::channel(setup.records, setup.events);
     let mut dispatcher = Dispatcher::new(&plan, clock, setup.sink, abort.clone());
@@ -163,12 +161,13 @@ async fn execute(setup: Setup<'_>, detach: bool, coordinator: Coordinator) -> (F
         abort,
         over: CancellationToken::new(),
         keep: setup.keep,
-        detach,
+        control: setup.control,
+        was_ready: false.into(),
         coordinator,
         network: std::sync::OnceLock::new(),
     };
-    let driver = tokio::spawn(Arc::new(driver).run(setup.heal_requests));
+    let driver = tokio::spawn(Arc::new(driver).run());
     let report = dispatcher.run(inbox).await;
-    let (leftovers, inputs) = driver.await.unwrap_or_default();
-    (Finished { report, leftovers }, inputs)
+    let leftovers = driver.await.unwrap_or_default();
+    Finished { report, leftovers }
 }

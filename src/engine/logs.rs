@@ -3,46 +3,88 @@
 //! The absence of a line is evidence only if the log was read completely. The judge therefore waits for a
 //! [`Record::LogsRead`] before it fails an `expect.log` with `within`, or passes one with `never`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
+use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Window};
+use trialnet_model::spec::NodeSpec;
+use trialnet_model::sync::lock;
+use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Step, Window};
 
-use crate::backend::NodeOps;
+use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;
-use crate::network::Network;
 
 /// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 
 /// Searches the nodes' logs for expected lines and fatal errors during a run.
 pub(super) struct Logs {
-    reader: Reader,
+    search: Mutex<Search>,
     /// Ends the search, which outlasts the other background tasks because it covers the shutdown of the nodes.
     stop: CancellationToken,
-    ops: NodeOps,
+    backend: Arc<dyn Nodes>,
     engine: EngineHandle,
-    /// The nodes whose logs are searched for the text of an `expect.log` step or for the chain's fatal error messages.
-    nodes: BTreeSet<NodeName>,
-    /// Whether the plan has an `expect.log` step.
-    expected: bool,
+    clock: Clock,
 }
 
-/// Returns the patterns that the plan's `expect.log` steps search for in a node's log.
-fn expected_patterns<'a>(plan: &'a Plan, node: &'a NodeName) -> impl Iterator<Item = &'a LogPattern> {
-    plan.steps.iter().filter_map(move |step| match &step.action {
+/// The files and the patterns of the search. Each step can add to them.
+#[derive(Clone, Default)]
+struct Search {
+    /// Every log file, with the patterns of all readers.
+    sources: Vec<Source>,
+    /// One reader for the scenario's steps, and one for each sent step that has a new pattern.
+    readers: Vec<Reader>,
+    /// The nodes whose logs must be searched completely.
+    nodes: BTreeSet<NodeName>,
+    /// Whether the plan has an `expect.log` step.
+    has_expectation: bool,
+    /// The length of each file, in bytes, when the last step other than an expectation began.
+    lengths_at_last_action: BTreeMap<PathBuf, u64>,
+}
+
+impl Search {
+    /// Extends the search for a step. Returns the files that have gained a pattern, with only that pattern.
+    fn add_step(&mut self, step: &Step) -> Vec<Source> {
+        let mut added = Vec::new();
+        for source in &mut self.sources {
+            // A liveness finding quotes a fatal error if one was found. Only an upgrade needs the search to be complete.
+            if matches!(step.action, Action::Upgrade(_)) && !source.patterns.is_empty() {
+                self.nodes.insert(source.node.clone());
+            }
+            let Some(pattern) = expected_pattern(step, &source.node) else {
+                continue;
+            };
+            self.has_expectation = true;
+            self.nodes.insert(source.node.clone());
+            if !source.patterns.contains(pattern) {
+                source.patterns.push(pattern.clone());
+                added.push(Source {
+                    patterns: vec![pattern.clone()],
+                    ..source.clone()
+                });
+            }
+        }
+        added
+    }
+}
+
+/// Returns the pattern that an `expect.log` step searches for in a node's log.
+fn expected_pattern<'a>(step: &'a Step, node: &NodeName) -> Option<&'a LogPattern> {
+    match &step.action {
         Action::Expect(Expect {
             condition: Condition::Log(pattern),
             nodes,
             ..
         }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(pattern),
         _ => None,
-    })
+    }
 }
 
 impl Drop for Logs {
@@ -52,44 +94,72 @@ impl Drop for Logs {
 }
 
 impl Logs {
-    /// Starts searching the nodes' logs, until [`Self::stop`].
-    pub(super) fn start(network: &Network, clock: Clock) -> Self {
-        let (plan, ops, engine) = (&network.plan, &network.ops, &network.engine);
-        // A liveness finding quotes a fatal error if one was found. Only an upgrade needs the search to be complete.
-        let has_upgrade = plan.upgrades().next().is_some();
+    /// Starts searching the logs of the nodes and services in `specs`, until [`Self::stop`].
+    pub(super) fn start(
+        plan: &Plan,
+        chain: &dyn Chain,
+        specs: &[NodeSpec],
+        backend: Arc<dyn Nodes>,
+        engine: EngineHandle,
+        clock: Clock,
+    ) -> Self {
         let defined = plan
             .network
             .definition
             .iter()
             .flat_map(|chain| &chain.fatal_log_patterns);
-        let builtin = network.chain.info().fatal_log_patterns.iter().copied();
+        let builtin = chain.info().fatal_log_patterns.iter().copied();
         let fatal = builtin.chain(defined.map(String::as_str));
-        let (mut sources, mut nodes) = (Vec::new(), BTreeSet::new());
-        for spec in &network.prepared.rendered.nodes {
-            let mut patterns: BTreeSet<LogPattern> = expected_patterns(plan, &spec.name).cloned().collect();
-            let has_expectation = !patterns.is_empty();
-            patterns.extend(fatal.clone().map(|text| LogPattern::Contains((*text).into())));
-            if has_expectation || (has_upgrade && !patterns.is_empty()) {
-                nodes.insert(spec.name.clone());
-            }
-
-            sources.extend(spec.components.iter().map(|component| Source {
+        let fatal: BTreeSet<LogPattern> = fatal.map(|text| LogPattern::Contains(text.into())).collect();
+        let mut search = Search::default();
+        for spec in specs {
+            search.sources.extend(spec.components.iter().map(|component| Source {
                 node: spec.name.clone(),
                 component: component.name.clone(),
-                path: ops.nodes.log(&spec.name, &component.name),
-                patterns: patterns.iter().cloned().collect(),
+                path: backend.log(&spec.name, &component.name),
+                patterns: fatal.iter().cloned().collect(),
             }));
         }
-        let expected = nodes.iter().any(|node| expected_patterns(plan, node).next().is_some());
-        let stop = CancellationToken::new();
-        Self {
-            reader: Reader::spawn(sources, clock, engine.records.clone(), &stop),
-            stop,
-            ops: ops.clone(),
-            engine: engine.clone(),
-            nodes,
-            expected,
+        for step in &plan.steps {
+            search.add_step(step);
         }
+        let stop = CancellationToken::new();
+        search.readers = vec![Reader::spawn(
+            search.sources.clone(),
+            clock,
+            engine.records.clone(),
+            &stop,
+        )];
+        Self {
+            search: Mutex::new(search),
+            stop,
+            backend,
+            engine,
+            clock,
+        }
+    }
+
+    /// Notes that a step other than an expectation begins. Only later lines can meet the next `expect.log`.
+    pub(super) fn mark_action(&self) {
+        let mut search = lock(&self.search);
+        let measure = |source: &Source| Some((source.path.clone(), std::fs::metadata(&source.path).ok()?.len()));
+        search.lengths_at_last_action = search.sources.iter().filter_map(measure).collect();
+    }
+
+    /// Extends the search for a step that was sent during the run, and searches the existing lines for its pattern.
+    pub(super) async fn add_step(&self, step: &Step) {
+        let reader = {
+            let mut search = lock(&self.search);
+            let sources = search.add_step(step);
+            if sources.is_empty() {
+                return;
+            }
+            let records = self.engine.records.clone();
+            let reader = Reader::spawn_late(sources, &search.lengths_at_last_action, self.clock, records, &self.stop);
+            search.readers.push(reader.clone());
+            reader
+        };
+        reader.catch_up().await;
     }
 
     pub(super) fn stop(&self) {
@@ -98,7 +168,7 @@ impl Logs {
 
     /// Whether the result of the run depends on the log of this node or service.
     pub(super) fn is_searched(&self, name: &str) -> bool {
-        self.nodes.contains(name)
+        lock(&self.search).nodes.contains(name)
     }
 
     /// If `expect` is an `expect.log` with `within`, waits for its deadline and then searches all remaining log lines.
@@ -114,20 +184,24 @@ impl Logs {
     /// Searches all log lines that the nodes have written so far, and records whether any could not be read. `step` is
     /// the index of the `expect.log` step that waits for this, or `None` at the end of the run.
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
+        let search = lock(&self.search).clone();
         let reading = async {
-            let synced = join_all(self.nodes.iter().map(|node| self.ops.nodes.sync_logs(node))).await;
-            let mut gaps = match step {
-                Some(_) => self.reader.catch_up().await?,
-                None => self.reader.read_to_end().await?,
-            };
-            let failed = self.nodes.iter().zip(synced);
+            let synced = join_all(search.nodes.iter().map(|node| self.backend.sync_logs(node))).await;
+            let mut gaps = Gaps::new();
+            for reader in &search.readers {
+                gaps.extend(match step {
+                    Some(_) => reader.catch_up().await?,
+                    None => reader.read_to_end().await?,
+                });
+            }
+            let failed = search.nodes.iter().zip(synced);
             gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?.to_string()))));
             Some(gaps)
         };
         let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
         let late = |node: &NodeName| (node.clone(), format!("reading the log timed out after {timeout}"));
-        let gaps: Gaps = gaps.unwrap_or_else(|| self.nodes.iter().map(late).collect());
-        if self.expected {
+        let gaps: Gaps = gaps.unwrap_or_else(|| search.nodes.iter().map(late).collect());
+        if search.has_expectation {
             self.engine.record(Record::LogsRead { step, gaps });
         }
     }

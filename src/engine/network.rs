@@ -6,18 +6,19 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
+use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::Target;
 use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
 use trialnet_chain::template::{NetworkVariables, Variables};
 use trialnet_chain::{Chain, ExternalKeys, RPC};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_model::{Ms, NodeName, Plan, Start};
 
 use crate::access;
 use crate::backend::NodeOps;
 use crate::coordinator::Coordinator;
 use crate::dispatcher::EngineHandle;
-use crate::faults::{FaultController, FaultSet};
+use crate::faults::FaultController;
 use crate::logs::Logs;
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
@@ -26,6 +27,8 @@ use crate::steps::{LoadTracker, Revisions, Series};
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
 
+/// A started network. Clones share all state except the plan, which is longer for each sent step.
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) plan: Arc<Plan>,
     pub(crate) chain: &'static dyn Chain,
@@ -33,41 +36,42 @@ pub(crate) struct Network {
     /// The connection to the other networks of the scenario.
     pub(crate) coordinator: Coordinator,
     pub(crate) ops: NodeOps,
-    pub(crate) prepared: Prepared,
+    pub(crate) prepared: Arc<Prepared>,
     /// The RPC endpoint of each node, for the observer to poll.
     pub(crate) targets: Vec<Target>,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
-    /// The task that searches the nodes' logs; `None` in an interactive session, which has no judge.
-    pub(crate) logs: Option<Logs>,
+    pub(crate) logs: Arc<Logs>,
+    /// Additional environment variables for the commands that run on the host.
+    pub(crate) host_env: BTreeMap<String, String>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
     /// Cancelled when the chaos schedule and the steps have finished. It ends a load that lasts for the whole run.
     pub(crate) steps_done: CancellationToken,
     /// The index of the current step.
-    pub(crate) current_step: AtomicUsize,
+    pub(crate) current_step: Arc<AtomicUsize>,
     /// The consensus keys that are not derived from the run's seed: those that setup jobs created or a step swapped.
-    pub(crate) keys: Mutex<ExternalKeys>,
+    pub(crate) keys: Arc<Mutex<ExternalKeys>>,
     /// The commit-polling state of each transaction load that has started.
-    pub(crate) loads: Mutex<Vec<LoadTracker>>,
+    pub(crate) loads: Arc<Mutex<Vec<LoadTracker>>>,
     /// The repeated faults, by the ID of the first occurrence.
-    pub(crate) series: Mutex<BTreeMap<String, Series>>,
+    pub(crate) series: Arc<Mutex<BTreeMap<String, Series>>>,
     /// The output of each `run` step that has an ID, by that ID: the template variable `steps`.
-    pub(crate) step_outputs: Mutex<BTreeMap<String, serde_json::Value>>,
-    pub(crate) revisions: Mutex<Revisions>,
+    pub(crate) step_outputs: Arc<Mutex<BTreeMap<String, serde_json::Value>>>,
+    pub(crate) revisions: Arc<Mutex<Revisions>>,
     /// The voting power that a `tx` step has requested for each node, until the validator set is seen to contain it.
-    pub(crate) pending_powers: Mutex<BTreeMap<NodeName, u64>>,
+    pub(crate) pending_powers: Arc<Mutex<BTreeMap<NodeName, u64>>>,
 }
 
 impl Network {
-    /// Creates the network's RPC clients and its fault controller. `faults` holds the faults that are already active.
+    /// Creates the network's RPC clients and its fault controller, and starts searching its logs.
     pub(crate) fn new(
         plan: Arc<Plan>,
         chain: &'static dyn Chain,
         engine: EngineHandle,
         ops: NodeOps,
         prepared: Prepared,
-        faults: FaultSet,
+        clock: Clock,
         over: CancellationToken,
     ) -> Result<Self, InfraError> {
         let http = Client::new().context(InfraCode::Rpc, "cannot create an HTTP client")?;
@@ -106,34 +110,50 @@ impl Network {
             clock_baselines: Mutex::default(),
         };
         let key_files = chain.definition(&plan.network).key_files;
+        let logs = Logs::start(
+            &plan,
+            chain,
+            &prepared.rendered.nodes,
+            Arc::clone(&ops.nodes),
+            engine.clone(),
+            clock,
+        );
         Ok(Self {
-            faults: FaultController::new(
-                Arc::clone(&plan),
-                engine.clone(),
-                prober,
-                key_files,
-                faults,
-                over.clone(),
-            ),
-            keys: Mutex::new(prepared.rendered.keys.clone()),
-            step_outputs: Mutex::default(),
-            revisions: Mutex::default(),
+            faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, key_files, over.clone()),
+            keys: Arc::new(Mutex::new(prepared.rendered.keys.clone())),
+            step_outputs: Arc::default(),
+            revisions: Arc::default(),
             plan,
             chain,
             engine,
             ops,
-            prepared,
+            prepared: Arc::new(prepared),
             targets,
             rpc,
-            logs: None,
+            logs: Arc::new(logs),
+            host_env: BTreeMap::new(),
             coordinator: Coordinator::default(),
             over,
             steps_done: CancellationToken::new(),
-            current_step: AtomicUsize::new(0),
-            loads: Mutex::default(),
-            series: Mutex::default(),
-            pending_powers: Mutex::default(),
+            current_step: Arc::default(),
+            loads: Arc::default(),
+            series: Arc::default(),
+            pending_powers: Arc::default(),
         })
+    }
+
+    /// Returns this network with a plan that has more steps.
+    pub(crate) fn with_plan(&self, plan: Plan) -> Self {
+        Self {
+            plan: Arc::new(plan),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the first node that starts with the network.
+    pub(crate) fn first_node(&self) -> &str {
+        let first = self.plan.network.nodes.iter().find(|node| node.start == Start::Auto);
+        first.map_or("", |node| &node.name)
     }
 
     /// Returns the RPC clients of all nodes except twins, whose data and presence change with the faults.

@@ -1,11 +1,14 @@
 //! Prepares the groups that the user's own Kubernetes objects deploy.
 
+use std::sync::Mutex;
+
 use trialnet_chain::template::{NetworkVariables, RenderedGroup, Variables};
 use trialnet_chain::{Chain, JobOutputs};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::objects::{Change, GroupState};
 use trialnet_model::spec::Addresses;
-use trialnet_model::{Action, Plan};
+use trialnet_model::sync::lock;
+use trialnet_model::{Action, Plan, Step};
 
 use crate::backend::Deployer;
 
@@ -14,7 +17,7 @@ use crate::backend::Deployer;
 pub(crate) struct ObjectVariables {
     namespace: String,
     /// The deployed groups in each state that the plan gives them.
-    groups: Vec<(GroupState, RenderedGroup)>,
+    groups: Mutex<Vec<(GroupState, RenderedGroup)>>,
 }
 
 impl ObjectVariables {
@@ -27,28 +30,16 @@ impl ObjectVariables {
         addresses: &Addresses,
         outputs: &JobOutputs,
     ) -> Result<Self, InfraError> {
-        let mut this = Self {
+        let this = Self {
             namespace: deployer.namespace().to_owned(),
-            groups: Vec::new(),
+            groups: Mutex::default(),
         };
         let deployed = &plan.kubernetes.deployed;
         let shared = NetworkVariables::new(plan, addresses, outputs).shared;
-        if deployed.is_empty() {
-            return this.check_steps(plan, deployer, &shared).await.map(|()| this);
-        }
         let mut states: Vec<GroupState> = deployed.iter().map(|group| plan.initial_state(group)).collect();
         states.extend(plan.steps.iter().filter_map(|step| step.change.as_ref()?.group.clone()));
-        let mut specs = Vec::new();
-        for state in states {
-            let failure = format!("cannot generate the files of the group {}", state.name);
-            let group = RenderedGroup::new(chain, plan, addresses, outputs, &state);
-            let group = group.context(InfraCode::Render, failure)?;
-            specs.extend(group.specs.first().cloned());
-            this.groups.push((state, group));
-        }
-        for ((_, group), images) in this.groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
-            group.images = images;
-        }
+        this.add_states(states, plan, chain, deployer, addresses, outputs)
+            .await?;
         for group in deployed {
             let variables = this.add_variables(shared.clone(), Some(&plan.initial_state(group)));
             for change in &group.changes {
@@ -58,12 +49,47 @@ impl ObjectVariables {
                 deployer.add_objects(&change).await?;
             }
         }
-        this.check_steps(plan, deployer, &shared).await.map(|()| this)
+        this.check_steps(&plan.steps, deployer, &shared).await?;
+        Ok(this)
+    }
+
+    /// Generates the files of deployed groups in these `states`, and has the backend build their images.
+    pub(crate) async fn add_states(
+        &self,
+        states: Vec<GroupState>,
+        plan: &Plan,
+        chain: &dyn Chain,
+        deployer: &dyn Deployer,
+        addresses: &Addresses,
+        outputs: &JobOutputs,
+    ) -> Result<(), InfraError> {
+        if states.is_empty() {
+            return Ok(());
+        }
+        let mut groups = Vec::new();
+        let mut specs = Vec::new();
+        for state in states {
+            let failure = format!("cannot generate the files of the group {}", state.name);
+            let group = RenderedGroup::new(chain, plan, addresses, outputs, &state);
+            let group = group.context(InfraCode::Render, failure)?;
+            specs.extend(group.specs.first().cloned());
+            groups.push((state, group));
+        }
+        for ((_, group), images) in groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
+            group.images = images;
+        }
+        lock(&self.groups).extend(groups);
+        Ok(())
     }
 
     /// Checks the kinds of the objects that the steps name, so that a missing CRD is reported before the start.
-    async fn check_steps(&self, plan: &Plan, deployer: &dyn Deployer, shared: &Variables) -> Result<(), InfraError> {
-        for step in &plan.steps {
+    pub(crate) async fn check_steps(
+        &self,
+        steps: &[Step],
+        deployer: &dyn Deployer,
+        shared: &Variables,
+    ) -> Result<(), InfraError> {
+        for step in steps {
             let (change, state) = match (&step.action, &step.change) {
                 (Action::Resource(check), _) => {
                     let (object, fields) = (check.object.clone(), serde_json::Value::Null);
@@ -87,7 +113,7 @@ impl ObjectVariables {
     /// Returns `variables` with `namespace` and, if there is a group in `state`, with `group` and `version`.
     pub(crate) fn add_variables(&self, variables: Variables, state: Option<&GroupState>) -> Variables {
         let variables = variables.with("namespace", &self.namespace.as_str().into());
-        match self.groups.iter().find(|(known, _)| Some(known) == state) {
+        match lock(&self.groups).iter().find(|(known, _)| Some(known) == state) {
             Some((_, group)) => group.add_variables(variables),
             None => variables,
         }

@@ -1,25 +1,24 @@
 //! Prepares a network before any node starts: reserves addresses, runs setup jobs, and generates the nodes' specs.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 use futures::future::try_join_all;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::service::service_layout;
+use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{
     Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_network, validator_key,
 };
 use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::link::LinkId;
 use trialnet_model::overrides::ProcessSettings;
 use trialnet_model::record::Query;
-use trialnet_model::spec::{Addresses, Component, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Program};
+use trialnet_model::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
+use trialnet_model::sync::lock;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
-use trialnet_model::{Action, Attach, Condition, Ms, NodeName, ObserveFrom, Plan, SyncMode, effects};
+use trialnet_model::{Action, Attach, Condition, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode, effects};
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
@@ -39,37 +38,60 @@ pub(crate) struct Prepared {
     pub(crate) rendered: Rendered,
     /// The inputs from which the nodes' files were generated; `None` if the run attaches to existing pods.
     pub(crate) inputs: Option<RenderInputs>,
-    pub(crate) upgrade_specs: UpgradeSpecs,
+    pub(crate) upgrade_specs: Mutex<Arc<UpgradeSpecs>>,
     pub(crate) objects: ObjectVariables,
 }
 
+impl Prepared {
+    /// Generates the specs and objects for `step`, which was sent during the run and is the last step of `plan`, and
+    /// has the backend check their binaries or load their images.
+    pub(crate) async fn add_step(
+        &self,
+        plan: &Plan,
+        step: &Step,
+        chain: &dyn Chain,
+        deployer: &dyn Deployer,
+    ) -> Result<(), InfraError> {
+        let Some(RenderInputs { addresses, outputs, .. }) = &self.inputs else {
+            return Ok(());
+        };
+        if let Action::Upgrade(upgrade) = &step.action {
+            let render = |plan: &Plan| render_network(chain, plan, addresses, outputs);
+            let specs = run_blocking(|| render_upgrades(plan, &self.rendered, chain.info().halt_key, render));
+            let specs = specs.context(InfraCode::Render, RENDER_FAILED)?;
+            let own = specs.iter().filter(|((_, id), _)| *id == upgrade.id || id == INITIAL);
+            let own: Vec<NodeSpec> = own.map(|(_, spec)| spec.clone()).collect();
+            deployer.prepare_replacements(&own).await?;
+            *lock(&self.upgrade_specs) = Arc::new(specs);
+        }
+        if step.change.is_some() || matches!(step.action, Action::Resource(_)) {
+            let states = step.change.as_ref().and_then(|change| change.group.clone());
+            self.objects
+                .add_states(Vec::from_iter(states), plan, chain, deployer, addresses, outputs)
+                .await?;
+            let shared = NetworkVariables::new(plan, addresses, outputs).shared;
+            self.objects
+                .check_steps(std::slice::from_ref(step), deployer, &shared)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
 /// The inputs that, together with the plan, reproduce a network's files byte for byte.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RenderInputs {
-    nodes: BTreeMap<NodeName, NodeAddresses>,
-    links: Vec<(LinkId, SocketAddr)>,
-    #[serde(default)]
-    time: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    scratch: Option<PathBuf>,
+#[derive(Clone, Debug)]
+pub(crate) struct RenderInputs {
+    addresses: Addresses,
     /// The output of each of the chain's setup jobs, by job name.
     pub(crate) outputs: BTreeMap<String, JobOutput>,
     /// The configuration keys that the chain detected from `outputs`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     detected: BTreeMap<String, serde_json::Value>,
 }
 
 impl RenderInputs {
     /// Returns the reserved addresses.
-    #[must_use]
-    pub fn addresses(&self) -> Addresses {
-        Addresses {
-            nodes: self.nodes.clone(),
-            links: self.links.iter().cloned().collect(),
-            time: self.time,
-            // A session in a cluster has no files on the host.
-            scratch: self.scratch.clone().filter(|directory| directory.is_dir()),
-        }
+    pub(crate) fn addresses(&self) -> Addresses {
+        self.addresses.clone()
     }
 
     /// Returns `plan` with the configuration keys that the chain detected.
@@ -83,7 +105,7 @@ impl RenderInputs {
     ///
     /// # Errors
     /// Rendering fails, for example because another version of trialnet created the plan.
-    pub fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
+    pub(crate) fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
         let plan = self.complete_plan(plan);
         render_network(chain, &plan, &self.addresses(), &self.outputs).context(InfraCode::Render, RENDER_FAILED)
     }
@@ -98,10 +120,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
     let inputs = RenderInputs {
-        time: addresses.time,
-        scratch: addresses.scratch.clone(),
-        nodes: addresses.nodes.clone(),
-        links: addresses.links.clone().into_iter().collect(),
+        addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
         outputs,
     };
@@ -121,7 +140,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         objects,
         rendered,
         inputs: Some(inputs),
-        upgrade_specs,
+        upgrade_specs: Mutex::new(Arc::new(upgrade_specs)),
     })
 }
 
@@ -340,7 +359,7 @@ pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<obs
 }
 
 /// Returns the observer's query whose result a step tests, if that is recorded only on request.
-const fn tested_query(step: &trialnet_model::Step) -> Option<Query> {
+pub(crate) const fn tested_query(step: &Step) -> Option<Query> {
     let Action::Expect(expect) = &step.action else {
         return None;
     };

@@ -5,13 +5,13 @@ mod corrupt;
 mod governance;
 mod leader;
 mod load;
-pub(crate) mod manual_heal;
 mod membership;
 mod networks;
 mod objects;
 mod readings;
 mod repeat;
 mod run;
+mod sent;
 mod services;
 mod snapshots;
 mod state_sync;
@@ -37,6 +37,7 @@ use trialnet_model::{
 
 pub(crate) use self::load::LoadTracker;
 pub(crate) use self::repeat::Series;
+pub(crate) use self::sent::SentSteps;
 pub(crate) use self::upgrade::Revisions;
 use crate::backend::KubeNodeDisruption;
 use crate::coordinator::Stage;
@@ -109,17 +110,6 @@ impl From<StepFailure> for StepState {
             class,
             expected: failure.expected,
             observed: failure.observed,
-        }
-    }
-}
-
-/// Converts a step failure into the error that a command of an interactive session reports; a session has no judge.
-impl From<StepFailure> for InfraError {
-    fn from(failure: StepFailure) -> Self {
-        let message = format!("expected: {}; observed: {}", failure.expected, failure.observed);
-        match failure.cause {
-            Cause::Infra(code) => Self::new(code, message),
-            Cause::Chain(code, _) => Self::new(InfraCode::FaultFailed, format!("{message} ({code})")),
         }
     }
 }
@@ -225,6 +215,9 @@ impl Network {
     }
 
     pub(crate) fn record_step(&self, step: usize, state: StepState) {
+        if state == StepState::Began && !self.plan.steps[step].is_expectation() {
+            self.logs.mark_action();
+        }
         self.engine.record(Record::Step { step, state });
     }
 
@@ -270,7 +263,7 @@ impl Network {
     }
 
     /// Performs the action of a step. Does nothing for `join` and `expect`, which only wait.
-    pub(crate) async fn act(self: &Arc<Self>, step: &Step) -> Result<(), StepFailure> {
+    async fn act(self: &Arc<Self>, step: &Step) -> Result<(), StepFailure> {
         match &step.action {
             _ if let Some(change) = &step.change => Box::pin(self.change_objects(step, change)).await?,
             Action::Resource(check) => Box::pin(self.check_resource(step.index, check)).await?,
@@ -322,10 +315,9 @@ impl Network {
         if expect.window == Window::Never && !matches!(expect.condition, Condition::Halt { .. }) {
             return true;
         }
-        let reading = self.logs.as_ref().map(|logs| logs.read_at_deadline(step, expect));
         tokio::select! {
             result = self.wait_for_judgment(step) => result,
-            Some(never) = OptionFuture::from(reading) => match never {},
+            never = self.logs.read_at_deadline(step, expect) => match never {},
             never = self.poll_for_expectation(step, expect) => match never {},
         }
     }

@@ -23,7 +23,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
-use trialnet_model::{Attach, AttachGroup, Ms, NodeName, labels};
+use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName, labels};
 
 use self::claim::{CLAIM_ANNOTATION, Claim};
 pub(crate) use self::network::AttachedNetwork;
@@ -45,6 +45,8 @@ pub struct Attached {
     run: Run,
     attach: Attach,
     discovered: OnceLock<Discovered>,
+    /// Set once the pods have been seen to reach each other.
+    connectivity: tokio::sync::OnceCell<()>,
 }
 
 /// The result of [`Deployer::reserve`]: which existing pod runs each node, and how to reach it.
@@ -64,6 +66,7 @@ impl Attached {
             run: Run::new(options, records),
             attach,
             discovered: OnceLock::new(),
+            connectivity: tokio::sync::OnceCell::new(),
         }
     }
 
@@ -94,12 +97,13 @@ impl Attached {
         }
     }
 
-    /// Deploys or joins the node agents, which inject faults into the attached pods, and waits until they respond.
+    /// Deploys or joins the node agents, which inject faults into the attached pods.
     ///
     /// The run gets an empty namespace of its own. That namespace shows that the run is alive, lets the reaper
     /// deregister the run, and records which pods the run targets, so that no other run targets them.
     async fn join_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
         let env = self.run.environment(Need::AttachAgents).await?;
+        access::require(env.api.client(), Need::NodeAgents).await?;
         let (options, _) = env.object_options(&[], &[]).await?;
         let claim = Claim::of(&self.attach);
         let mut namespace = objects::namespace(&options);
@@ -108,9 +112,6 @@ impl Attached {
         let own: Vec<Pod> = pods.watcher.with_view(|view| view.run_pods().cloned().collect());
         let agents = env.join_agents(pods, &options).await?;
         claim::ensure_exclusive(&env.api, &options.run, &claim, &own).await?;
-        agents
-            .wait_until_ready(env.options.agent_requirements, env.options.start)
-            .await?;
         Ok(agents)
     }
 
@@ -179,18 +180,36 @@ impl Deployer for Attached {
             format!("cannot list the pods of {namespace}"),
         )?;
         let options = &self.run.options;
-        let mut agents = None;
         if options.agent_requirements.any() {
-            let agents = agents.insert(Arc::new(self.join_agents(&pods).await?));
-            if options.agent_requirements.packets {
-                self.check_connectivity(agents, &found.sample_links).await?;
-            }
+            self.prepare_agents(options.agent_requirements).await?;
         }
-        let network = Arc::new(AttachedNetwork::new(pods, agents, specs, options.persistence));
+        let network = Arc::new(AttachedNetwork::new(
+            pods,
+            self.run.agents.clone(),
+            specs,
+            options.persistence,
+        ));
         Ok(NodeOps {
             objects: Some(Arc::new(UserObjects::new(&found.api, namespace))),
             ..network.start()
         })
+    }
+
+    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
+        let (found, pods) = self
+            .discovered
+            .get()
+            .zip(self.run.pods())
+            .expect("`apply` has found the pods");
+        let agents = self.run.agents.get_or_join(Box::pin(self.join_agents(pods))).await?;
+        agents.wait_until_ready(requirements, self.run.options.start).await?;
+        if requirements.packets {
+            // Later, a fault may have cut the links.
+            self.connectivity
+                .get_or_try_init(|| self.check_connectivity(agents, &found.sample_links))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {

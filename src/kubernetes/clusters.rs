@@ -11,12 +11,12 @@ use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
-use trialnet_model::NodeName;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
+use trialnet_model::{AgentRequirements, NodeName};
 
 use crate::managed::Kubernetes;
 use crate::router::Router;
@@ -156,6 +156,12 @@ impl Deployer for Clusters {
             async move { cluster.apply(&own).await }
         });
         Ok(Router::combine(backends.await?, self.indices.clone()))
+    }
+
+    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
+        self.on_each(|_, cluster| cluster.prepare_agents(requirements))
+            .await
+            .map(drop)
     }
 
     fn pending_reason(&self) -> String {

@@ -41,7 +41,7 @@ pub use self::api::{access, inspect, logs, port_forward, storage, watch};
 pub use self::clusters::Clusters;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
-pub use self::managed::{Kubernetes, session};
+pub use self::managed::Kubernetes;
 pub use self::run::KubernetesOptions;
 
 /// Returns which scenario features the Kubernetes backend supports: all of them.

@@ -10,7 +10,6 @@ mod links;
 mod milestones;
 mod network;
 mod replace;
-pub mod session;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -18,7 +17,7 @@ mod upload;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use k8s_openapi::api::core::v1;
 use tokio::sync::mpsc;
@@ -32,16 +31,16 @@ use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{AgentRequirements, Ms, NodeName};
 
 use self::job::Jobs;
 use self::network::Network;
 use self::replace::Deployment;
-use crate::api::access::Need;
+use crate::api::access::{self, Need};
 use crate::api::watch::{NamespaceView, PodWatcher};
 use crate::api::{Api, port_forward};
 use crate::attach::AttachedNetwork;
-use crate::lifecycle::kube_nodes::reserve_kube_nodes;
+use crate::lifecycle::kube_nodes::{check_outage_supported, reserve_kube_nodes};
 use crate::objects::images::ComponentImages;
 use crate::objects::{self, Image, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
@@ -54,6 +53,8 @@ struct Inner {
     run: Run,
     jobs: Jobs,
     blueprint: Mutex<Blueprint>,
+    /// Set once [`Deployer::apply`] has created the objects.
+    deployment: OnceLock<Arc<Deployment>>,
 }
 
 /// The description of the network, collected from the engine's calls that precede [`Deployer::apply`].
@@ -79,6 +80,7 @@ impl Kubernetes {
             run: Run::new(options, records),
             jobs: Jobs::default(),
             blueprint: Mutex::default(),
+            deployment: OnceLock::new(),
         }))
     }
 
@@ -160,8 +162,13 @@ impl Deployer for Kubernetes {
     }
 
     async fn prepare_replacements(&self, specs: &[NodeSpec]) -> Result<(), InfraError> {
-        // Their images are built and loaded together with the others.
-        lock(&self.0.blueprint).replacements = specs.to_vec();
+        if let Some(deployment) = self.0.deployment.get() {
+            let (_, images) = deployment.env.object_options(&[], specs).await?;
+            lock(&deployment.replacements).extend(specs.iter().cloned().zip(images));
+        } else {
+            // Their images are built and loaded together with the others.
+            lock(&self.0.blueprint).replacements = specs.to_vec();
+        }
         Ok(())
     }
 
@@ -251,21 +258,41 @@ impl Deployer for Kubernetes {
         if !deployed.is_empty() {
             Box::pin(groups::create(env, &pods, &changes)).await?;
         }
+        network.agents = self.0.run.agents.clone();
         if env.options.agent_requirements.any() {
-            network.agents = Some(Arc::new(env.join_agents(&pods, &options).await?));
+            network.agents.get_or_join(env.join_agents(&pods, &options)).await?;
         }
         let attached = AttachedNetwork::new(pods, network.agents.clone(), &deployed, env.options.persistence);
         let attached = (!deployed.is_empty()).then(|| Arc::new(attached));
         network.has_observer = observer.is_some();
-        network.deployment = Some(Deployment {
+        let deployment = Deployment {
             env: Arc::clone(env),
             options,
             links,
-            replacements: replacements.into_iter().zip(later_images).collect(),
-        });
+            replacements: Mutex::new(replacements.into_iter().zip(later_images).collect()),
+        };
+        network.deployment = Some(Arc::clone(self.0.deployment.get_or_init(|| Arc::new(deployment))));
         let ops = network.start(env).await?;
         self.0.run.record_milestone(Milestone::ContainersStarted);
         Ok(groups::add_to(ops, env, attached))
+    }
+
+    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
+        let run = &self.0.run;
+        let (deployment, pods) = self.0.deployment.get().zip(run.pods()).expect("`apply` has succeeded");
+        let env = &deployment.env;
+        access::require(env.api.client(), Need::NodeAgents).await?;
+        let agents = run
+            .agents
+            .get_or_join(env.join_agents(pods, &deployment.options))
+            .await?;
+        agents.wait_until_ready(requirements, env.options.start).await
+    }
+
+    async fn check_outages(&self) -> Result<(), InfraError> {
+        let env = self.environment().await?;
+        check_outage_supported(&env.cluster)?;
+        access::require(env.api.client(), Need::KubeNodes).await
     }
 
     fn pending_reason(&self) -> String {

@@ -55,8 +55,6 @@ pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The label selector that matches the Kubernetes objects of every trialnet run.
 pub(crate) const ANY_RUN: &str = "app.kubernetes.io/managed-by=trialnet,trialnet.dev/run";
-/// The name of the Secret that holds a session's state.
-pub(crate) const SESSION_SECRET: &str = "trialnet-session";
 
 /// The type of the Secrets that hold credentials for registries.
 pub(crate) const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";

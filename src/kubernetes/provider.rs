@@ -19,7 +19,7 @@ use crate::kubeconfig::{self, Context};
 use crate::local_cluster::{self, LocalCluster, NotLocal};
 
 /// The cluster options from the command line. They override the scenario's settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Flags {
     /// The kubeconfig context from `--context`; `None` leaves the choice to the other options or the current context.
     pub context: Option<String>,
@@ -177,37 +177,6 @@ fn resolve_registered(cluster: &ClusterLocation) -> Result<Context, InfraError> 
         files => files.to_vec(),
     };
     Context::resolve(&kubeconfig::load(&files)?, &cluster.context)
-}
-
-/// Returns the command-line flags that select the cluster of `context`; empty for the default cluster. If `change` is
-/// set, includes `--allow-remote` where modifying the cluster requires it.
-pub(crate) fn cluster_args(kubeconfig: Option<&Path>, context: &str, change: bool) -> String {
-    cluster_args_with(kubeconfig, context, change, local_cluster::verify)
-}
-
-fn cluster_args_with(kubeconfig: Option<&Path>, context: &str, change: bool, verify: Verify) -> String {
-    let flags = Flags {
-        kubeconfig: kubeconfig.map(Path::to_owned),
-        ..Flags::default()
-    };
-    let mut args = Vec::new();
-    if let Some(path) = kubeconfig {
-        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        args.push(format!(" --kubeconfig '{}'", path.display()));
-    }
-    let is_default =
-        choose_with(&Kubernetes::default(), &flags, verify).is_ok_and(|cluster| cluster.context == context);
-    if !is_default {
-        args.push(format!(" --context {context}"));
-        let named = Flags {
-            context: Some(context.to_owned()),
-            ..flags
-        };
-        if change && choose_with(&Kubernetes::default(), &named, verify).is_err() {
-            args.push(" --allow-remote".to_owned());
-        }
-    }
-    args.concat()
 }
 
 impl Cluster {

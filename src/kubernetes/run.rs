@@ -25,7 +25,7 @@ use crate::api::storage::Pin;
 use crate::api::watch::{Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
 use crate::credentials::{self, Credentials};
-use crate::faults::agents::NodeAgents;
+use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::lifecycle::reaper::{self, Reaper};
 use crate::lifecycle::{kube_nodes, node_agents, teardown};
 use crate::objects::images::{ComponentImages, Images};
@@ -88,6 +88,7 @@ pub(crate) struct Run {
     reaper: OnceLock<Arc<Reaper>>,
     environment: OnceCell<Arc<Environment>>,
     pods: OnceLock<Arc<RunPods>>,
+    pub(crate) agents: LazyAgents,
 }
 
 /// A cluster that is ready for a run: its API server responds, the RBAC check has passed, and the process that will
@@ -118,6 +119,7 @@ impl Run {
             reaper: OnceLock::new(),
             environment: OnceCell::new(),
             pods: OnceLock::new(),
+            agents: LazyAgents::default(),
         }
     }
 

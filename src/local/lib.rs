@@ -11,7 +11,6 @@ mod disks;
 mod home;
 mod ops;
 mod probe;
-mod session;
 mod throughput;
 mod traffic;
 
@@ -290,11 +289,7 @@ impl Shared {
 
     fn track_process(&self, node: &str, component: String, generation: u32, process: ProcessId) {
         if let Some(node) = lock(&self.nodes).get_mut(node) {
-            // In a session, an event about a later generation can precede the initial list of processes.
-            let latest = node.processes.entry(component).or_insert((generation, process));
-            if latest.0 < generation {
-                *latest = (generation, process);
-            }
+            node.processes.insert(component, (generation, process));
         }
     }
 

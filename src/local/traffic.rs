@@ -23,18 +23,8 @@ pub(super) struct Baseline(BTreeSet<(SocketAddr, SocketAddr)>);
 impl Baseline {
     /// Records all of this host's current connections. Call it before any node has started. Blocks.
     pub(super) fn read() -> Self {
-        Self::read_where(|_| true)
-    }
-
-    /// Records only this host's closed connections. Use it if the nodes are already running, so that their open
-    /// connections are not ignored later. Blocks.
-    pub(super) fn read_closed() -> Self {
-        Self::read_where(|socket| socket.inode == 0)
-    }
-
-    fn read_where(keep: impl Fn(&Socket) -> bool) -> Self {
         let sockets = ownership::socket_table().into_iter().flatten();
-        let connections = sockets.filter(|socket| socket.is_connected() && keep(socket));
+        let connections = sockets.filter(Socket::is_connected);
         Self(connections.map(|socket| (socket.local, socket.remote)).collect())
     }
 }
@@ -186,21 +176,5 @@ mod tests {
             classified("a", &[4000, 4001, 4002].map(closed)).bypasses.len()
         };
         assert_eq!(["127.0.0.1", "127.5.255.1", "127.5.0.255"].map(bypasses), [1, 0, 0]);
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn the_baseline_of_a_session_has_closed_connections_but_no_open_ones() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let connect = || {
-            let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let ends = (client.local_addr().unwrap(), client.peer_addr().unwrap());
-            (client, listener.accept().unwrap(), ends)
-        };
-        let (_client, _server, open) = connect();
-        let (client, _server, closed) = connect();
-        drop(client);
-        let baseline = Baseline::read_closed();
-        assert!(baseline.0.contains(&closed) && !baseline.0.contains(&open));
     }
 }

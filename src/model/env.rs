@@ -19,6 +19,8 @@ pub const BLESS: &str = "TRIALNET_BLESS";
 pub const SEED: &str = "TRIALNET_SEED";
 /// The run ID, which trialnet sets in every process that it starts for a run. Cleanup kills only such processes.
 pub const RUN: &str = "TRIALNET_RUN";
+/// The control socket of the run that commands such as `inject` address by default. Set for `run` steps on the host.
+pub const CONTROL: &str = "TRIALNET_CONTROL";
 /// For trialnet's own tests: the seconds after which a run's namespace counts as abandoned unless it is renewed.
 pub const EXPIRY: &str = "TRIALNET_EXPIRY";
 /// For trialnet's own tests: the seconds after which faults are reverted automatically if trialnet stops responding.
@@ -37,11 +39,15 @@ pub const CI: &str = "CI";
 pub const TERM: &str = "TERM";
 
 /// The user-facing variables with their descriptions, for `--help`.
-const TABLE: [(&str, &str); 9] = [
+const TABLE: [(&str, &str); 10] = [
     (SEED, "the default seed, used without --seed"),
     (
         STATE_DIR,
         "the directory in which active runs are registered, for ps and gc",
+    ),
+    (
+        CONTROL,
+        "the control socket of the default run for status, inject and down",
     ),
     (LOG, "the filter for trialnet's own log, for example trialnet=debug"),
     (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),

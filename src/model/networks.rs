@@ -19,6 +19,12 @@ pub struct RemoteStep {
 }
 
 impl Step {
+    /// Returns whether this is an `expect` step, of this network or of another one.
+    #[must_use]
+    pub fn is_expectation(&self) -> bool {
+        matches!(self.action, Action::Expect(_)) || self.remote().is_some_and(|remote| remote.keyword == "expect")
+    }
+
     /// Returns the step's action if another network runs the step.
     #[must_use]
     pub const fn remote(&self) -> Option<&RemoteStep> {

@@ -264,7 +264,7 @@ impl Plan {
     #[must_use]
     pub fn ever_validates(&self, node: &Node) -> bool {
         let promoted = |(_, validator, power): (&Step, &NodeName, u64)| *validator == node.name && power > 0;
-        node.power > 0 || self.power_changes().any(promoted)
+        node.power > 0 || self.network.preparation.validators.contains(&node.name) || self.power_changes().any(promoted)
     }
 
     /// Returns the number of a step's repetitions and the start offset of the last one; `None` if the step does not

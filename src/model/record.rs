@@ -484,6 +484,8 @@ impl Record {
             Self::Begin { .. }
             | Self::Phase(_)
             | Self::Ready
+            | Self::StepSent(_)
+            | Self::Held
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }

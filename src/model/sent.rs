@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
+use crate::quorum::ConsensusModel;
 use crate::{NodeName, Plan, Repeat, Step, StepQuorum, Version};
 
 /// The resources that a network gets before its start although no step of its scenario needs them, because they cannot
@@ -16,6 +17,8 @@ pub struct Preparation {
     pub disks: BTreeSet<NodeName>,
     /// The nodes that each get a cluster node of their own.
     pub kube_nodes: BTreeSet<NodeName>,
+    /// The nodes that may become validators.
+    pub validators: BTreeSet<NodeName>,
     /// The number of accounts that the genesis funds for the transactions of sent steps.
     pub senders: usize,
 }
@@ -48,6 +51,21 @@ impl Plan {
         self.versions.extend(sent.versions);
         self.sent_steps += 1;
         index
+    }
+
+    /// Returns the nodes that become validators during the run and must be started as such, because the chain's other
+    /// nodes have no consensus key.
+    #[must_use]
+    pub fn future_sealers(&self) -> BTreeSet<NodeName> {
+        if self.network.consensus != ConsensusModel::Clique {
+            return BTreeSet::new();
+        }
+        let promoted = self
+            .network
+            .nodes
+            .iter()
+            .filter(|node| node.power == 0 && self.ever_validates(node));
+        promoted.map(|node| node.name.clone()).collect()
     }
 
     /// Returns whether the step with this index was sent during the run, rather than written in the scenario file.

@@ -6,7 +6,6 @@ mod checks;
 pub mod compare;
 pub mod describe;
 pub mod finding;
-pub mod heal_socket;
 mod junit;
 pub mod live;
 mod load;

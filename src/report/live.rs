@@ -15,6 +15,7 @@ use axum::http::header;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Json};
 use axum::routing::{get, post};
+use futures::future::BoxFuture;
 use futures::stream::{self, Stream};
 use serde_json::{Map, Value, json};
 use tokio::net::TcpListener;
@@ -24,7 +25,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::Collector;
 use super::page::{Document, html};
-use crate::heal_socket::{self, NotHealed};
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
 
@@ -60,6 +60,10 @@ impl LiveError {
     }
 }
 
+/// Asks the run with an ID to heal a fault, which is written as `NETWORK/ID` if there are several networks. The error
+/// is a message for the page.
+pub type Heal = fn(run: String, fault: String) -> BoxFuture<'static, Result<(), String>>;
+
 /// A running live report server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct LiveServer {
@@ -74,7 +78,7 @@ pub struct LiveServer {
 ///
 /// # Errors
 /// If the run directory cannot be read, or the port is in use.
-pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
+pub async fn serve(run_dir: &Path, port: u16, heal: Heal) -> Result<LiveServer, LiveError> {
     let run = StoredRun::open(run_dir)?;
     let mut follower = Follower::new(run)?;
     let (sender, snapshot) = watch::channel(Arc::new(follower.poll()?));
@@ -82,7 +86,7 @@ pub async fn serve(run_dir: &Path, port: u16) -> Result<LiveServer, LiveError> {
     let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
     let (address, listener) = bound.map_err(|source| LiveError::Listen { port, source })?;
     let token = format!("{:032x}", rand::random::<u128>());
-    let (shutdown, router) = (CancellationToken::new(), router(&token, snapshot));
+    let (shutdown, router) = (CancellationToken::new(), router(&token, snapshot, heal));
     let serving = axum::serve(listener, router).with_graceful_shutdown(shutdown.clone().cancelled_owned());
     let serving = tokio::spawn(async move {
         if let Err(error) = serving.await {
@@ -169,11 +173,14 @@ async fn follow(mut follower: Follower, sender: watch::Sender<Arc<Snapshot>>) ->
 
 type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
-fn router(token: &str, page: Snapshots) -> Router {
+fn router(token: &str, page: Snapshots, heal: Heal) -> Router {
     Router::new()
         .route(&format!("/{token}/"), get(index))
         .route(&format!("/{token}/events"), get(events))
-        .route(&format!("/{token}/heal/{{fault}}"), post(heal))
+        .route(
+            &format!("/{token}/heal/{{fault}}"),
+            post(move |page, fault| request_heal(page, fault, heal)),
+        )
         .with_state(page)
 }
 
@@ -207,16 +214,25 @@ async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Res
 }
 
 /// Heals a fault manually, by sending a request to the run's process.
-async fn heal(State(page): State<Snapshots>, UrlPath(fault): UrlPath<String>) -> Json<Result<(), NotHealed>> {
+async fn request_heal(
+    State(page): State<Snapshots>,
+    UrlPath(mut fault): UrlPath<String>,
+    heal: Heal,
+) -> Json<Result<(), String>> {
     let snapshot = Arc::clone(&page.borrow());
-    // With several networks, the fault is written as `POSITION OF THE NETWORK:ID`.
-    let (position, fault) = fault.split_once(':').unwrap_or(("", fault.as_str()));
-    let network = position
-        .parse()
-        .map_or(&snapshot.data, |at: usize| &snapshot.data["networks"][at]);
-    Json(match network["run"].as_str() {
-        None | Some("") => Err(NotHealed("the run has not started".to_owned())),
-        Some(run) => heal_socket::heal(run, fault).await,
+    let mut run = &snapshot.data["run"];
+    // With several networks, the fault is written as `POSITION OF THE NETWORK:ID`, and the run has the ID of the first.
+    if let Some((position, id)) = fault.split_once(':')
+        && let Ok(position) = position.parse::<usize>()
+    {
+        let networks = &snapshot.data["networks"];
+        let title = networks[position]["scenario"].as_str().unwrap_or_default();
+        fault = format!("{}/{id}", title.rsplit('/').next().unwrap_or_default());
+        run = &networks[0]["run"];
+    }
+    Json(match run.as_str() {
+        None | Some("") => Err("the run has not started".to_owned()),
+        Some(run) => heal(run.to_owned(), fault).await,
     })
 }
 

@@ -3,7 +3,8 @@
 //! | file | content |
 //! |---|---|
 //! | `scenario.toml`, `scenario.sha256` | the scenario's text, and its hash in `sha256sum --check` format |
-//! | `plan.json` | the resolved plan |
+//! | `replay.toml` | the scenario with the steps that were sent during the run |
+//! | `plan.json` | the resolved plan at the start; sent steps are in the records |
 //! | `records.jsonl` | one record per line, written unbuffered |
 //! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
 //! | `logs/` | node output, as `<node>.<component>.log` |
@@ -25,6 +26,8 @@ use crate::{junit, page};
 pub const SCENARIO: &str = "scenario.toml";
 /// The name of the file with the SHA-256 hash of the scenario's text.
 pub const SCENARIO_HASH: &str = "scenario.sha256";
+/// The name of the scenario file that replays a session, or a run to which steps were sent.
+pub const REPLAY: &str = "replay.toml";
 /// The name of the file with the run's plan (the compiled scenario).
 pub const PLAN: &str = "plan.json";
 /// The name of the file with the run's records, one JSON object per line.

@@ -23,7 +23,7 @@ use crate::describe::{
 };
 use crate::logs::{self, Excerpt};
 use crate::page;
-use crate::run_dir::{RECORDS, network_path};
+use crate::run_dir::{RECORDS, REPLAY, network_path};
 use crate::ui::paint;
 use crate::{checks, finding};
 
@@ -49,6 +49,8 @@ const LOG_FILES: usize = 2;
 /// Renders the summary of a run of the scenario `file` as colored text, without a trailing newline.
 #[must_use]
 pub fn summary(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
+    let replay = run_dir.join(REPLAY);
+    let file = if replay.is_file() { &replay } else { file };
     if !plan.networks.is_empty() {
         return summarize_networks(report, plan, file, run_dir);
     }

@@ -89,26 +89,19 @@ impl Terminal {
             }
             return;
         }
+        for line in apply_event(&mut self.view, event).unwrap_or_default().lines() {
+            self.print(line);
+        }
         match event {
-            Event::Record(timed) if self.view.is_remote_step(&timed.record) => {}
             Event::Record(timed) => {
-                // The text depends on the state before the record.
-                let text = describe_record(&self.view, timed.at, &timed.record);
                 self.timings.iter_mut().for_each(|timings| timings.apply(timed));
-                self.view.apply(timed);
-                for line in text.unwrap_or_default().lines() {
-                    self.print(line);
-                }
                 self.show_status();
             }
-            Event::Finding(found) => {
-                self.view.apply_finding(found);
-                let class = finding::colored_headline(found.class);
-                self.print(&format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)));
-            }
+            Event::Finding(_) => {}
             Event::Done(report) => {
                 self.finish(report);
                 self.ui.err("");
+                self.view.plan.networks = self.networks.iter().map(|network| network.view.plan.clone()).collect();
                 let summary = summary::summary(report, &self.view.plan, &self.file, &relative_path(run_dir));
                 self.ui.out(&summary);
             }
@@ -152,6 +145,41 @@ impl Terminal {
             self.print(&self.view.heights());
             self.next_status = now + HEARTBEAT_INTERVAL;
         }
+    }
+}
+
+/// Turns the events of one network into the lines that a [`Terminal`] prints for them.
+pub struct ProgressLines(View);
+
+impl ProgressLines {
+    /// Creates the state from before the first event of the network of `plan`.
+    #[must_use]
+    pub fn new(plan: &Plan) -> Self {
+        Self(View::new(plan))
+    }
+
+    /// Processes the next event, and returns its colored lines; `None` if it has none.
+    pub fn describe(&mut self, event: &Event) -> Option<String> {
+        apply_event(&mut self.0, event)
+    }
+}
+
+/// Updates `view` from an event, and returns the event's colored lines.
+fn apply_event(view: &mut View, event: &Event) -> Option<String> {
+    match event {
+        Event::Record(timed) if view.is_remote_step(&timed.record) => None,
+        Event::Record(timed) => {
+            // The text depends on the state before the record.
+            let text = describe_record(view, timed.at, &timed.record);
+            view.apply(timed);
+            text
+        }
+        Event::Finding(found) => {
+            view.apply_finding(found);
+            let class = finding::colored_headline(found.class);
+            Some(format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)))
+        }
+        Event::Done(_) => None,
     }
 }
 
@@ -227,6 +255,10 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             let label = paint::warn("interrupted");
             format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
         }
+        Record::Held => format!(
+            "{}: the network stays up with its faults",
+            paint::warn("teardown postponed")
+        ),
         Record::Tombstoned { validator, slashed } => format!("{validator} is tombstoned, and slashed by {slashed}"),
         Record::Stopped { network } => format!("{} because the network {network} failed", paint::warn("stopped")),
         Record::Observer { connected, detail } if *connected => format!("observing from inside the cluster; {detail}"),

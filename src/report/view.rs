@@ -110,6 +110,7 @@ impl View {
         match record {
             Record::Phase(phase) => self.phase = Some(*phase),
             Record::Ready => self.ready = Some(*at),
+            Record::StepSent(sent) => _ = self.plan.add_step(sent),
             Record::DoubleSign { validator, .. } => _ = self.double_signers.insert(validator.clone()),
             Record::Step {
                 step,
@@ -180,7 +181,10 @@ impl View {
 
     /// Formats a step as `step 3/8`.
     pub(crate) fn step_number(&self, step: usize) -> String {
-        format!("step {}/{}", step + 1, self.plan.steps.len())
+        if self.plan.is_sent(step) {
+            return format!("step {}", step + 1);
+        }
+        format!("step {}/{}", step + 1, self.plan.steps.len() - self.plan.sent_steps)
     }
 
     /// Returns the display name of the kind of the fault `id`, such as `kill`; `fault` if the plan has no such fault.

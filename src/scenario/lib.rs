@@ -6,6 +6,7 @@
 
 pub mod fault_text;
 pub mod quorum_analysis;
+pub mod script;
 
 mod chaos;
 mod diag;

@@ -15,10 +15,6 @@ use super::raw;
 /// preserved. Returns `None` if the text has no relative path or is not TOML.
 pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
     let root = raw::parse_document(text, &mut Vec::new())?;
-    let mut paths = Vec::new();
-    for (key, value) in &root {
-        collect(key.get_ref(), value, &mut paths);
-    }
     let mut steps = root
         .get("steps")
         .and_then(|steps| steps.get_ref().as_array())
@@ -26,6 +22,16 @@ pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
         .flatten();
     if !root.contains_key("commands") && steps.any(|step| step.get_ref().get("run").is_some()) {
         return resolve(&format!("{text}\n[commands]\ndirectory = \".\"\n"), directory);
+    }
+    resolve_values(text, directory)
+}
+
+/// Like [`resolve`], but does not add the directory of the commands.
+pub(super) fn resolve_values(text: &str, directory: &Path) -> Option<String> {
+    let root = raw::parse_document(text, &mut Vec::new())?;
+    let mut paths = Vec::new();
+    for (key, value) in &root {
+        collect(key.get_ref(), value, &mut paths);
     }
     if paths.is_empty() {
         return None;

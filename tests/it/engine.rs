@@ -5,11 +5,11 @@
 
 mod blocks;
 mod commands;
+mod control;
 mod corrupt;
 mod finality;
 mod link_faults;
 mod load;
-mod manual_heal;
 mod membership;
 mod networks;
 mod observer;
@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use trialnet_engine::backend::ProcessOp;
-use trialnet_engine::{Cancel, Finished, Keep, Setup};
+use trialnet_engine::{Cancel, Control, Finished, Keep, Setup};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{StepEnd, Verdict};
@@ -219,11 +219,11 @@ async fn run_with_chain(
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> EndedRun {
-    Box::pin(run_with_driver(trialnet_engine::run, chain, plan, tamper, during)).await
+    Box::pin(run_with_control(Control::default(), chain, plan, tamper, during)).await
 }
 
-async fn run_with_driver(
-    driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
+async fn run_with_control(
+    control: Control,
     chain: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
@@ -239,7 +239,7 @@ async fn run_with_driver(
             records.lock().unwrap().push(stamped);
         }
     };
-    let finished = driver(Setup {
+    let finished = trialnet_engine::run(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -247,7 +247,7 @@ async fn run_with_driver(
         events,
         chain,
         cancel: cancel.clone(),
-        heal_requests: trialnet_engine::heal_channel().1,
+        control,
         sink: &mut sink,
         keep: Keep::Never,
     })
@@ -291,26 +291,6 @@ async fn a_node_that_starts_behind_must_catch_up_within_the_settle_timeout() {
     let ended = late(190).await;
     ended.assert_verdict(Verdict::LivenessFailed);
     assert_eq!(ended.codes(), [("liveness/lag", Some("validator-1"))]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn up_tears_down_if_a_node_exits_while_another_catches_up() {
-    for exits in [false, true] {
-        let (first, later) = (std::sync::Once::new(), std::sync::Once::new());
-        let during = |memory: &Memory, _: &Cancel, event: &Event| {
-            first.call_once(|| memory.add_defect("validator-1", NodeDefect::Late(90)));
-            if let Event::Record(stamped) = event
-                && matches!(&stamped.record, Record::Sample(sample) if exits && sample.height >= 50)
-            {
-                later.call_once(|| memory.die("validator-2", 3));
-            }
-        };
-        let devnode = trialnet_chain::chain_by_name("devnode");
-        let up = async |setup: Setup<'_>| trialnet_engine::up(setup).await.0;
-        let ended = run_with_driver(up, devnode, plan(Vec::new()), Tamper::None, during).await;
-        assert_eq!(ended.memory.is_empty(), exits);
-        assert_eq!(ended.codes().contains(&("liveness/exit", Some("validator-2"))), exits);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ struct Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        self.trialnet(&["down", "--all"]);
+        self.trialnet(&["down", "--all", "--now"]);
     }
 }
 
@@ -65,7 +65,7 @@ impl Sandbox {
     #[track_caller]
     fn up(&self, name: &str) -> PathBuf {
         let file = self.path().join(format!("{name}.toml"));
-        fs::write(&file, scenario(name)).unwrap();
+        fs::write(&file, support::with_hang_guards(&scenario(name))).unwrap();
         let dir = self.path().join(format!("run-{name}"));
         let text = self.run_ok(&["up", file.to_str().unwrap(), "--run-dir", dir.to_str().unwrap()]);
         assert!(text.contains("trialnet down"), "{text}");
@@ -175,42 +175,46 @@ fn a_session_is_controlled_from_several_processes() {
             "{status:#}"
         );
     }
-    assert_eq!(node(&status, "late-0")["state"], "not started");
+    assert_eq!(node(&status, "late-0")["state"], "not-started");
     assert!(sandbox.run_ok(&["ps"]).contains("bench"));
     assert_eq!(sandbox.run_ok(&["gc"]).trim(), "nothing to remove");
 
     let partition =
         r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3", "late-0"]] }"#;
     let text = sandbox.run_ok(&["inject", "bench", partition]);
-    assert!(text.contains("partition-1: verified: no bytes arrived on"), "{text}");
+    assert!(text.contains("partition-1 active, verified"), "{text}");
     let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-3\"] }", "--id", "dead"]);
     assert!(
-        text.contains("dead: verified:") && text.contains("RPC port closed"),
+        text.contains("dead active, verified") && text.contains("RPC port closed"),
         "{text}"
     );
     let status = sandbox.status("bench");
     assert_eq!(faults(&status), ["partition-1", "dead"]);
     assert_eq!(node(&status, "validator-3")["state"], "down");
 
-    // The `heal` process did not inject these faults, so it has to load them from the session state.
     let text = sandbox.run_ok(&["heal", "partition-1"]);
-    assert!(
-        text.contains("partition-1: revert verified: bytes received on"),
-        "{text}"
-    );
+    assert!(text.contains("healed partition-1"), "{text}");
     let text = sandbox.run_ok(&["inject", "bandwidth = { rate = \"1mbit\" }"]);
-    assert!(text.contains("bandwidth-1: verified:"), "{text}");
+    assert!(text.contains("bandwidth-1 passed"), "{text}");
     let text = sandbox.run_ok(&["heal", "bandwidth-1"]);
-    assert!(text.contains("bandwidth-1: revert verified:"), "{text}");
+    assert!(text.contains("healed bandwidth-1"), "{text}");
     let text = sandbox.run_ok(&["inject", "start = { nodes = [\"validator-3\"] }"]);
-    assert!(text.contains("dead: revert verified"), "{text}");
+    assert!(text.contains("dead revert"), "{text}");
     let status = sandbox.status("bench");
     assert!(faults(&status).is_empty(), "{status:#}");
     assert_eq!(node(&status, "validator-3")["state"], "running");
     sandbox.run_ok(&["inject", "start = { nodes = [\"late\"] }"]);
     assert_eq!(node(&sandbox.status("bench"), "late-0")["state"], "running");
-    let text = sandbox.run_ok(&["inject", "tx = { value = \"a=1\" }"]);
-    assert!(text.contains("committed at height"), "{text}");
+    for step in [
+        r#"tx = { value = "a=1" }"#,
+        r#"expect.tx = { of = "tx-1", within = "90s" }"#,
+        r#"expect.peers = { at_least = 1, within = "90s" }"#,
+    ] {
+        sandbox.run_ok(&["inject", step]);
+    }
+    assert!(sandbox.run_ok(&["env"]).contains("export TRIALNET_RPC_LATE_0=http://"));
+    let (code, text) = sandbox.trialnet(&["exec", "late-0", "--", "/bin/sh", "-c", "pwd; exit 7"]);
+    assert!(code == Some(7) && text.contains("late-0"), "{text}");
 
     let text = sandbox.run_ok(&["logs", "validator-3", "--tail", "3"]);
     assert_eq!(text.lines().count(), 3, "{text}");
@@ -221,7 +225,10 @@ fn a_session_is_controlled_from_several_processes() {
         "{text}"
     );
 
-    sandbox.run_ok(&["down"]);
+    let text = sandbox.run_ok(&["down"]);
+    assert!(text.contains("PASSED") && text.contains("replay.toml"), "{text}");
+    sandbox.run_ok(&["judge", dir.to_str().unwrap()]);
+    sandbox.run_ok(&["validate", dir.join("replay.toml").to_str().unwrap()]);
     sandbox.wait_for_cleanup();
     assert!(dir.join("records.jsonl").exists() && dir.join("logs/validator-0.devnode.log").exists());
     let (code, text) = sandbox.trialnet(&["status"]);
@@ -230,27 +237,154 @@ fn a_session_is_controlled_from_several_processes() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_timed_fault_is_reverted_before_inject_exits() {
+fn a_log_expectation_counts_the_lines_since_the_last_action() {
     let sandbox = Sandbox::new();
-    sandbox.up("timed");
-    let begin = Instant::now();
-    let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-0\"], down = \"1s\" }"]);
-    assert!(begin.elapsed() >= Duration::from_secs(1));
-    assert!(text.contains("kill-1: revert verified"), "{text}");
-    // Ctrl-C reverts the fault early.
-    let mut command = sandbox.command(&["inject", "pause = { nodes = [\"validator-1\"], for = \"10m\" }"]);
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    sandbox.wait_for_status("timed", |status| node(status, "validator-1")["state"] == "paused");
-    let pid = nix::unistd::Pid::from_raw(child.id().try_into().unwrap());
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
-    let output = child.wait_with_output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(3), "{text}");
-    let status = sandbox.status("timed");
-    assert!(faults(&status).is_empty(), "{status:#}\n{text}");
-    assert_eq!(node(&status, "validator-1")["state"], "running");
-    sandbox.run_ok(&["down", "timed"]);
+    sandbox.up("lines");
+    let expect = |text: &str, window: &str| {
+        let step = format!("expect.log = {{ contains = \"{text}\", nodes = [\"validator-0\"], {window} }}");
+        sandbox.trialnet(&["inject", &step]).0
+    };
+    let print = |text: &str| {
+        let log = sandbox.path().join("run-lines/logs/validator-0.devnode.log");
+        let step = format!("run.command = ['/bin/sh', '-c', 'echo {text} >> {}']", log.display());
+        sandbox.run_ok(&["inject", &step]);
+    };
+    print("first-line");
+    print("second-line");
+    assert_eq!(expect("second-line", "within = \"60s\""), Some(0));
+    assert_eq!(expect("first-line", "within = \"1s\""), Some(100));
+    assert_eq!(expect("first-li", "never = true"), Some(100));
+    assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_failed_run_is_held_after_its_command_has_injected_a_fault() {
+    let sandbox = Sandbox::new();
+    let steps = format!(
+        "[[steps]]\nrun.command = ['{}', 'inject', 'kill.nodes = [\"validator-0\"]']\n\
+         [[steps]]\nrun.command = ['/bin/sh', '-c', 'exit 1']\n",
+        env!("CARGO_BIN_EXE_trialnet")
+    );
+    let file = sandbox.path().join("held.toml");
+    fs::write(&file, support::with_hang_guards(&(scenario("held") + &steps))).unwrap();
+    let dir = sandbox.path().join("run");
+    let (code, text) = sandbox.trialnet(&[
+        "run",
+        file.to_str().unwrap(),
+        "--hold",
+        "on-failure",
+        "--run-dir",
+        dir.to_str().unwrap(),
+    ]);
+    assert!(code == Some(100) && text.contains("trialnet exec"), "{text}");
+    assert!(dir.join("junit.xml").exists());
+    // The replayed command sends the fault again.
+    assert!(!fs::read_to_string(dir.join("replay.toml")).unwrap().contains("kill-1"));
+    let status = sandbox.status("held");
+    assert_eq!(
+        (status["state"].as_str(), faults(&status)),
+        (Some("held"), vec!["kill-1"])
+    );
+    assert_eq!(node(&status, "validator-0")["state"], "down");
+    assert_eq!(sandbox.trialnet(&["inject", "wait = \"1s\""]).0, Some(100));
+    assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
     sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn nothing_outlives_a_killed_run_its_killed_owner_or_a_killed_up() {
+    let sandbox = Sandbox::new();
+    sandbox.up("killed");
+    sandbox.run_ok(&["inject", "pause = { nodes = [\"validator-0\"] }"]);
+    let pid = sandbox.status("killed")["pid"].as_i64().unwrap();
+    nix::sys::signal::kill(
+        nix::unistd::Pid::from_raw(pid.try_into().unwrap()),
+        nix::sys::signal::Signal::SIGKILL,
+    )
+    .unwrap();
+    sandbox.wait_for_cleanup();
+
+    let file = sandbox.path().join("killed.toml");
+    let mut owner = Command::new("sleep").arg("600").spawn().unwrap();
+    sandbox.run_ok(&["up", file.to_str().unwrap(), "--owner", &owner.id().to_string()]);
+    owner.kill().unwrap();
+    owner.wait().unwrap();
+    sandbox.wait_for_cleanup();
+
+    // The first line of progress precedes the start of the nodes.
+    let mut up = sandbox
+        .command(&["up", file.to_str().unwrap()])
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    std::io::Read::read_exact(up.stderr.as_mut().unwrap(), &mut [0]).unwrap();
+    up.kill().unwrap();
+    up.wait().unwrap();
+    sandbox.wait_for_cleanup();
+}
+
+/// Runs the pytest and Go examples on a backend. `command` is a `trialnet` command, whose environment they get.
+pub(crate) fn run_examples(command: &Command, backend: &str) {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/examples");
+    let bin = Path::new(command.get_program()).parent().unwrap();
+    for (directory, line) in [
+        ("pytest", "pytest -q -p no:cacheprovider"),
+        ("go", "go test -count=1 ."),
+    ] {
+        let copy = tempfile::tempdir().unwrap();
+        assert!(
+            Command::new("cp")
+                .arg("-R")
+                .arg(examples.join("."))
+                .arg(copy.path())
+                .status()
+                .unwrap()
+                .success()
+        );
+        let output = Command::new("sh")
+            .args(["-c", &format!("PATH={}:$PATH {line}", bin.display())])
+            .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))))
+            .env("TRIALNET_BACKEND", backend)
+            .current_dir(copy.path().join(directory))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs cometbft-0.38.17, pytest and go"]
+fn the_examples_in_other_languages_get_a_verdict() {
+    let sandbox = Sandbox::new();
+    run_examples(&support::trialnet(sandbox.path()), "local");
+    sandbox.wait_for_cleanup();
+}
+
+#[tokio::test]
+#[ignore = "starts node processes"]
+async fn the_library_controls_a_session_and_its_responses_match_the_schema() {
+    let sandbox = Sandbox::new();
+    let loaded = trialnet::load("scenarios/quickstart.toml".as_ref(), trialnet::BackendKind::Local, None).unwrap();
+    let options = trialnet::RunOptions {
+        exe: env!("CARGO_BIN_EXE_trialnet").into(),
+        run_dir: Some(sandbox.path().join("run")),
+        ..trialnet::RunOptions::new().unwrap()
+    };
+    let run = trialnet::up(&loaded, options).await.unwrap();
+    let mut events = run.events().await.unwrap();
+    let responses = serde_json::json!({
+        "POST /v1/steps": { "response": run.step("pause.nodes = ['validator-0']").await.unwrap() },
+        "error": { "response": run.step("pause = 1").await.unwrap_err() },
+        "GET /v1/status": { "response": run.status().await.unwrap() },
+        "GET /v1/endpoints": { "response": run.endpoints().await.unwrap() },
+        "GET /v1/events": { "response": futures::StreamExt::next(&mut events).await.unwrap().unwrap() },
+        "POST /v1/heal": { "response": run.heal(&[]).await.unwrap() },
+        "POST /v1/finish": { "response": run.finish().await.unwrap() },
+    });
+    jsonschema::validate(&trialnet::control::schema(), &responses).unwrap();
+    assert_eq!(responses["POST /v1/finish"]["response"]["verdict"], "passed");
 }
 
 #[test]
@@ -267,8 +401,8 @@ fn invalid_session_commands_are_rejected_with_a_reason() {
         ),
         ("kil = { nodes = [\"validator-0\"] }", "did you mean"),
         (
-            "expect.progress = { blocks = 1, within = \"1s\" }",
-            "`expect` is only supported in scenario files",
+            "power_loss = { nodes = [\"validator-0\"] }",
+            "--prepare disks=validator-0",
         ),
         ("start = { nodes = [\"validator-0\"] }", "already running at this step"),
         ("kill = { nodes = [\"validator-0\"]", "the step:1"),
@@ -281,10 +415,7 @@ fn invalid_session_commands_are_rejected_with_a_reason() {
     assert!(code == Some(2) && text.contains("active faults: none"), "{text}");
     sandbox.run_ok(&["inject", "pause = { nodes = [\"validator-0\"] }", "--id", "p"]);
     let (code, text) = sandbox.trialnet(&["inject", "stop = { nodes = [\"validator-1\"] }", "--id", "p"]);
-    assert!(
-        code == Some(2) && text.contains("an active fault already has the ID `p`"),
-        "{text}"
-    );
+    assert!(code == Some(2) && text.contains("has the ID `p`"), "{text}");
     sandbox.run_ok(&["down", "odd"]);
     sandbox.wait_for_cleanup();
 }
@@ -325,6 +456,8 @@ fn no_process_outlives_a_killed_local_supervisor() {
         nix::sys::signal::Signal::SIGKILL,
     )
     .unwrap();
+    sandbox.wait_for_status("faulted", |status| status["state"] == "held");
+    assert_eq!(sandbox.trialnet(&["down"]).0, Some(96));
     let deadline = Instant::now() + TIMEOUT;
     while !processes(sandbox.path()).is_empty() {
         assert!(Instant::now() < deadline, "{:?}", processes(sandbox.path()));

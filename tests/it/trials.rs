@@ -366,7 +366,7 @@ async fn run_disturbed(
         records,
         events,
         cancel: Cancel::default(),
-        heal_requests: trialnet_engine::heal_channel().1,
+        control: trialnet_engine::Control::default(),
         sink: &mut sink,
         keep: Keep::Never,
     })

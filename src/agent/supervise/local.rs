@@ -10,16 +10,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use futures::stream;
-use tokio::net::UnixListener;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 
-use self::protocol::{ComponentProcess, LocalRequest, Setup};
+use self::protocol::{LocalRequest, Setup};
 use super::children::Children;
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
@@ -27,7 +24,7 @@ use super::supervisor::{Platform, Supervisor, Wakeup};
 use crate::process_group::{self, Signals};
 use crate::process_table::{self, Member};
 use crate::registry::{self, RunEntry, Slot};
-use crate::wire::{Connection, Outbox, Responder, Server};
+use crate::wire::{Connection, Outbox, Responder};
 use crate::{files, shim};
 
 /// The nodes' time between SIGTERM and SIGKILL when the local supervisor cleans up without a teardown request.
@@ -61,10 +58,6 @@ struct LocalSupervisor {
     core: Supervisor<Host>,
     entry: RunEntry,
     slot: Option<Slot>,
-    /// Receives the requests of session commands, such as `trialnet inject`, on the run's Unix socket.
-    server: Server<LocalRequest>,
-    /// When the session expires and its network is removed; `None` if the run is not a session.
-    session_end: Option<Instant>,
 }
 
 impl LocalSupervisor {
@@ -82,8 +75,6 @@ impl LocalSupervisor {
             core: Supervisor::new(host, proxies, lease),
             entry,
             slot: None,
-            server: Server::default(),
-            session_end: None,
         };
         supervisor.register()?;
         registry::create_homes(&supervisor.entry.homes, &supervisor.entry.run)
@@ -98,20 +89,13 @@ impl LocalSupervisor {
 
     /// Handles requests and process exits until the run ends, then removes the network.
     async fn serve(mut self, parent: &mut Connection, signals: &mut Signals) {
-        let mut has_parent = true;
         let teardown = loop {
-            let session_end = self.session_end;
             let request = tokio::select! {
-                request = parent.next_request(), if has_parent => {
-                    has_parent = request.is_some();
-                    request
-                }
-                request = self.server.next_request() => request,
+                request = parent.next_request() => request,
                 wakeup = self.core.wait() => {
                     self.on_wakeup(wakeup).await;
-                    None
+                    continue;
                 }
-                () = tokio::time::sleep_until(session_end.unwrap_or_else(Instant::now)), if session_end.is_some() => break None,
                 () = signals.terminated() => break None,
             };
             match request {
@@ -119,16 +103,14 @@ impl LocalSupervisor {
                     break Some((grace, keep_homes, responder));
                 }
                 Some((request, responder)) => self.handle(request, responder),
-                // Trialnet has exited or sent an invalid request. Only a session outlives it.
-                None if !has_parent && session_end.is_none() => break None,
-                None => {}
+                // Trialnet has exited or sent an invalid request.
+                None => break None,
             }
         };
         match teardown {
             Some((grace, keep_homes, responder)) => responder.respond(Ok(self.tear_down(grace, keep_homes).await)),
             None => drop(self.tear_down(ORPHAN_GRACE, false).await),
         }
-        self.server.close().await;
     }
 
     async fn on_wakeup(&mut self, wakeup: Wakeup) {
@@ -154,10 +136,6 @@ impl LocalSupervisor {
                 request,
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
-            LocalRequest::Attach => {
-                core.platform.clients.push(responder.outbox());
-                return responder.respond(Ok(self.list_processes()));
-            }
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => core.links.open_local(defs, &self.entry.run),
             LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
@@ -165,41 +143,8 @@ impl LocalSupervisor {
                 core.renew_lease();
                 Ok(())
             }
-            LocalRequest::Detach(time) => self.detach(time),
         };
         responder.respond(result);
-    }
-
-    /// Turns the run into a session: listens on the run's Unix socket, and removes the network after `time`. Also sets
-    /// the fault lease's duration to `time`, because trialnet exits and can no longer renew the lease.
-    fn detach(&mut self, time: Ms) -> Result<(), InfraError> {
-        let path = registry::socket_path(&self.core.platform.setup.state_dir, &self.entry.run);
-        let failure = format!("cannot listen on {}", path.display());
-        let listener = files::remove_if_exists(&path).and_then(|()| UnixListener::bind(&path));
-        let listener = listener.context(InfraCode::SupervisorSetup, failure)?;
-        let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(stream, _)| stream).map(Some));
-        // Only this user can reach the registry directory, so clients need no token.
-        self.server.listen(accepted, Ok);
-        self.entry.session = true;
-        self.register()?;
-        self.session_end = Some(Instant::now() + time.duration());
-        self.core.lease_duration = time;
-        Ok(())
-    }
-
-    fn list_processes(&self) -> Vec<ComponentProcess> {
-        let mut all = Vec::new();
-        for (name, node) in &self.core.nodes {
-            for (component, process) in node.def.components.iter().zip(&node.processes) {
-                all.extend(process.leader.map(|leader| ComponentProcess {
-                    node: name.clone(),
-                    component: component.name.clone(),
-                    process: leader,
-                    generation: process.generation,
-                }));
-            }
-        }
-        all
     }
 
     fn claim_slot(&mut self, except: &[u8]) -> Result<Option<u8>, InfraError> {

@@ -1,14 +1,12 @@
 //! Starts and controls a helper process on this host: the local supervisor, or the reaper of a Kubernetes namespace.
 
 use std::io;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
@@ -17,13 +15,10 @@ use trialnet_model::process::RunState;
 
 use super::{Client, Connection, Error, decode};
 use crate::process_group;
-use crate::process_table::{self, ProcessId};
+use crate::process_table;
 
-/// The interval for polling whether a helper that is not a child of this process has exited.
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A helper process that serves requests of type `Q`. Dropping this closes the connection, which tells a helper that
-/// was spawned here to clean up and exit.
+/// A helper process that serves requests of type `Q`. Dropping this closes the connection, which tells the helper to
+/// clean up and exit.
 #[derive(Debug)]
 pub struct Helper<Q: Serialize> {
     name: &'static str,
@@ -66,31 +61,6 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
         };
         let connection = Connection::from_halves(stdout, stdin);
         Ok(Self::new((name, pid), exit_expected, connection, on_event, handle_exit))
-    }
-
-    /// Connects to the Unix socket of a helper that another process has started, such as a session's local supervisor.
-    /// Unlike [`Self::spawn`], this reports no error when the helper exits.
-    ///
-    /// # Errors
-    /// If the socket does not accept the connection.
-    pub async fn connect<E: DeserializeOwned>(
-        name: &'static str,
-        (socket, process): (&Path, ProcessId),
-        on_event: impl FnMut(Result<E, InfraError>) + Send + 'static,
-    ) -> io::Result<Self> {
-        let connection = Connection::new(UnixStream::connect(socket).await?);
-        let wait_for_exit = async move {
-            while process.is_alive() {
-                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
-            }
-        };
-        Ok(Self::new(
-            (name, process.pid),
-            CancellationToken::new(),
-            connection,
-            on_event,
-            wait_for_exit,
-        ))
     }
 
     fn new<E: DeserializeOwned>(

@@ -169,7 +169,8 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
         validator.map_or(0, |node| u128::from(node.power))
     };
     // Undelegated tokens do not unbond in time to be staked again, and a key may move away from its operator's node.
-    let later: u128 = plan.power_changes().map(|(.., power)| u128::from(power)).sum();
+    let planned = plan.power_changes().filter(|(step, ..)| !plan.is_sent(step.index));
+    let later: u128 = planned.map(|(.., power)| u128::from(power)).sum();
     let mut known = Vec::new();
     let mut balances = Vec::new();
     for name in &accounts(plan) {

@@ -108,8 +108,29 @@ impl Reader {
         out: mpsc::UnboundedSender<Record>,
         cancel: &CancellationToken,
     ) -> Self {
+        Self::spawn_late(sources, &BTreeMap::new(), clock, out, cancel)
+    }
+
+    /// Like [`Self::spawn`], for files that have grown since the start of the run. `old_bytes` holds, by path, the
+    /// length of the part whose lines get the timestamp zero.
+    #[must_use]
+    pub fn spawn_late(
+        sources: Vec<Source>,
+        old_bytes: &BTreeMap<PathBuf, u64>,
+        clock: Clock,
+        out: mpsc::UnboundedSender<Record>,
+        cancel: &CancellationToken,
+    ) -> Self {
         let (requests, requested) = mpsc::unbounded_channel();
         let (samples, sampled) = mpsc::channel(QUEUE);
+        let old_length = |source: &Source| Ok(old_bytes.get(&source.path).copied().unwrap_or(0));
+        let first = Sample {
+            at: Ms(0),
+            lengths: sources.iter().map(old_length).collect(),
+            request: None,
+        };
+        // The new channel has room.
+        drop(samples.try_send(first));
         let paths = sources.iter().map(|source| source.path.clone()).collect();
         let tails = sources.into_iter().map(Tail::new).collect();
         let sampling = sample_lengths(paths, clock, requested, samples);

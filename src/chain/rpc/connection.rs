@@ -34,6 +34,14 @@ pub struct Client {
     pub(super) transactions: Arc<AtomicU64>,
 }
 
+/// Creates an HTTP client that sends all requests to a Unix socket.
+///
+/// # Errors
+/// If the client cannot be initialized.
+pub fn unix_http_client(socket: &std::path::Path) -> Result<reqwest::Client, RpcError> {
+    http_client(reqwest::Client::builder().unix_socket(socket))
+}
+
 impl Client {
     /// Creates the HTTP clients.
     ///

@@ -65,7 +65,7 @@ impl LoadArgs {
         seed: Option<u64>,
         ui: &Ui,
     ) -> Result<LoadedScenario> {
-        let mut runs = self.load(&[file.to_owned()], backend, seed, ui)?;
+        let runs = self.load(&[file.to_owned()], backend, seed, ui)?;
         if runs.iter().any(|(_, run)| !run.plan.networks.is_empty()) {
             let message = format!(
                 "{} has [networks], but this command needs a single [network]",
@@ -73,13 +73,47 @@ impl LoadArgs {
             );
             return Err(CommandError::usage(message).with_help("use `trialnet run`, or write one file per network"));
         }
-        if runs.len() == 1 {
-            return Ok(runs.remove(0).1);
-        }
-        let (file, number) = (file.display(), count(runs.len(), "run"));
-        let error = CommandError::usage(format!("{file} has {number}, but this command needs exactly one"));
-        Err(error.with_help(format!("choose one with --only: {}", list_names(&runs))))
+        require_one(runs, file)
     }
+
+    /// Loads exactly one run for a session. Its steps do not run, so they may be missing, and their warnings are not
+    /// shown.
+    pub(super) fn load_networks(
+        &self,
+        file: &Path,
+        backend: BackendKind,
+        seed: Option<u64>,
+        ui: &Ui,
+    ) -> Result<LoadedScenario> {
+        if self.deny_warnings {
+            load_file(file, backend, seed, true, ui)?;
+        }
+        let runs = trialnet_scenario::script::load_networks(file, &crate::run::options(backend, seed));
+        let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
+        let mut runs = Vec::from_iter(runs.into_iter().map(|run| (file.to_owned(), run)));
+        if let Some(name) = &self.only {
+            runs = select_runs(runs, name)?;
+        }
+        require_one(runs, file)
+    }
+}
+
+fn require_one(mut runs: Vec<FileRun>, file: &Path) -> Result<LoadedScenario> {
+    if runs.len() == 1 {
+        return Ok(runs.remove(0).1);
+    }
+    let number = count(runs.len(), "run");
+    let error = CommandError::usage(format!(
+        "{} has {number}, but this command needs exactly one",
+        file.display()
+    ));
+    Err(error.with_help(format!("choose one with --only: {}", list_names(&runs))))
+}
+
+/// Prints the errors of a scenario, and returns the error that ends the command.
+pub(super) fn reject_scenario(errors: &Diagnostics, ui: &Ui) -> CommandError {
+    print_diagnostics(errors, ui);
+    CommandError::already_printed(exit::SCENARIO_INVALID)
 }
 
 /// Returns the scenario files under `paths`; fails if there are none.
@@ -103,10 +137,7 @@ pub(super) fn load_file(
     deny_warnings: bool,
     ui: &Ui,
 ) -> Result<Vec<LoadedScenario>> {
-    let runs = crate::run::load_all(file, backend, seed).map_err(|errors| {
-        print_diagnostics(&errors, ui);
-        CommandError::already_printed(exit::SCENARIO_INVALID)
-    })?;
+    let runs = crate::run::load_all(file, backend, seed).map_err(|errors| reject_scenario(&errors, ui))?;
     if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
         print_diagnostics(&run.warnings, ui);
         if deny_warnings {

@@ -1,23 +1,21 @@
-//! `trialnet logs`: prints the logs of a node in a session.
+//! `trialnet logs`: prints the logs of a node in a running network.
 
+use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use futures::{AsyncBufReadExt, TryStreamExt};
 use itertools::Itertools;
-use trialnet_chain::service::service_layout;
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_report::run_dir::LOGS;
+use trialnet_model::error::{Context as _, InfraCode};
 
 use super::Context;
-use super::options::ReadClusterArgs;
+use super::session::find_with_value;
+use crate::control::api::Status;
 use crate::error::CommandError;
 use crate::exit;
-use crate::session::{Session, Sessions};
 
-/// Poll interval of `--follow` for a local log.
+/// Poll interval of `--follow` .
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
@@ -34,22 +32,20 @@ pub(crate) struct LogsArgs {
     /// Print only the last N lines.
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
-
-    #[command(flatten)]
-    cluster: ReadClusterArgs,
 }
 
 /// Prints the logs of a node's components. If there are several, each line starts with the component's name.
 pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>) -> Result<u8, CommandError> {
-    let sessions = Sessions::list(&args.cluster.flags()).await?;
-    let (session, target) = sessions.find_with_value(&args.args)?;
-    let (node, components) = select_components(session, target).await?;
-    let print_component = async |component: &String| {
+    let (run, target) = find_with_value(&args.args).await?;
+    let components = select_files(&run.status().await?, target)?;
+    let print_component = async |(component, path): (&String, &PathBuf)| {
         let print = |line: &str| match components.len() {
             1 => ui.out(line),
             _ => ui.out(&format!("{component}: {line}")),
         };
-        let printed = Box::pin(print_log(args, session, node, component, print)).await;
+        let printed = print_file(args, path, print)
+            .await
+            .context(InfraCode::Io, format!("cannot read the log of {target}"));
         printed.map_or_else(|error| CommandError::from(error).print(ui), |()| exit::PASSED)
     };
     let printing = futures::future::join_all(components.iter().map(print_component));
@@ -57,55 +53,25 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
     Ok(exit_codes.map_or(exit::PASSED, exit::worst))
 }
 
-/// Parses `target`, written as `NODE[.COMPONENT]`. Returns the node's name and the components whose logs to print.
-async fn select_components<'a>(session: &Session, target: &'a str) -> Result<(&'a str, Vec<String>), InfraError> {
-    let not_found = |message, help| InfraError::new(InfraCode::SessionNotFound, message).with_help(help);
-    let state = session.load_state().await?;
-    let network = &state.plan.network;
-    let (node, component) = target.split_once('.').unzip();
-    let node = node.unwrap_or(target);
-    if !state.plan.target_names().any(|known| known == node) {
-        let known = state.plan.target_names().join(", ");
-        return Err(not_found(
-            format!("unknown node {node}"),
-            format!("the network has the nodes {known}"),
-        ));
+/// Returns the log file of each component that `target` selects, which is written as `NODE[.COMPONENT]`.
+fn select_files(status: &Status, target: &str) -> Result<BTreeMap<String, PathBuf>, CommandError> {
+    let (name, component) = target.split_once('.').unzip();
+    let name = name.unwrap_or(target);
+    let Some(node) = status.nodes.iter().find(|node| node.name == name) else {
+        let known = status.nodes.iter().map(|node| &node.name).join(", ");
+        let help = match known.is_empty() {
+            true => format!("no node is up; the logs are in {}", status.info.run_dir.display()),
+            false => format!("the network has the nodes {known}"),
+        };
+        return Err(CommandError::usage(format!("unknown node {name}")).with_help(help));
+    };
+    let mut files = node.logs.clone();
+    files.retain(|known, _| component.is_none_or(|component| known == component));
+    if files.is_empty() {
+        let help = format!("the node has the components {}", node.logs.keys().join(", "));
+        return Err(CommandError::usage(format!("unknown component {target}")).with_help(help));
     }
-    let service = state.plan.service(node).map(service_layout);
-    let all = service.unwrap_or_else(|| state.chain().layout(network)).components;
-    match component {
-        None => Ok((node, all)),
-        Some(component) if all.iter().any(|known| known == component) => Ok((node, vec![component.to_owned()])),
-        Some(component) => {
-            let help = format!("the node has the components {}", all.join(", "));
-            Err(not_found(format!("unknown component {component} of {node}"), help))
-        }
-    }
-}
-
-async fn print_log(
-    args: &LogsArgs,
-    session: &Session,
-    node: &str,
-    component: &str,
-    print: impl Fn(&str),
-) -> Result<(), InfraError> {
-    let failure = format!("cannot read the log of {node}.{component}");
-    match session {
-        Session::Local(entry) => {
-            let path = entry.run_dir.join(LOGS).join(format!("{node}.{component}.log"));
-            print_file(args, &path, print).await.context(InfraCode::Io, failure)
-        }
-        Session::Cluster(session) => {
-            let mut lines = Box::pin(session.log(node, component, args.follow, args.tail))
-                .await?
-                .lines();
-            while let Some(line) = lines.try_next().await.context(InfraCode::SessionLog, &failure)? {
-                print(&line);
-            }
-            Ok(())
-        }
-    }
+    Ok(files)
 }
 
 async fn print_file(args: &LogsArgs, path: &Path, print: impl Fn(&str)) -> std::io::Result<()> {
@@ -148,12 +114,10 @@ mod tests {
         for text in ["a\nb\nc", "a\nb\nc\n"] {
             std::fs::write(file.path(), text).unwrap();
             for (tail, expected) in [(None, "abc"), (Some(0), ""), (Some(2), "bc"), (Some(9), "abc")] {
-                let (args, cluster) = Default::default();
                 let args = LogsArgs {
-                    args,
+                    args: Vec::new(),
                     follow: false,
                     tail,
-                    cluster,
                 };
                 let printed = RefCell::new(String::new());
                 print_file(&args, file.path(), |line| printed.borrow_mut().push_str(line))

@@ -78,7 +78,7 @@ pub(super) enum ProviderName {
     Existing,
 }
 
-/// The cluster options of commands that only read a cluster and also work without one, such as `ps` and `status`.
+/// The cluster options of commands that only read a cluster and also work without one, such as `ps`.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct ReadClusterArgs {
     /// The kubeconfig context [default: the current context if it is local and reachable].
@@ -102,7 +102,7 @@ impl ReadClusterArgs {
     }
 }
 
-/// The cluster options of commands that may modify a cluster but also work without one, such as `gc` and `down`.
+/// The cluster options of commands that may modify a cluster but also work without one, such as `gc`.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct WriteClusterArgs {
     #[command(flatten)]

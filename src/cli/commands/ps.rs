@@ -23,8 +23,7 @@ pub(crate) struct PsArgs {
     /// For CI: exit with 96 if this host has an active or left-over run, or the cluster has a left-over run.
     ///
     /// A run in the cluster is left over if its lease has expired, or if it was started from this host and its
-    /// processes are gone. Active runs in the cluster do not count: they belong to other users, or are sessions started
-    /// by `up`.
+    /// processes are gone. Active runs in the cluster do not count: they belong to other hosts or users.
     #[arg(long)]
     check: bool,
 

@@ -48,12 +48,18 @@ pub(crate) struct SchemaArgs {
     /// Print the schema of chain definitions.
     #[arg(long)]
     definition: bool,
+
+    /// Print the schema of the control API.
+    #[arg(long, conflicts_with = "definition")]
+    control: bool,
 }
 
-/// Prints the JSON schema of scenario files or chain definitions.
+/// Prints the JSON schema of scenario files, chain definitions or the control API.
 pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     let schema = if args.definition {
         trialnet_scenario::definition_schema()
+    } else if args.control {
+        crate::control::api::schema()
     } else {
         trialnet_scenario::schema()
     };

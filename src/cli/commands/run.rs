@@ -21,11 +21,13 @@ use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
+use super::status::render_with_commands;
 use super::{Context, watch};
+use crate::detached::{self, DEFAULT_LIFETIME, Detached, Detachment};
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
 use crate::exit;
-use crate::run::{self, RunOptions, RunOutcome};
+use crate::run::{self, Mode, RunOptions, RunOutcome};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArgs {
@@ -64,9 +66,14 @@ pub(crate) struct RunArgs {
     run_dir: Option<PathBuf>,
 
     /// When to keep node data in the run directory after the run (local backend only). Logs are always kept. To keep a
-    /// whole network, on any backend, use `trialnet up`.
+    /// whole network, on any backend, use --hold.
     #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
     keep: Keep,
+
+    /// When to leave the network running after the verdict, with its faults, for `status`, `logs` and `exec`. It is
+    /// removed by `trialnet down`, or after 24 hours.
+    #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
+    hold: Hold,
 
     /// Do not start further scenarios once a scenario has not passed.
     #[arg(long)]
@@ -103,6 +110,16 @@ enum Keep {
     OnFailure,
     /// Always keep the data.
     Always,
+}
+
+/// When to leave the network of a run up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Hold {
+    /// Always remove the network.
+    #[default]
+    Never,
+    /// Leave the network up after a failure of the chain or an infrastructure error.
+    OnFailure,
 }
 
 /// Runs scenarios and returns the worst exit code.
@@ -153,7 +170,14 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
                 run_dir,
                 ..options.clone()
             };
-            running.spawn(Box::pin(run_one(loaded, options, terminal, args.serve, ui.clone())));
+            running.spawn(Box::pin(run_one(
+                loaded,
+                options,
+                terminal,
+                args.hold,
+                args.serve,
+                ui.clone(),
+            )));
         }
         let exit_code = match running.join_next().await {
             None => break,
@@ -201,7 +225,7 @@ fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
 fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
     if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
         let message = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
-        let help = "use `trialnet up FILE --backend kubernetes` to keep a network for inspection";
+        let help = "use `--hold on-failure` to keep a network for inspection";
         return Err(CommandError::usage(message).with_help(help));
     }
     let mut options = context.run_options(None, args.cluster.flags());
@@ -228,10 +252,12 @@ async fn run_one(
     loaded: LoadedScenario,
     options: RunOptions,
     mut terminal: Terminal,
+    hold: Hold,
     port: Option<u16>,
     ui: Ui,
 ) -> Result<RunOutcome> {
     let mut server = None;
+    let keeps_data = options.keep != trialnet_engine::Keep::Never;
     // The events of several networks come with the paths `RUN_DIR/networks/NAME`.
     let depth = if loaded.plan.networks.is_empty() { 0 } else { 2 };
     let show = |run_dir: &Path, event: &Event| {
@@ -240,15 +266,49 @@ async fn run_one(
         }
         terminal.event(run_dir, event);
     };
-    let outcome = Box::pin(run::run(loaded, options, show)).await;
+    let outcome = match hold {
+        Hold::Never => Box::pin(run::run(loaded, options, show))
+            .await
+            .map_err(CommandError::during_run),
+        Hold::OnFailure => Box::pin(run_and_hold(loaded, options, show, &ui)).await,
+    };
     if let Some(server) = server
         && let Err(panic) = server.await
     {
         tracing::warn!("the live report task failed: {panic}");
     }
-    let outcome = outcome.map_err(CommandError::during_run)?;
+    let outcome = outcome?;
+    let homes = relative_path(&outcome.run_dir.join("homes"));
+    if keeps_data && homes.is_dir() {
+        ui.err(&format!("the nodes' data is kept in {}", homes.display()));
+    }
     print_leftovers(&outcome.leftovers, &ui);
     Ok(outcome)
+}
+
+/// Runs a scenario in a detached process. If it fails, prints how to reach its network.
+async fn run_and_hold(
+    loaded: LoadedScenario,
+    options: RunOptions,
+    show: impl FnMut(&Path, &Event),
+    ui: &Ui,
+) -> Result<RunOutcome> {
+    let detachment = Detachment {
+        mode: Mode::HoldOnFailure,
+        lifetime: DEFAULT_LIFETIME,
+        owner: None,
+    };
+    match Box::pin(detached::start(loaded, options, detachment, show)).await? {
+        Detached::Held(run, outcome) => {
+            match run.status().await {
+                Ok(status) => ui.out(&format!("\n{}", render_with_commands(&status))),
+                Err(error) => ui.error(&error, None),
+            }
+            Ok(*outcome)
+        }
+        Detached::Ended(outcome) => Ok(*outcome),
+        Detached::Ready(_) => unreachable!("only a session reports that it is ready"),
+    }
 }
 
 /// Prints the resources that teardown could not remove, if there are any.

@@ -1,21 +1,33 @@
-//! The session commands: `trialnet up`, `status`, `inject`, `heal` and `down`.
+//! `trialnet up`, `inject`, `heal` and `down`: start a session, and control any run through its API.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum, ValueHint};
-use trialnet_model::error::{BoxError, InfraCode};
+use clap::{Args, ValueHint};
+use futures::StreamExt as _;
+use trialnet_agent::process_table::ProcessId;
+use trialnet_model::error::BoxError;
+use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
-use trialnet_report::describe::format_node_names;
+use trialnet_report::describe::{format_node_names, keyword};
 use trialnet_report::terminal::Terminal;
+use trialnet_report::ui::{Ui, paint};
+use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
 
-use super::Context;
-use super::load::LoadArgs;
-use super::options::{Backend, ClusterArgs, ReadClusterArgs, WriteClusterArgs};
+use super::load::{LoadArgs, reject_scenario};
+use super::options::{Backend, ClusterArgs};
 use super::run::print_leftovers;
+use super::status::{Output, render_with_commands};
+use super::{Context, print_json};
+use crate::control::RunHandle;
+use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};
+use crate::detached::{self, Detached, Detachment};
 use crate::error::{CommandError, Result};
 use crate::exit;
-use crate::session::{self, Session, Sessions, UpOutcome};
+use crate::run::Mode;
+
+/// How long an event that precedes a response may arrive after it.
+const EVENT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpArgs {
@@ -30,7 +42,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
 
-    /// Seed for all random choices, including the nodes' keys [default: the file's seed, else random].
+    /// Seed for all random choices [default: the file's seed, else random].
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
@@ -38,42 +50,51 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     run_dir: Option<PathBuf>,
 
-    /// How long to keep the network. When this time is up, a local network stops by itself; a network in a cluster runs
-    /// until the next `trialnet gc` removes it.
-    #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_lifetime)]
+    /// How long the session lasts. It then ends as with `trialnet down`.
+    #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     lifetime: Ms,
 
-    #[command(flatten)]
-    cluster: ClusterArgs,
-}
+    /// Remove the network when the process with this ID exits, such as a test runner that is killed.
+    #[arg(long, value_name = "PID", value_parser = parse_process)]
+    owner: Option<ProcessId>,
 
-fn parse_lifetime(text: &str) -> std::result::Result<Ms, BoxError> {
-    match trialnet_model::duration::parse(text)? {
-        time if time >= Duration::from_secs(1) => Ok(time.into()),
-        _ => Err("must be at least 1s".into()),
-    }
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct StatusArgs {
-    /// Scenario name or run ID [default: the only running network].
-    name: Option<String>,
+    /// Prepare nodes for steps that cannot be set up after their start: `twins`, `disks`, `cluster_nodes` or
+    /// `validators`. NODES are selectors separated by commas [default: all that qualify]. The network is always
+    /// prepared for the file's steps.
+    #[arg(long, value_name = "RESOURCE[=NODES]", value_parser = parse_prepared)]
+    prepare: Vec<PreparedNodes>,
 
     /// Output format.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     output: Output,
 
     #[command(flatten)]
-    cluster: ReadClusterArgs,
+    cluster: ClusterArgs,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Output {
-    /// Human-readable text.
-    #[default]
-    Text,
-    /// Machine-readable JSON.
-    Json,
+pub(super) fn parse_duration(text: &str) -> std::result::Result<Ms, BoxError> {
+    match trialnet_model::duration::parse(text)? {
+        time if time >= Duration::from_secs(1) => Ok(time.into()),
+        _ => Err("must be at least 1s".into()),
+    }
+}
+
+fn parse_process(text: &str) -> std::result::Result<ProcessId, BoxError> {
+    ProcessId::from_pid(text.parse()?).ok_or_else(|| "there is no such process".into())
+}
+
+fn parse_prepared(text: &str) -> std::result::Result<PreparedNodes, BoxError> {
+    let (name, nodes) = text.split_once('=').unzip();
+    let resource = serde_json::from_value(name.unwrap_or(text).into())?;
+    let default = if resource == PreparedResource::Twins {
+        "role:validator"
+    } else {
+        "all"
+    };
+    Ok(PreparedNodes {
+        resource,
+        selectors: nodes.unwrap_or(default).split(',').map(str::to_owned).collect(),
+    })
 }
 
 #[derive(Clone, Debug, Args)]
@@ -83,12 +104,17 @@ pub(crate) struct InjectArgs {
     #[arg(value_name = "[NAME] STEP", required = true, num_args = 1..=2)]
     args: Vec<String>,
 
-    /// The fault's ID, for use with `heal` [default: the fault kind and a number].
+    /// The step's ID, for `heal` and later steps [default for a fault: its kind and a number].
     #[arg(long)]
     id: Option<String>,
 
-    #[command(flatten)]
-    cluster: WriteClusterArgs,
+    /// The step's network, if the scenario has several.
+    #[arg(long, value_name = "NAME")]
+    network: Option<String>,
+
+    /// Output format.
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
+    output: Output,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -101,9 +127,6 @@ pub(crate) struct HealArgs {
     /// Heal all active faults.
     #[arg(long)]
     all: bool,
-
-    #[command(flatten)]
-    cluster: WriteClusterArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -111,136 +134,178 @@ pub(crate) struct DownArgs {
     /// Scenario name or run ID [default: the only running network].
     name: Option<String>,
 
-    /// Remove all running networks.
+    /// End all runs that `up` or `run --hold` has started.
     #[arg(long, conflicts_with = "name")]
     all: bool,
 
-    #[command(flatten)]
-    cluster: WriteClusterArgs,
+    /// Do not wait for running steps, the recovery of the nodes or the closing audit. The run cannot pass then.
+    #[arg(long)]
+    now: bool,
+
+    /// Output format.
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
+    output: Output,
 }
 
-/// Starts a network and leaves it running.
+/// Connects to the run that the arguments `[NAME] VALUE` select, and returns it with the value.
+pub(super) async fn find_with_value(args: &[String]) -> Result<(RunHandle, &str)> {
+    let (value, name) = args.split_last().expect("clap requires one argument");
+    Ok((RunHandle::find(name.first().map(String::as_str)).await?, value))
+}
+
+/// Starts a detached run without steps, and returns when its network is ready.
 pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
-    let loaded = args.load.load_one(&args.file, args.backend.into(), args.seed, ui)?;
+    let loaded = args
+        .load
+        .load_networks(&args.file, args.backend.into(), args.seed, ui)?;
+    let validation = crate::run::options(loaded.plan.backend, Some(loaded.plan.seed));
+    let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     let options = context.run_options(args.run_dir.clone(), args.cluster.flags());
-    let terminal = Terminal::new(ui, &loaded.plan, &args.file, false);
-    match Box::pin(session::up(loaded, options, args.lifetime, terminal)).await? {
-        UpOutcome::Running(session) => {
-            match Box::pin(session.status(context.exe)).await {
-                Ok(status) => ui.out(&status.to_string()),
-                Err(error) => ui.out(&error.to_string()),
+    let detachment = Detachment {
+        mode: Mode::Session,
+        lifetime: args.lifetime,
+        owner: args.owner,
+    };
+    let mut terminal = Terminal::new(ui, &session.plan, &args.file, false);
+    let show = move |run_dir: &Path, event: &Event| terminal.event(run_dir, event);
+    match Box::pin(detached::start(session, options, detachment, show)).await? {
+        Detached::Ready(run) | Detached::Held(run, _) => {
+            let status = run.status().await?;
+            match args.output {
+                Output::Text => ui.out(&render_with_commands(&status)),
+                Output::Json => print_json(ui, &status),
             }
-            ui.out(&example_commands(&session));
             Ok(exit::PASSED)
         }
-        UpOutcome::Failed(finished) => {
-            print_leftovers(&finished.leftovers, ui);
-            // A network that never became ready must not exit with success.
-            Ok(match exit::for_report(&finished.report) {
-                exit::PASSED => exit::INFRASTRUCTURE,
-                exit_code => exit_code,
-            })
+        Detached::Ended(outcome) => {
+            print_leftovers(&outcome.leftovers, ui);
+            Ok(exit::for_report(&outcome.report))
         }
     }
 }
 
-/// Returns example commands for working with the session.
-fn example_commands(session: &Session) -> String {
-    let name = session.run();
-    let (read_flags, write_flags) = match session {
-        Session::Local(_) => Default::default(),
-        Session::Cluster(session) => (session.cluster_flags(false), session.cluster_flags(true)),
+/// Sends one step to a run, and returns the exit code of its result.
+pub(super) async fn inject(args: &InjectArgs, Context { ui, .. }: Context<'_>) -> Result {
+    let (run, step) = find_with_value(&args.args).await?;
+    let step = match &args.network {
+        Some(network) => format!("network = {}\n{step}", toml::Value::from(network.as_str())),
+        None => step.to_owned(),
     };
-    [
-        "the network runs until `trialnet down`; use these commands from any terminal:".to_owned(),
-        format!("  trialnet status {name}{read_flags}"),
-        format!("  trialnet inject {name} 'kill = {{ nodes = [\"validator-0\"] }}'{write_flags}"),
-        format!("  trialnet heal {name} --all{write_flags}"),
-        format!("  trialnet down {name}{write_flags}"),
-    ]
-    .join("\n")
-}
-
-/// Prints the status of a session.
-pub(super) async fn status(args: &StatusArgs, Context { ui, exe, .. }: Context<'_>) -> Result {
-    let sessions = Sessions::list(&args.cluster.flags()).await?;
-    let status = Box::pin(sessions.find(args.name.as_deref())?.status(exe)).await?;
+    let request = StepRequest {
+        step: StepSource::Toml(step),
+        id: args.id.clone(),
+    };
+    let result = show_progress(&run, ui, run.send(&request), |result| result.last_event).await?;
+    for warning in &result.warnings {
+        ui.err(&format!("{} {warning}", paint::warn("warning:")));
+    }
     match args.output {
-        Output::Text => ui.out(&status.to_string()),
-        Output::Json => super::print_json(ui, &status),
-    }
-    Ok(exit::PASSED)
-}
-
-/// Runs one scenario step in a session. If it is a fault with a duration, waits that long and then reverts it.
-pub(super) async fn inject(args: &InjectArgs, context: Context<'_>) -> Result {
-    let Context { ui, cancel, .. } = context;
-    let sessions = Sessions::list(&args.cluster.flags()).await?;
-    let (session, step) = sessions.find_with_value(&args.args)?;
-    let Some(fault) = session.inject(context, step, args.id.as_deref()).await? else {
-        return Ok(exit::PASSED);
-    };
-    let id = &fault.id;
-    let Some(duration) = fault.duration else {
-        ui.out(&format!("{id} is active until `trialnet heal {} {id}`", session.run()));
-        return Ok(exit::PASSED);
-    };
-    ui.err(&format!("{id} is active for {duration}; press Ctrl-C to revert it now"));
-    let expired = cancel
-        .stop
-        .run_until_cancelled(tokio::time::sleep(duration.duration()))
-        .await;
-    match session.heal(context, std::slice::from_ref(id)).await {
-        Err(error) if error.code() == InfraCode::SessionFault => ui.err(&format!("{id} was already healed")),
-        Err(error) => return Err(error.into()),
-        Ok(_) if expired.is_none() => {
-            ui.err(&format!("interrupted: {id} was reverted early"));
-            return Ok(exit::INTERRUPTED);
+        Output::Text => {
+            let line = format!(
+                "{} {}: {}",
+                result.id.as_deref().unwrap_or("step"),
+                keyword(&result.state),
+                result.observed
+            );
+            ui.out(line.trim_end_matches(": "));
         }
-        Ok(_) => {}
+        Output::Json => print_json(ui, &result),
     }
-    Ok(exit::PASSED)
+    Ok(result.exit_code)
 }
 
-/// Implements `trialnet heal`: reverts the named faults of a session, or all of them.
-pub(super) async fn heal(args: &HealArgs, context: Context<'_>) -> Result {
-    let sessions = Sessions::list(&args.cluster.flags()).await?;
-    // The first argument is a session if it matches one, and otherwise a fault ID.
-    let (session, ids) = match args.args.split_first() {
-        Some((name, ids)) if !sessions.matching(name).is_empty() => (sessions.find(Some(name))?, ids),
-        _ => (sessions.find(None)?, args.args.as_slice()),
+/// Reverts the named faults of a run, or all of them.
+pub(super) async fn heal(args: &HealArgs, Context { ui, .. }: Context<'_>) -> Result {
+    let runs = RunHandle::list().await?;
+    // The first argument is a run if it matches one, and otherwise a fault ID.
+    let (name, ids) = match args.args.split_first() {
+        Some((name, ids)) if args.all || runs.iter().any(|run| run.has_name(name)) => (Some(name.as_str()), ids),
+        _ => (None, args.args.as_slice()),
     };
+    let run = RunHandle::find(name).await?;
     if ids.is_empty() != args.all {
         let error = CommandError::usage("pass the IDs of the faults to heal, or --all");
         return Err(error.with_help("`trialnet status` lists the active faults"));
     }
-    match session.heal(context, ids).await?.as_slice() {
-        [] => context.ui.out("no active faults"),
-        healed => context.ui.out(&format!("healed {}", format_node_names(healed))),
+    let result = show_progress(&run, ui, run.heal(ids), |result| result.last_event).await?;
+    match result.healed.as_slice() {
+        [] => ui.out("no active faults"),
+        healed => ui.out(&format!("healed {}", format_node_names(healed))),
     }
     Ok(exit::PASSED)
 }
 
-/// Removes sessions, and reports resources that could not be removed.
-pub(super) async fn down(args: &DownArgs, Context { ui, exe, .. }: Context<'_>) -> Result {
-    let sessions = Sessions::list(&args.cluster.flags()).await?;
-    let selected = match args.all {
-        true => sessions.0.as_slice(),
-        false => std::slice::from_ref(sessions.find(args.name.as_deref())?),
+/// Ends runs, prints their verdicts, and returns the worst exit code.
+pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
+    let runs = match args.all {
+        true => RunHandle::list()
+            .await?
+            .into_iter()
+            .filter(|run| run.info().detached)
+            .collect(),
+        false => vec![RunHandle::find(args.name.as_deref()).await?],
     };
     let mut exit_code = exit::PASSED;
-    for session in selected {
-        match Box::pin(session.down(exe)).await {
-            Ok(leftovers) if leftovers.is_empty() => {
-                ui.out(&format!("removed {} (run {})", session.scenario(), session.run()));
-            }
-            Ok(leftovers) => {
-                print_leftovers(&leftovers, ui);
-                exit_code = exit::INFRASTRUCTURE;
-            }
-            Err(error) => exit_code = CommandError::from(error).print(ui),
-        }
+    for run in &runs {
+        let ended = Box::pin(end_run(run, args, context)).await;
+        exit_code = exit::worst([exit_code, ended.unwrap_or_else(|error| error.print(context.ui))]);
     }
     Ok(exit_code)
+}
+
+async fn end_run(run: &RunHandle, args: &DownArgs, Context { ui, cancel, .. }: Context<'_>) -> Result {
+    let finish = async {
+        if !args.now
+            && let Some(finished) = cancel.stop.run_until_cancelled(run.finish()).await
+        {
+            return finished;
+        }
+        run.interrupt().await
+    };
+    let result = show_progress(run, ui, finish, |_| u64::MAX).await?;
+    match args.output {
+        Output::Text => ui.out(&result.summary),
+        Output::Json => print_json(ui, &result),
+    }
+    print_leftovers(&result.leftovers, ui);
+    Ok(result.exit_code)
+}
+
+/// Makes a request, and prints the run's progress lines up to the event that `last_event` reads from the response.
+async fn show_progress<T>(
+    run: &RunHandle,
+    ui: &Ui,
+    request: impl Future<Output = std::result::Result<T, ControlError>>,
+    last_event: fn(&T) -> u64,
+) -> Result<T> {
+    let print = |event: RunEvent| {
+        let prefix = event.network.map(|name| format!("{name}: ")).unwrap_or_default();
+        if let Some(message) = event.message {
+            ui.err(&format!("{prefix}{message}"));
+        }
+        event.sequence
+    };
+    let mut events = run.events().await?.fuse();
+    let mut request = Box::pin(request);
+    let mut printed = 0;
+    let response = loop {
+        tokio::select! {
+            response = &mut request => break response,
+            Some(Ok(event)) = events.next() => printed = print(event),
+        }
+    };
+    let response = match response {
+        Err(error) if error.is_invalid_step() => {
+            ui.err(&error.message);
+            return Err(CommandError::already_printed(error.exit_code));
+        }
+        response => response?,
+    };
+    while printed < last_event(&response)
+        && let Ok(Some(Ok(event))) = tokio::time::timeout(EVENT_DELAY, events.next()).await
+    {
+        printed = print(event);
+    }
+    Ok(response)
 }

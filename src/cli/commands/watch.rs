@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
+use futures::future::BoxFuture;
 use trialnet_report::run_dir::{RunDirError, relative_path};
 use trialnet_report::stored_run::{RunProgress, StoredRun};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{live, page};
 
 use super::Context;
+use crate::control::RunHandle;
 use crate::error::{CommandError, Result};
 use crate::exit;
 
@@ -28,7 +30,7 @@ pub(crate) struct WatchArgs {
 pub(super) async fn run(args: &WatchArgs, Context { ui, cancel, .. }: Context<'_>) -> Result {
     let mut message = ended_message(&args.run_dir)?;
     if message.is_none() {
-        let server = live::serve(&args.run_dir, args.port).await;
+        let server = live::serve(&args.run_dir, args.port, heal).await;
         let server = server.map_err(|error| CommandError::wrap(exit::USAGE, &error).with_help(error.help()))?;
         ui.out(&server.url);
         if let Some(finished) = cancel.stop.run_until_cancelled(server.finished()).await {
@@ -59,7 +61,7 @@ fn ended_message(path: &Path) -> std::result::Result<Option<String>, RunDirError
 /// are notified. An error is printed and does not affect the run.
 pub(super) async fn serve_live_report(run_dir: PathBuf, port: u16, ui: Ui) {
     let served = async {
-        let server = live::serve(&run_dir, port).await?;
+        let server = live::serve(&run_dir, port, heal).await?;
         ui.err(&format!("{} {}", paint::bold("live report:"), server.url));
         server.finished().await.map_err(live::LiveError::from)
     };
@@ -70,4 +72,12 @@ pub(super) async fn serve_live_report(run_dir: PathBuf, port: u16, ui: Ui) {
             run_dir.display()
         ));
     }
+}
+
+/// Heals a fault for the button on the live report.
+fn heal(run: String, fault: String) -> BoxFuture<'static, std::result::Result<(), String>> {
+    Box::pin(async move {
+        let run = RunHandle::find(Some(&run)).await.map_err(|error| error.message)?;
+        run.heal(&[fault]).await.map(drop).map_err(|error| error.message)
+    })
 }

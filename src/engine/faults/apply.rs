@@ -14,7 +14,8 @@ use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::{
-    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, ProcessAction, STOP_GRACE, VolumeCondition, misbehave,
+    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, Plan, ProcessAction, STOP_GRACE, VolumeCondition,
+    misbehave,
 };
 
 use super::FaultController;
@@ -179,12 +180,12 @@ impl FaultController {
         Ok(())
     }
 
-    /// Checks before the first step that the clocks that faults will skew can be skewed and read.
-    pub(crate) async fn calibrate_clocks(&self) -> Result<(), InfraError> {
-        let targets = self
-            .plan
-            .targets_of(|disruption| matches!(disruption, Disruption::Clock(_)));
-        let running = Vec::from_iter(&targets & &lock(&self.state).present);
+    /// Checks that the clocks that the faults of `plan` will skew can be skewed and read, unless that is known.
+    pub(crate) async fn calibrate_clocks(&self, plan: &Plan) -> Result<(), InfraError> {
+        let mut targets = Vec::from_iter(plan.targets_of(|disruption| matches!(disruption, Disruption::Clock(_))));
+        targets.retain(|node| !lock(&self.prober.clock_baselines).contains_key(node));
+        let desired = lock(&self.state).desired();
+        let running = desired.select(&targets, |node| node.is_running() && node.clock == ClockSkew::default());
         for_each(&running, |node| async move {
             self.prober.ops.clocks()?.set_clock(node, ClockSkew::default()).await?;
             self.prober.calibrate_clock(node).await
@@ -196,6 +197,7 @@ impl FaultController {
     /// does not sync its JWT secret, and a real kernel would write them back within 30 seconds.
     pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
         let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
+        let targets = &targets | &self.plan.network.preparation.disks;
         let running = Vec::from_iter(&targets & &lock(&self.state).present);
         for_each(&running, |node| async move {
             self.prober.ops.disks()?.flush_cache(node, CacheFlush::WriteBack).await

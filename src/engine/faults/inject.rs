@@ -274,7 +274,7 @@ impl FaultController {
         let restarting = self.spawn_restart("restart", fault.targets.clone(), job);
         // If the fault belongs to a step, the step reports this.
         if let Err(error) = &restarting
-            && self.plan.faults().all(|(_, planned)| planned.id != fault.id())
+            && !lock(&self.state).is_of_step(fault.id())
         {
             self.record(&fault, FaultState::Skipped, error);
         }

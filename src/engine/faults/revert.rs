@@ -52,8 +52,8 @@ impl FaultController {
 
     /// Heals all faults, newest first.
     pub(crate) fn heal_all(self: &Arc<Self>) -> Outcome {
-        let newest_first = self.fault_set().on.into_iter().rev();
-        self.heal(newest_first.map(|stored| stored.fault.id).collect())
+        let newest_first = self.list_active().into_iter().rev();
+        self.heal(newest_first.map(|active| active.fault.id.clone()).collect())
     }
 
     /// Reverts these faults and verifies the reverts. Faults that share a node, or that both affect links, are reverted
@@ -89,12 +89,12 @@ impl FaultController {
     /// Removes a fault from the active faults, and queues its revert. Returns `None` if the fault has already ended.
     fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
         let Some(fault) = state.remove(id) else {
-            let targets = self.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
+            let targets = state.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
             self.engine.record_fault(id, FaultState::AlreadyEnded, targets, "");
             return None;
         };
-        // Chaos faults and manual faults are not required to have an effect.
-        if fault.masked && self.plan.faults().any(|(_, planned)| planned.id == id) {
+        // Chaos faults are not required to have an effect.
+        if fault.masked && state.is_of_step(id) {
             let reason = describe_masking(&fault.masked_nodes());
             let detail = format!("the fault had no effect while it was active: {reason}");
             self.record(&fault, FaultState::NoEffect, detail);

@@ -3,56 +3,27 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::link::LinkId;
 use trialnet_model::service::ServiceStart;
-use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, NodeName, Plan, Start};
+use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start};
 
 use super::desired::{DesiredRunState, DesiredState};
 use super::link_ids;
 use super::queue::{Queues, Resource, Ticket};
 
-/// A serializable copy of the fault controller's state: the active faults and the started nodes. A session stores it
-/// between commands.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FaultSet {
-    /// The active faults, in injection order.
-    pub on: Vec<StoredFault>,
-    /// The nodes that have been started at least once, either at the start of the run or by a `start` step.
-    pub present: BTreeSet<NodeName>,
-}
-
-/// An active fault in the form that an interactive session stores between commands.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct StoredFault {
-    /// The injected fault. If it has a duration, it expires only while the command that injected it is still running.
-    pub fault: Fault,
-    /// The fault's resolved target nodes.
+/// An active fault at one moment.
+#[derive(Clone, Debug)]
+pub struct FaultSnapshot {
+    /// The fault as planned.
+    pub fault: Arc<Fault>,
+    /// The nodes that the fault still affects.
     pub targets: Vec<NodeName>,
-    /// The targets that the fault killed or stopped, and that a `start` action has started again.
-    pub started: BTreeSet<NodeName>,
-}
-
-impl FaultSet {
-    /// Returns the state of a new network: no faults, and only the nodes and services that start automatically are
-    /// present.
-    #[must_use]
-    pub fn initial(plan: &Plan) -> Self {
-        let present = (plan.network.nodes.iter())
-            .filter(|node| node.start == Start::Auto)
-            .map(|node| node.name.clone());
-        let services = plan
-            .services
-            .iter()
-            .filter(|service| service.start != ServiceStart::Manual);
-        let present = present.chain(services.map(|service| service.name.clone())).collect();
-        Self {
-            on: Vec::new(),
-            present,
-        }
-    }
+    /// The time since the injection.
+    pub age: Ms,
+    /// The time until the fault expires; `None` if it has no duration, or is not verified yet.
+    pub expires_in: Option<Ms>,
 }
 
 /// An active fault and the controller's bookkeeping for it.
@@ -123,6 +94,19 @@ impl ActiveFault {
         }
     }
 
+    pub(super) fn to_snapshot(&self) -> FaultSnapshot {
+        let mut targets = self.remaining_targets();
+        targets.retain(|node| !self.started.contains(node));
+        FaultSnapshot {
+            fault: Arc::clone(&self.fault),
+            targets,
+            age: Ms(crate::probe::unix_ms().abs_diff(self.injected_ms)),
+            expires_in: self
+                .expires
+                .map(|at| at.saturating_duration_since(Instant::now()).into()),
+        }
+    }
+
     pub(super) fn id(&self) -> &str {
         &self.fault.id
     }
@@ -171,6 +155,7 @@ impl ActiveFault {
 }
 
 pub(super) struct State {
+    /// The plan, including the steps that were sent during the run.
     pub(super) plan: Arc<Plan>,
     /// The active faults, in injection order.
     pub(super) active: Vec<ActiveFault>,
@@ -184,14 +169,17 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(plan: Arc<Plan>, FaultSet { on, present }: FaultSet) -> Self {
-        let resume = |stored: StoredFault| ActiveFault {
-            started: stored.started,
-            verified: true,
-            ..ActiveFault::new(&plan, stored.fault, stored.targets)
-        };
+    /// Returns the state of a new network, in which the nodes and services that start automatically are present.
+    pub(super) fn new(plan: Arc<Plan>) -> Self {
+        let nodes = plan.network.nodes.iter().filter(|node| node.start == Start::Auto);
+        let mut present: BTreeSet<NodeName> = nodes.map(|node| node.name.clone()).collect();
+        let services = plan
+            .services
+            .iter()
+            .filter(|service| service.start != ServiceStart::Manual);
+        present.extend(services.map(|service| service.name.clone()));
         Self {
-            active: on.into_iter().map(resume).collect(),
+            active: Vec::new(),
             plan,
             reverting: Vec::new(),
             present,
@@ -200,16 +188,9 @@ impl State {
         }
     }
 
-    pub(super) fn to_fault_set(&self) -> FaultSet {
-        let store = |active: &ActiveFault| StoredFault {
-            fault: Fault::clone(&active.fault),
-            targets: active.targets.clone(),
-            started: active.started.clone(),
-        };
-        FaultSet {
-            on: self.active.iter().map(store).collect(),
-            present: self.present.clone(),
-        }
+    /// Returns whether a step injects the fault with this ID, rather than a repetition or the chaos schedule.
+    pub(super) fn is_of_step(&self, id: &str) -> bool {
+        self.plan.faults().any(|(_, planned)| planned.id == id)
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&ActiveFault> {

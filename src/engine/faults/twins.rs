@@ -86,8 +86,9 @@ impl FaultController {
         if reaches_quorum(&self.plan, state.active.iter().chain(&state.reverting), twin) {
             return false;
         }
+        let plan = std::sync::Arc::clone(&state.plan);
         for active in &mut state.active {
-            if active.fault.twins().contains(twin) && self.plan.faults().any(|(_, planned)| planned.id == active.id()) {
+            if active.fault.twins().contains(twin) && plan.faults().any(|(_, planned)| planned.id == active.id()) {
                 active.twin_goal = Some(goal);
             }
         }

@@ -13,7 +13,7 @@ use trialnet_model::reading::{Predicate, Reading};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::spec::Addresses;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, Start, Step, Window};
+use trialnet_model::{Ms, Step, Window};
 
 use super::StepFailure;
 use crate::network::Network;
@@ -147,13 +147,8 @@ impl Network {
             Place::Host { .. } => (self.host_addresses(), None),
             Place::Node { node, .. } => (self.addresses(), self.plan.node_index(node)),
         };
-        let (mut env, on_host) = (BTreeMap::new(), matches!(run.place, Place::Host { .. }));
-        self.export_network(&mut env, "", &addresses, &run.rpc_node);
-        for (name, network, addresses) in self.all_networks(on_host) {
-            let first = network.plan.network.nodes.iter().find(|node| node.start == Start::Auto);
-            let first = first.map_or("", |node| node.name.as_str());
-            network.export_network(&mut env, &format!("{name}-"), &addresses, first);
-        }
+        let on_host = matches!(run.place, Place::Host { .. });
+        let mut env = self.command_env(on_host, &run.rpc_node);
         let variables = self.add_networks(self.variables_at(&addresses, node), on_host);
         for (name, template) in &run.env {
             env.insert(name.clone(), variables.render(template)?);
@@ -165,6 +160,21 @@ impl Network {
             files: BTreeMap::new(),
             timeout,
         })
+    }
+
+    /// Returns the environment variables that describe all networks to a command on the host or in a node.
+    pub(crate) fn command_env(&self, on_host: bool, rpc_node: &str) -> BTreeMap<String, String> {
+        let mut env = BTreeMap::new();
+        if on_host {
+            env.clone_from(&self.host_env);
+            self.export_network(&mut env, "", &self.host_addresses(), rpc_node);
+        } else {
+            self.export_network(&mut env, "", &self.addresses(), rpc_node);
+        }
+        for (name, network, addresses) in self.all_networks(on_host) {
+            network.export_network(&mut env, &format!("{name}-"), &addresses, network.first_node());
+        }
+        env
     }
 
     /// Adds this network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of

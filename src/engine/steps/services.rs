@@ -40,7 +40,7 @@ impl Network {
 
     /// Returns the new specs of the services among `starting` that start for the first time and need one.
     pub(super) async fn service_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
-        let (present, mut specs) = (self.faults.fault_set().present, Vec::new());
+        let (present, mut specs) = (self.faults.started_nodes(), Vec::new());
         for service in &self.plan.services {
             if starting.contains(&service.name) && !present.contains(&service.name) {
                 specs.extend(self.render_replacement(service).await?);

@@ -36,7 +36,7 @@ impl Network {
             return Ok(Vec::new());
         };
         // A node that has run before keeps its own state.
-        let present = self.faults.fault_set().present;
+        let present = self.faults.started_nodes();
         let syncs = |node: &&mut Node| {
             node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
         };

@@ -269,7 +269,8 @@ impl Network {
             (to, Some(upgrade.expect_version.clone()))
         };
         revisions.current.insert(node.clone(), to.clone());
-        let (specs, reports) = (&self.prepared.upgrade_specs, self.chain.capabilities().genesis_reports);
+        let specs = Arc::clone(&lock(&self.prepared.upgrade_specs));
+        let reports = self.chain.capabilities().genesis_reports;
         let spec_of = |revision: &Revision| specs.get(&(node.clone(), revision.upgrade.clone()));
         let genesis_of = |revision: &Revision| reports?.configured_genesis(spec_of(revision)?);
         let Some(spec) = spec_of(&to).cloned() else {

@@ -17,7 +17,7 @@ use trialnet_model::{Plan, PullSecret};
 
 use super::{Api, Failure, Manifest};
 use crate::objects::node_agents::{self, SYSTEM};
-use crate::objects::{MANAGED_BY, MANAGER, SESSION_SECRET};
+use crate::objects::{MANAGED_BY, MANAGER};
 
 /// The RBAC verbs that trialnet needs on one Kubernetes resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,6 @@ pub const RUN_PERMISSIONS: &[Permission] = &[
     allow("services", APPLY_AND_LIST, "a DNS name per node; diagnostics"),
     allow("configmaps", APPLY_AND_LIST, "node files; diagnostics"),
     allow("secrets", APPLY, "node keys"),
-    allow("secrets", &["get"], "session state").named(SESSION_SECRET),
     allow("statefulsets.apps", &["list", "create", "patch"], "one per node"),
     allow(
         "persistentvolumeclaims",

@@ -20,7 +20,7 @@ use trialnet_model::{NodeName, Persistence, Removal, Stress};
 use super::containers::{Containers, container_names};
 use crate::api::logs;
 use crate::api::watch::{NamespaceView, Pod};
-use crate::faults::agents::NodeAgents;
+use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe;
 use crate::run::{RunPods, wait_until_unreachable};
@@ -28,8 +28,8 @@ use crate::run::{RunPods, wait_until_unreachable};
 /// A network whose nodes are existing pods that trialnet did not deploy. Controls and observes these pods.
 pub(crate) struct AttachedNetwork {
     pods: Arc<RunPods>,
-    /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
-    agents: Option<Arc<NodeAgents>>,
+    /// The client of the node agents (a privileged DaemonSet).
+    agents: LazyAgents,
     versions: BTreeMap<NodeName, String>,
     persistence: Persistence,
     containers: Mutex<Containers>,
@@ -38,12 +38,7 @@ pub(crate) struct AttachedNetwork {
 }
 
 impl AttachedNetwork {
-    pub(crate) fn new(
-        pods: Arc<RunPods>,
-        agents: Option<Arc<NodeAgents>>,
-        specs: &[NodeSpec],
-        persistence: Persistence,
-    ) -> Self {
+    pub(crate) fn new(pods: Arc<RunPods>, agents: LazyAgents, specs: &[NodeSpec], persistence: Persistence) -> Self {
         let version = |spec: &NodeSpec| Some((spec.name.clone(), spec.components.first()?.version.clone()));
         Self {
             pods,
@@ -68,7 +63,7 @@ impl AttachedNetwork {
         });
         NodeOps {
             stressors: Some(self.clone()),
-            dns: self.agents.clone().map(|agents| agents as _),
+            dns: Some(Arc::new(self.agents.clone())),
             pods: Some(self.clone()),
             ..NodeOps::new(self)
         }
@@ -138,7 +133,7 @@ impl AttachedNetwork {
     /// Returns the client of the node agents, or an error if they are not deployed. `action` names the attempted
     /// operation in that error, such as "pause a process in".
     fn agents(&self, action: &str) -> Result<&NodeAgents, InfraError> {
-        self.agents.as_deref().ok_or_else(|| self.unsupported(action))
+        self.agents.get().ok_or_else(|| self.unsupported(action))
     }
 
     fn unsupported(&self, action: &str) -> InfraError {
@@ -216,7 +211,7 @@ impl Nodes for AttachedNetwork {
         }
         // The pod status is sufficient for processes that were never paused.
         let was_paused = lock(&self.ever_paused).contains(node);
-        if let Some(agents) = self.agents.as_ref().filter(|_| was_paused)
+        if let Some(agents) = self.agents.get().filter(|_| was_paused)
             && let Ok(target) = agents.target(node, None)
         {
             let (pod, containers) = (target.pod.clone(), target.ids());
@@ -262,7 +257,7 @@ impl Nodes for AttachedNetwork {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        match self.agents.as_ref().filter(|_| self.is_whole_network()) {
+        match self.agents.get().filter(|_| self.is_whole_network()) {
             Some(agents) => agents.renew().await,
             None => Ok(()),
         }
@@ -272,7 +267,7 @@ impl Nodes for AttachedNetwork {
 #[async_trait]
 impl Links for AttachedNetwork {
     async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
-        set_packet_rules(self.agents.as_deref(), &state.shapes, &state.packets).await
+        set_packet_rules(self.agents.get(), &state.shapes, &state.packets).await
     }
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
@@ -294,7 +289,7 @@ impl Links for AttachedNetwork {
 #[async_trait]
 impl Stressors for AttachedNetwork {
     async fn set_stressors(&self, node: &str, stressors: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
-        if self.agents.is_none() && stressors.is_empty() {
+        if self.agents.get().is_none() && stressors.is_empty() {
             return Ok(());
         }
         self.agents("run stressors in")?.set_stressors(node, stressors).await

@@ -14,11 +14,11 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
-use trialnet_engine::backend::{Dns, async_trait};
+use trialnet_engine::backend::{Dns, async_trait, unsupported};
 use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::{DiskActivity, DiskFault};
 use trialnet_model::dns::{DnsFault, DnsResult};
@@ -357,19 +357,45 @@ impl NodeAgents {
     }
 }
 
+/// A run's client of the node agents, which exists only once a fault needs them. Clones share the client.
+#[derive(Clone, Default)]
+pub(crate) struct LazyAgents(Arc<OnceCell<NodeAgents>>);
+
+impl LazyAgents {
+    pub(crate) fn get(&self) -> Option<&NodeAgents> {
+        self.0.get()
+    }
+
+    /// Returns the client, which `join` creates unless it exists.
+    pub(crate) async fn get_or_join(
+        &self,
+        join: impl Future<Output = Result<NodeAgents, InfraError>>,
+    ) -> Result<&NodeAgents, InfraError> {
+        self.0.get_or_try_init(|| join).await
+    }
+
+    fn require_for_dns(&self) -> Result<&NodeAgents, InfraError> {
+        self.get()
+            .ok_or_else(|| unsupported("inject DNS faults without the node agents"))
+    }
+}
+
 #[async_trait]
-impl Dns for NodeAgents {
+impl Dns for LazyAgents {
     async fn set_dns_fault(&self, node: &str, fault: Option<&DnsFault>) -> Result<(), InfraError> {
-        self.update(|desired| {
-            desired.dns.remove(node);
-            desired.dns.extend(fault.map(|fault| (node.to_owned(), fault.clone())));
-        })
-        .await
+        self.require_for_dns()?
+            .update(|desired| {
+                desired.dns.remove(node);
+                desired.dns.extend(fault.map(|fault| (node.to_owned(), fault.clone())));
+            })
+            .await
     }
 
     async fn probe_dns(&self, node: &str, name: &str) -> Result<DnsResult, InfraError> {
-        let (Target { host, pod, .. }, name) = (self.target(node, None)?, name.to_owned());
-        self.request(&host, &AgentRequest::Resolve { pod, name }).await
+        let agents = self.require_for_dns()?;
+        let Target { host, pod, .. } = agents.target(node, None)?;
+        let name = name.to_owned();
+        agents.request(&host, &AgentRequest::Resolve { pod, name }).await
     }
 }
 

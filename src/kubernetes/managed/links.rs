@@ -26,8 +26,7 @@ impl Network {
         for supervisor in self.supervisors() {
             let is_own = |shape: &&LinkShape| supervisor.dials(&shape.link);
             let own = shapes.iter().filter(is_own).cloned().collect_vec();
-            // The state that another process has left is unknown.
-            if !own.is_empty() || !supervisor.control.shapes().is_empty() || self.deployment.is_none() {
+            if !own.is_empty() || !supervisor.control.shapes().is_empty() {
                 requests.push(supervisor.set(SupervisorRequest::Shape(own)));
             }
         }
@@ -53,17 +52,17 @@ async fn probe_proxies(
 impl Links for Network {
     async fn set_links(&self, state: &LinkState) -> Result<(), InfraError> {
         if self.link_faults == LinkFaults::Packets {
-            return set_packet_rules(self.agents.as_deref(), &state.shapes, &state.packets).await;
+            return set_packet_rules(self.agents.get(), &state.shapes, &state.packets).await;
         }
         // Apply both even if one fails: an unreachable supervisor must not keep packet rules in force.
         let proxied = self.set_proxies(&state.shapes).await;
-        proxied.and(set_packet_rules(self.agents.as_deref(), &[], &state.packets).await)
+        proxied.and(set_packet_rules(self.agents.get(), &[], &state.packets).await)
     }
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         if self.link_faults == LinkFaults::Packets {
             let missing = || unsupported("probe links without the node agents");
-            let agents = self.agents.as_deref().ok_or_else(missing)?;
+            let agents = self.agents.get().ok_or_else(missing)?;
             return agents.probe_links(links, &options).await;
         }
         let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));
@@ -76,11 +75,7 @@ impl Links for Network {
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError> {
         // The pods of a deployed group have no supervisor.
-        match self
-            .agents
-            .as_deref()
-            .filter(|_| self.link_faults == LinkFaults::Packets)
-        {
+        match self.agents.get().filter(|_| self.link_faults == LinkFaults::Packets) {
             Some(agents) => udp_probe::probe(agents, pairs, burst).await,
             None => udp_probe::probe(self, pairs, burst).await,
         }

@@ -27,7 +27,7 @@ use super::supervisor::Supervisor;
 use super::upload::{self, Uploader};
 use super::volumes::ReadOnlyMounts;
 use crate::faults::RENEW_TIMEOUT;
-use crate::faults::agents::NodeAgents;
+use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
@@ -41,12 +41,12 @@ pub(super) struct Network {
     pub(super) pods: Arc<RunPods>,
     nodes: BTreeMap<NodeName, Node>,
     pub(super) link_faults: LinkFaults,
-    /// The client of the node agents (a privileged DaemonSet); `None` if no fault in the plan needs them.
-    pub(super) agents: Option<Arc<NodeAgents>>,
+    /// The client of the node agents (a privileged DaemonSet).
+    pub(super) agents: LazyAgents,
     /// Whether the nodes are polled by an observer pod inside the cluster, instead of from the host.
     pub(super) has_observer: bool,
-    /// The settings with which the network was deployed; `None` if an earlier `trialnet up` process deployed it.
-    pub(super) deployment: Option<Deployment>,
+    /// The settings with which the network was deployed; `None` until its objects exist.
+    pub(super) deployment: Option<Arc<Deployment>>,
     /// When requests to renew the supervisors' fault leases began to time out; `None` if the latest ones were answered.
     renewal_pending_since: Mutex<Option<Instant>>,
 }
@@ -184,7 +184,7 @@ impl Network {
             nodes: specs.iter().map(|spec| (spec.name.clone(), node(spec))).collect(),
             pods,
             link_faults,
-            agents: None,
+            agents: LazyAgents::default(),
             has_observer: false,
             deployment: None,
             renewal_pending_since: Mutex::default(),
@@ -204,7 +204,9 @@ impl Network {
                     supervisor.control.wait_until_up(node.spec.started).await;
                 }
             }
-            let Some(agents) = &network.agents else { return Ok(()) };
+            let Some(agents) = network.agents.get() else {
+                return Ok(());
+            };
             let options = &env.options;
             agents.wait_until_ready(options.agent_requirements, options.start).await
         };
@@ -236,7 +238,7 @@ impl Network {
             stressors: Some(self.clone()),
             disks: Some(self.clone()),
             clocks: Some(self.clone()),
-            dns: self.agents.clone().map(|agents| agents as _),
+            dns: Some(Arc::new(self.agents.clone())),
             pods: Some(self.clone()),
             cluster: env.map(|env| Arc::new(ClusterDisruptor::new(self.clone(), env)) as _),
             ..NodeOps::new(self)
@@ -381,7 +383,7 @@ impl Nodes for Network {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        let agents = try_join_all(self.agents.as_deref().map(NodeAgents::renew));
+        let agents = try_join_all(self.agents.get().map(NodeAgents::renew));
         let reaper = join_all((self.deployment.iter()).map(|own| own.env.reaper.renew_lease(RENEW_TIMEOUT)));
         tokio::join!(agents, reaper, self.renew_supervisors()).0.map(drop)
     }

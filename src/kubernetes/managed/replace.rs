@@ -4,8 +4,8 @@
 //! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
 //! `currentRevision` is updated only later. An old pod is replaced even if it is not running.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -42,7 +42,7 @@ pub(super) struct Deployment {
     pub(super) options: objects::Options,
     pub(super) links: Vec<LinkId>,
     /// The node specs that upgrades may switch to later in the run, each with the images of its components.
-    pub(super) replacements: Vec<(NodeSpec, ComponentImages)>,
+    pub(super) replacements: Mutex<Vec<(NodeSpec, ComponentImages)>>,
 }
 
 impl Network {
@@ -59,7 +59,8 @@ impl Network {
             return Err(not_replaced(name, "the new version has different components"));
         }
         let declared = self.deployment.as_ref().and_then(|deployment| {
-            let (_, images) = (deployment.replacements.iter()).find(|(known, _)| has_same_binaries(known, spec))?;
+            let replacements = lock(&deployment.replacements);
+            let (_, images) = replacements.iter().find(|(known, _)| has_same_binaries(known, spec))?;
             Some((deployment, images.clone()))
         });
         let (deployment, images) =

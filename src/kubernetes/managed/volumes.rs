@@ -163,7 +163,7 @@ impl Network {
 
     fn disk_agents(&self) -> Result<&NodeAgents, InfraError> {
         self.agents
-            .as_deref()
+            .get()
             .ok_or_else(|| unsupported("inject disk faults without the node agents"))
     }
 
@@ -182,7 +182,7 @@ impl Network {
 
     async fn remount(&self, name: &str, read_only: bool) -> Result<(), InfraError> {
         let node = self.node(name)?;
-        let (Some(agents), Some(volume)) = (&self.agents, node.spec.volumes.first()) else {
+        let (Some(agents), Some(volume)) = (self.agents.get(), node.spec.volumes.first()) else {
             let message = "cannot make the volume read-only: no node agents are running, or the node has no volume";
             let error = InfraError::new(InfraCode::Unsupported, message).on_node(name);
             return if read_only { Err(error) } else { Ok(()) };

@@ -31,20 +31,6 @@ fn kubeconfig(dir: &Path, contexts: &[(&str, &str)]) -> PathBuf {
     path
 }
 
-#[test]
-fn cluster_args_include_only_non_default_flags() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = kubeconfig(dir.path(), ALL);
-    let named = format!(" --kubeconfig '{}'", file.display());
-    let args = |context: &str, change: bool| cluster_args_with(Some(&file), context, change, verify);
-    assert_eq!(args(ALL[0].0, true), named, "the current one");
-    for (context, allowed) in [("minikube", ""), ("forwarded", " --allow-remote")] {
-        let elsewhere = format!("{named} --context {context}");
-        assert_eq!(args(context, false), elsewhere);
-        assert_eq!(args(context, true), format!("{elsewhere}{allowed}"));
-    }
-}
-
 /// Mocks the clusters that run on the host.
 fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
     let (provider, name) = match context.server.authority().unwrap().as_str() {

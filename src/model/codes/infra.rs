@@ -213,15 +213,14 @@ infra_codes! {
     SupervisorProtocol = "infra/supervisor-protocol",
         "trialnet and a supervisor do not understand each other's messages",
         "The supervisor (the helper process that runs the nodes' processes) is from another version of trialnet: the \
-         binary was replaced during the run, or the pods run another version. Run the scenario again; for a session, \
-         use the version that created it.";
+         binary was replaced during the run, or the pods run another version. Run the scenario again.";
     SupervisorTimeout = "infra/supervisor-timeout", "a supervisor does not respond",
         "On Kubernetes, the connection to the supervisor's pod is broken, the pod is gone, or its cluster node is \
          overloaded; the finding has the failed operation and the pod's status. On the local backend, the host may be \
          overloaded, or a signal paused the local supervisor.";
     SupervisorRefused = "infra/supervisor-refused", "a supervisor rejected the token",
-        "The control port of a pod accepts only the run that created the pod. For a running network the token is in \
-         the Secret trialnet-session; if that was changed, remove the network with `trialnet down`.";
+        "The control port of a pod accepts only the run that created the pod. Another process may have replaced the \
+         pod or its configuration.";
     AgentRefused = "infra/agent-refused", "a node agent rejected the run's token",
         "Node agents (trialnet's privileged DaemonSet) serve only runs that present a valid token through a \
          port-forward, and act only on the pods that the token names. A different version of trialnet started the \
@@ -330,21 +329,20 @@ infra_codes! {
         "An upgrade updates the node's StatefulSet and waits for a running pod whose `controller-revision-hash` label \
          equals the StatefulSet's `updateRevision`. `kubectl -n NAMESPACE describe statefulset NODE` shows why there \
          is none.";
-    SessionNotFound = "infra/session-not-found", "no matching network is running",
-        "`trialnet up FILE` starts a network, and `trialnet ps` lists the running ones. Select a network by its \
-         scenario name or run ID.";
-    SessionAmbiguous = "infra/session-ambiguous", "several networks match",
-        "More than one running network matches. Pass the run ID, which is shown in the message and by `trialnet ps`.";
-    SessionState = "infra/session-state", "the session state cannot be read or written",
-        "A session's state is stored in session.json in its run directory, or in the Secret trialnet-session in its \
-         namespace. Without it, trialnet cannot tell which faults are active; `trialnet down` still removes the \
-         network.";
-    SessionBusy = "infra/session-busy", "another command is modifying the network",
-        "Commands that modify a network take a lock, because concurrent commands would miss each other's faults. Look \
-         for a `trialnet inject` or `heal` running in another terminal.";
-    SessionLog = "infra/session-log", "the log of a pod cannot be read",
-        "The message includes the API server's response. A container that has not started has no log; `kubectl \
-         describe pod` shows why.";
-    SessionFault = "infra/session-fault", "no active fault has this ID",
-        "`trialnet status` lists the active faults and their IDs.";
+    RunNotFound = "infra/run-not-found", "no matching network is running",
+        "`trialnet up FILE` starts a network, and `trialnet ps` lists the running ones. Select a run by its scenario \
+         name or run ID. Only the user who started a run can reach it, and only from the same host.";
+    RunAmbiguous = "infra/run-ambiguous", "several runs match",
+        "More than one run matches. Pass the run ID, which is shown in the message and by `trialnet ps`.";
+    RunEnded = "infra/run-ended", "the run accepts no more steps",
+        "The run has finished its steps, or a failed invariant or an infrastructure error has ended it. `trialnet \
+         status` shows the findings of a held network, and `trialnet down` prints the verdict. To go on after a failed \
+         invariant, set `continue = true` under [invariants].";
+    InvalidRequest = "infra/invalid-request", "a request to a run is invalid",
+        "The request is malformed, or names a node, component or fault that the run does not have. It has changed \
+         nothing. `trialnet status` lists the nodes and the active faults.";
+    Control = "infra/control", "the control API of a run cannot be reached",
+        "Each run listens on a Unix socket in the state directory (TRIALNET_STATE_DIR), whose path must be shorter \
+         than about 80 bytes. If the run's process was killed, its network is removed without a verdict. A detached \
+         run writes its own errors to trialnet.log in the run directory.";
 }

@@ -118,6 +118,11 @@ codes! {
     NEVER_STARTED = "scenario/never-started", "no step starts the nodes of a manually started group",
         "Nodes in a group with `start = \"manual\"` run only after a `start` step names them. Without that step, the \
          run would appear complete without testing them. Add a `start` step, or remove `start = \"manual\"`.";
+    NOT_PREPARED = "scenario/not-prepared", "a running network was not prepared for a step",
+        "Some steps need a resource that cannot be added to running nodes: a peer address for a twin, the FUSE file \
+         system, a cluster node of the target's own, a setting, or a funded account in the genesis. A run prepares \
+         these for the steps of its file. For steps that are sent later, list them under [prepare], or pass --prepare \
+         to `trialnet up`.";
     ALREADY_STARTED = "scenario/already-started", "a step starts a node that is already running",
         "`start` applies to nodes with `start = \"manual\"` and to nodes that a `kill` or `stop` keeps down. Use \
          `heal` to resume a paused node and `restart` to restart a running one.";

@@ -212,6 +212,7 @@ impl Collector {
             Record::Begin {
                 trialnet, run, wall, ..
             } => timeline.begin = (trialnet.clone(), run.clone(), *wall),
+            Record::StepSent(sent) => _ = self.plan.add_step(sent),
             Record::Ready => timeline.ready = timeline.ready.or(Some(at)),
             Record::Phase(phase) => {
                 timeline.phase = Some(*phase);

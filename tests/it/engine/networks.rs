@@ -61,7 +61,7 @@ async fn run_both(
             events: receiver,
             chain: trialnet_chain::chain_by_name("devnode"),
             cancel: cancel.clone(),
-            heal_requests: trialnet_engine::heal_channel().1,
+            control: trialnet_engine::Control::default(),
             sink,
             keep: Keep::Never,
         });

@@ -140,7 +140,7 @@ where
         events,
         chain: trialnet_chain::chain_by_name("devnode"),
         cancel,
-        heal_requests: trialnet_engine::heal_channel().1,
+        control: trialnet_engine::Control::default(),
         sink: &mut sink,
         keep: Keep::Never,
     })

@@ -1,4 +1,4 @@
-//! Sessions on a cluster. Each command is a separate process, and no trialnet process runs between commands.
+//! Sessions on a cluster. Each command is a separate process.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.trialnet(&["down", &self.name]);
+        self.trialnet(&["down", "--now", &self.name]);
     }
 }
 
@@ -40,10 +40,8 @@ impl Session {
         session
     }
 
-    /// Runs trialnet with a fresh registry directory, as if on another host.
     fn trialnet(&self, arguments: &[&str]) -> (Option<i32>, String) {
-        let elsewhere = tempfile::tempdir().unwrap();
-        let output = trialnet(elsewhere.path())
+        let output = trialnet(self.dir.path())
             .args(arguments)
             .current_dir(self.dir.path())
             .env("NO_COLOR", "1")
@@ -93,20 +91,6 @@ fn namespace(name: &str) -> String {
     found.find(|one| one.contains(name)).unwrap().to_owned()
 }
 
-/// Asserts that the seed, from which all keys derive, is stored in a Secret and in no ConfigMap.
-fn assert_seed_is_secret(name: &str) {
-    let namespace = namespace(name);
-    let maps = kubectl(&["get", "configmaps", "-n", &namespace, "-o", "json"]);
-    assert!(
-        !maps.contains("\\\"seed\\\"") && !maps.contains("trialnet-session"),
-        "{maps}"
-    );
-    let state = kubectl(&["get", "secret", "trialnet-session", "-n", &namespace, "-o", "json"]);
-    let state: Value = serde_json::from_str(&state).unwrap();
-    assert_eq!(state["metadata"]["labels"]["trialnet.dev/session"], "true");
-    assert!(state["data"]["session.json"].is_string(), "{state}");
-}
-
 /// Kills PID 1 of a node's container from its cluster node, which is impossible from inside the pod.
 fn kill_container(namespace: &str, pod: &str) {
     let pod: Pod = serde_json::from_str(&kubectl(&["get", "pod", pod, "-n", namespace, "-o", "json"])).unwrap();
@@ -136,7 +120,7 @@ fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 #[ignore = "needs a cluster"]
-fn a_partition_survives_a_container_restart_between_commands() {
+fn a_partition_survives_a_container_restart_in_a_held_network() {
     let session = Session::up("it-cut");
     let name = session.name.as_str();
     let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
@@ -167,12 +151,9 @@ fn a_partition_survives_a_container_restart_between_commands() {
         "no block may cross the partition"
     );
 
-    let text = session.run_ok(&["heal", name, "--all"]);
-    assert!(text.contains("cut: revert verified"), "{text}");
-    wait_until("the node catches up", || {
-        height(&namespace, "validator-0-0").filter(|now| *now > others + 5)
-    });
-    session.run_ok(&["down", name]);
+    // No step has killed the container.
+    assert_eq!(session.status()["state"], "held");
+    assert_ne!(session.trialnet(&["down", name]).0, Some(0));
 }
 
 #[test]
@@ -181,7 +162,6 @@ fn a_session_is_controlled_from_several_processes() {
     let session = Session::up("it-session");
     let name = session.name.as_str();
     assert!(namespaces().contains(name));
-    assert_seed_is_secret(name);
     let status = session.status();
     assert!(
         (0..4).all(|index| state(&status, &format!("validator-{index}")) == "running"),
@@ -190,9 +170,9 @@ fn a_session_is_controlled_from_several_processes() {
 
     let partition = r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3"]] }"#;
     let text = session.run_ok(&["inject", name, partition, "--id", "cut"]);
-    assert!(text.contains("cut: verified: no bytes arrived on"), "{text}");
+    assert!(text.contains("cut active, verified"), "{text}");
     let text = session.run_ok(&["inject", name, "kill = { nodes = [\"validator-3\"] }"]);
-    assert!(text.contains("kill-1: verified"), "{text}");
+    assert!(text.contains("kill-1 passed"), "{text}");
     let status = session.status();
     assert_eq!(status["faults"].as_array().unwrap().len(), 2, "{status:#}");
     assert_eq!(state(&status, "validator-3"), "down");
@@ -200,16 +180,43 @@ fn a_session_is_controlled_from_several_processes() {
     assert!(code == Some(2) && text.contains("validator-9"), "{text}");
 
     let text = session.run_ok(&["heal", name, "--all"]);
-    assert!(
-        text.contains("cut: revert verified") && text.contains("kill-1: revert verified"),
-        "{text}"
-    );
+    assert!(text.contains("healed kill-1, cut"), "{text}");
     let status = session.status();
     assert_eq!(status["faults"].as_array().unwrap().len(), 0, "{status:#}");
     assert_eq!(state(&status, "validator-3"), "running");
+    // The run deploys the node agents when a fault first needs them.
+    session.run_ok(&[
+        "inject",
+        name,
+        "packet_loss = { nodes = [\"validator-0\"], percent = 20 }",
+    ]);
+    let text = session.run_ok(&["exec", name, "validator-0", "--", "trialnet-agent", "--help"]);
+    assert!(text.contains("Usage"), "{text}");
     let text = session.run_ok(&["logs", name, "validator-3", "--tail", "2"]);
     assert_eq!(text.lines().count(), 2, "{text}");
 
     session.run_ok(&["down", name]);
     assert!(!namespaces().contains(name), "{}", namespaces());
+}
+
+#[test]
+#[ignore = "needs a cluster"]
+fn the_namespace_of_a_killed_session_is_removed() {
+    let session = Session::up("it-killed");
+    session.run_ok(&["inject", "pause = { nodes = [\"validator-0\"] }"]);
+    let pid = session.status()["pid"].as_i64().unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.try_into().unwrap()), Signal::SIGKILL).unwrap();
+    wait_until("the reaper removes the namespace and the socket", || {
+        let files = std::fs::read_dir(session.dir.path().join("state/runs"))
+            .unwrap()
+            .count();
+        (files == 0 && !namespaces().contains(&session.name)).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs a cluster, cometbft-0.38.17, pytest and go"]
+fn the_examples_in_other_languages_get_a_verdict() {
+    let dir = tempfile::tempdir().unwrap();
+    crate::session::run_examples(&trialnet(dir.path()), "kubernetes");
 }

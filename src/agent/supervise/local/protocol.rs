@@ -1,4 +1,4 @@
-//! The requests to the local supervisor, on its standard input or, in a session, on the run's Unix socket.
+//! The requests to the local supervisor, on its standard input.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::link::LinkShape;
 use trialnet_model::{Ms, NodeName};
 
-use crate::process_table::ProcessId;
 use crate::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
 
@@ -46,11 +45,6 @@ pub enum LocalRequest {
     },
     /// Renews the fault lease, so that active faults are not reverted.
     Renew,
-    /// Turns the run into a session that lasts at most this long: the supervisor keeps running after trialnet exits,
-    /// and accepts requests on a Unix socket.
-    Detach(Ms),
-    /// Subscribes this connection to events. Returns a [`ComponentProcess`] for each component that has started.
-    Attach,
     /// Stops all nodes, removes the run's resources and exits. Returns a description of each resource that remains.
     Teardown {
         /// The time that nodes get to exit between SIGTERM and SIGKILL.
@@ -77,17 +71,4 @@ pub struct Setup {
     pub state_dir: PathBuf,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
-}
-
-/// The latest process of a component, which may have exited.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ComponentProcess {
-    /// The node that the process belongs to.
-    pub node: NodeName,
-    /// The name of the node's component that the process runs.
-    pub component: String,
-    /// The PID and start time of the process.
-    pub process: ProcessId,
-    /// The number of times that the component was started.
-    pub generation: u32,
 }

@@ -71,7 +71,7 @@ fn the_role_grants_the_table_and_nothing_else() {
     assert_eq!(granted, needed.collect());
     assert!(!granted.iter().any(|right| right.contains('*')), "{granted:?}");
     assert!(
-        granted.contains("/secrets/trialnet-session get") && !granted.contains("/secrets/ get"),
+        !granted.contains("/secrets/ get"),
         "the role must not read other namespaces' Secrets: {granted:?}"
     );
     assert_eq!(binding["subjects"][0]["kind"], "ServiceAccount");
@@ -151,19 +151,19 @@ fn missing_permission_names_verb_and_resource() {
         reason: String::new(),
     };
     assert_eq!(missing.to_string(), "patch statefulsets.apps (one per node)");
-    let permission = *RUN_PERMISSIONS
-        .iter()
-        .find(|permission| permission.name.is_some())
-        .unwrap();
+    let permission = *NODE_AGENTS.iter().find(|permission| permission.name.is_some()).unwrap();
     let of = &review(permission, "get", None).value["spec"]["resourceAttributes"];
-    assert_eq!(of["name"], "trialnet-session");
+    assert_eq!(of["name"], node_agents::NAME);
     let missing = MissingPermission {
         permission,
         verb: "get",
         reason: String::new(),
     };
     let message = missing.to_string();
-    assert!(message.starts_with("get secrets trialnet-session ("), "{message}");
+    assert!(
+        message.starts_with(&format!("get secrets {} (", node_agents::NAME)),
+        "{message}"
+    );
 }
 
 #[test]

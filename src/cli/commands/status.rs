@@ -1,0 +1,138 @@
+//! `trialnet status` and `env`: describe a running network.
+
+use clap::{Args, ValueEnum};
+use trialnet_report::describe::{format_seconds, keyword, table_with_header};
+use trialnet_report::finding;
+use trialnet_report::run_dir::relative_path;
+use trialnet_report::ui::Ui;
+
+use super::{Context, print_json};
+use crate::control::RunHandle;
+use crate::control::api::{NodeStatus, RunState, Status};
+use crate::error::Result;
+use crate::exit;
+
+/// The maximum length of each part of a finding, in characters.
+const FINDING_WIDTH: usize = 200;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(super) enum Output {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// The JSON response of the control API.
+    Json,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Scenario name or run ID [default: the only running network].
+    name: Option<String>,
+
+    /// Output format.
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
+    output: Output,
+}
+
+/// Prints the nodes, active faults and findings of a run.
+pub(super) async fn run(args: &StatusArgs, Context { ui, .. }: Context<'_>) -> Result {
+    let status = RunHandle::find(args.name.as_deref()).await?.status().await?;
+    match args.output {
+        Output::Text => ui.out(&render(&status)),
+        Output::Json => print_json(ui, &status),
+    }
+    Ok(exit::PASSED)
+}
+
+/// Prints the environment of a `run` step, for `eval "$(trialnet env)"`.
+pub(super) async fn print_env(args: &StatusArgs, ui: &Ui) -> Result {
+    let env = RunHandle::find(args.name.as_deref()).await?.env().await?;
+    match args.output {
+        Output::Text => {
+            for (name, value) in &env {
+                ui.out(&format!(
+                    "export {name}={}",
+                    shlex::try_quote(value).unwrap_or_default()
+                ));
+            }
+        }
+        Output::Json => print_json(ui, &env),
+    }
+    Ok(exit::PASSED)
+}
+
+/// Renders the status of a network that stays up, followed by the commands that work with it.
+pub(super) fn render_with_commands(status: &Status) -> String {
+    let run = &status.info.run;
+    let node = status.nodes.first().map_or("NODE", |node| &node.name);
+    let mut commands = vec![
+        format!("status {run}"),
+        format!("env {run}"),
+        format!("logs {run} {node}"),
+        format!("exec {run} {node} -- ls"),
+    ];
+    if status.state != RunState::Held {
+        commands.push(match node.split_once('/') {
+            Some((network, node)) => format!("inject {run} --network {network} 'pause = {{ nodes = [\"{node}\"] }}'"),
+            None => format!("inject {run} 'pause = {{ nodes = [\"{node}\"] }}'"),
+        });
+        commands.push(format!("heal {run} --all"));
+    }
+    commands.push(format!("down {run}"));
+    format!(
+        "{}\nthe network runs until `trialnet down`; use these commands from any terminal:\n  trialnet {}",
+        render(status),
+        commands.join("\n  trialnet ")
+    )
+}
+
+fn render(status: &Status) -> String {
+    let info = &status.info;
+    let header = ["NODE", "STATE", "PROCESS", "HEIGHT", "PEERS", "VERSION", "RPC"];
+    let mut lines = vec![
+        format!(
+            "{} (run {}) is {}, {}",
+            info.scenario,
+            info.run,
+            keyword(&status.state),
+            relative_path(&info.run_dir).display()
+        ),
+        table_with_header("", header, status.nodes.iter().map(to_row)),
+    ];
+    for node in &status.nodes {
+        lines.extend(node.reason.as_ref().map(|reason| format!("  {}: {reason}", node.name)));
+    }
+    if status.faults.is_empty() {
+        lines.push("no active faults".to_owned());
+    }
+    for fault in &status.faults {
+        let ends = fault
+            .ends_in_ms
+            .map(|time| format!(", ends in {}", format_seconds(time)))
+            .unwrap_or_default();
+        lines.push(format!(
+            "fault {}: {}, active for {}{ends}",
+            fault.id,
+            fault.description,
+            format_seconds(fault.age_ms)
+        ));
+    }
+    for found in &status.findings {
+        lines.push(format!("finding {}", finding::one_line(found, FINDING_WIDTH)));
+    }
+    lines.join("\n")
+}
+
+fn to_row(node: &NodeStatus) -> [String; 7] {
+    let pod = node.pod.as_ref().map(|uid| format!("{uid:.8}"));
+    let cells = [
+        Some(node.name.clone()),
+        Some(keyword(&node.state)),
+        pod.or(node.pid.map(|pid| pid.to_string())),
+        node.height.map(|height| height.to_string()),
+        node.peers.map(|peers| peers.to_string()),
+        node.version.clone(),
+        node.rpc.clone(),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}

@@ -1,0 +1,15 @@
+//! The control API: HTTP and JSON on a Unix socket, which every run serves while its nodes exist.
+//!
+//! `server` routes requests to the `LiveRun`, which validates steps and passes them to the engine. The commands and the
+//! library use the client, [`RunHandle`].
+
+pub mod api;
+mod client;
+mod live_run;
+mod progress;
+mod server;
+mod status;
+
+pub use self::client::RunHandle;
+pub(crate) use self::live_run::LiveRun;
+pub(crate) use self::server::{Server, serve};

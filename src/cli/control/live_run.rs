@@ -1,0 +1,419 @@
+//! A run in progress, as the control API sees it: validates the steps that it is sent, and reports their results.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use anstream::adapter::strip_str;
+use itertools::Itertools as _;
+use serde_json::json;
+use tokio::sync::{SetOnce, broadcast};
+use tokio::time::Instant;
+use trialnet_engine::Control;
+use trialnet_model::error::{Context as _, InfraCode};
+use trialnet_model::record::Event;
+use trialnet_model::sync::lock;
+use trialnet_model::verdict::{Finding, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::{Action, Plan};
+use trialnet_report::run_dir::{REPLAY, SCENARIO};
+use trialnet_report::{finding, summary};
+use trialnet_scenario::script::{Draft, Script};
+use trialnet_scenario::{LoadedScenario, Options, RenderStyle, Severity};
+
+use super::api::{
+    ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, RunState, Status,
+    StepRequest, StepResult, StepSource, StepState,
+};
+use super::progress::Progress;
+use super::status::{Networks, qualify};
+use crate::exit;
+
+/// The maximum length of each part of a finding that an error quotes, in characters.
+const FINDING_WIDTH: usize = 300;
+
+/// Who has sent a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sender {
+    /// The command of a `run` step of the same run. It sends the step again in a replay.
+    Step,
+    External,
+}
+
+/// The state behind the control API of one run.
+pub(crate) struct LiveRun {
+    pub(crate) info: RunInfo,
+    /// Set when the records have ended. The network may still be held.
+    pub(crate) report: SetOnce<Report>,
+    /// Set after the teardown, to the descriptions of the resources that it could not remove.
+    pub(crate) leftovers: SetOnce<Vec<String>>,
+    loaded: LoadedScenario,
+    validation: Options<'static>,
+    /// The run ID and the handle of each network.
+    networks: Vec<(String, Control)>,
+    started: Instant,
+    progress: Mutex<Progress>,
+    /// Created on first use, which most runs never have.
+    script: OnceLock<Mutex<Script>>,
+    /// Held while a step is validated and, if it changes the network, until it has ended. Validation assumes that order.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl LiveRun {
+    pub(crate) fn new(
+        info: RunInfo,
+        loaded: LoadedScenario,
+        validation: Options<'static>,
+        networks: Vec<(String, Control)>,
+    ) -> Self {
+        Self {
+            info,
+            report: SetOnce::new(),
+            leftovers: SetOnce::new(),
+            loaded,
+            validation,
+            networks,
+            started: Instant::now(),
+            progress: Mutex::new(Progress::new()),
+            script: OnceLock::new(),
+            turn: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Processes an event of the network at this position in [`Plan::each_network`].
+    pub(crate) fn apply(&self, network: usize, event: &Event) {
+        lock(&self.progress).apply(&self.loaded.plan.each_network()[network], event);
+    }
+
+    pub(crate) fn state(&self) -> RunState {
+        lock(&self.progress).state
+    }
+
+    /// Makes the run end. Only a session can still pass, and only without `interrupt`.
+    pub(crate) fn request_finish(&self, interrupt: bool) {
+        let is_past_steps = self.state() == RunState::Finishing;
+        for (_, control) in &self.networks {
+            if !interrupt && (control.is_open_ended() || is_past_steps) {
+                control.finish();
+            } else {
+                control.interrupt();
+            }
+        }
+    }
+
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<Arc<RunEvent>> {
+        lock(&self.progress).events.subscribe()
+    }
+
+    pub(super) fn started_networks(&self) -> Networks {
+        Networks(
+            self.networks
+                .iter()
+                .filter_map(|(_, control)| control.inspector())
+                .collect(),
+        )
+    }
+
+    /// Determines whether the process `pid` belongs to this run.
+    pub(super) fn identify_sender(&self, pid: Option<u32>) -> Sender {
+        let is_own = |pid| {
+            self.networks
+                .iter()
+                .any(|(run, _)| trialnet_agent::process_table::is_in_run(pid, run))
+        };
+        if pid.is_some_and(is_own) {
+            Sender::Step
+        } else {
+            Sender::External
+        }
+    }
+
+    pub(super) async fn status(&self) -> Status {
+        let networks = self.started_networks();
+        let nodes = networks.read_nodes().await;
+        let state = self.state();
+        Status {
+            info: self.info.clone(),
+            state,
+            chain_id: networks.chain_id(),
+            nodes,
+            faults: networks.faults(state == RunState::Held),
+            findings: self.findings(),
+            accounts: networks.accounts(),
+            env: networks.env(),
+        }
+    }
+
+    /// Validates a step, runs it and waits for its result.
+    pub(super) async fn run_step(
+        self: &Arc<Self>,
+        request: StepRequest,
+        sender: Sender,
+    ) -> Result<StepResult, ControlError> {
+        let turn = self.turn.lock().await;
+        self.require_open()?;
+        let run = Arc::clone(self);
+        let compiled = tokio::task::spawn_blocking(move || run.compile(request)).await;
+        let draft = compiled.context(InfraCode::Internal, "cannot validate the step")??;
+        let known_findings = lock(&self.progress).findings.len();
+        let accepted = self.networks[draft.network].1.send(draft.step.clone()).await?;
+        let number = self.script().commit(draft.clone(), sender == Sender::External);
+        self.write_replay();
+
+        let step = draft.step.step;
+        let only_waits = matches!(
+            step.action,
+            Action::Expect(_)
+                | Action::Resource(_)
+                | Action::Run(_)
+                | Action::Wait(_)
+                | Action::Load(_)
+                | Action::Join { .. }
+        );
+        let _turn = (!only_waits).then_some(turn);
+        let (state, observed) = match accepted.result.await {
+            Ok(result) => (to_step_state(result.state, StepState::Running), result.observed),
+            Err(_) => match self.wait_for_final_result(draft.network, accepted.index).await {
+                Some(result) => (to_step_state(result.state, StepState::Aborted), result.observed.clone()),
+                None => (StepState::Aborted, String::new()),
+            },
+        };
+        if state == StepState::Failed {
+            self.script().continue_after(number);
+        }
+        self.write_replay();
+        let progress = lock(&self.progress);
+        let findings = progress.findings[known_findings..].to_vec();
+        Ok(StepResult {
+            id: step.id,
+            state,
+            exit_code: step_exit_code(state, &findings),
+            observed,
+            findings,
+            warnings: draft
+                .warnings
+                .problems()
+                .iter()
+                .map(|problem| problem.message.clone())
+                .collect(),
+            last_event: progress.last_event,
+        })
+    }
+
+    /// Reverts faults: those of sent steps with a `heal` step, which is replayed, and all others manually.
+    pub(super) async fn heal(
+        self: &Arc<Self>,
+        request: HealRequest,
+        sender: Sender,
+    ) -> Result<HealResult, ControlError> {
+        self.require_open()?;
+        let mut healed = Vec::new();
+        // One step reverts all faults of a network before it verifies any revert, which another fault could hide.
+        for (network, ids) in self.select_faults(&request.faults)?.into_iter().enumerate() {
+            let plan = self.script().plans()[network].clone();
+            let mut of_sent_steps = Vec::new();
+            for id in &ids {
+                match find_sent_fault(&plan, id) {
+                    Some(first) => of_sent_steps.push(first),
+                    None => self.networks[network].1.heal(id).await?,
+                }
+            }
+            if !of_sent_steps.is_empty() {
+                let mut step = serde_json::Map::new();
+                step.insert("heal".to_owned(), json!(of_sent_steps));
+                step.extend(plan.network_name().map(|name| ("network".to_owned(), name.into())));
+                let result = self
+                    .run_step(
+                        StepRequest {
+                            step: StepSource::Json(step),
+                            id: None,
+                        },
+                        sender,
+                    )
+                    .await?;
+                if result.state != StepState::Passed {
+                    return Err(self.explain(InfraCode::RevertFailed, "the revert was not verified"));
+                }
+            }
+            healed.extend(ids.iter().map(|id| qualify(&plan, id)));
+        }
+        Ok(HealResult {
+            healed,
+            last_event: lock(&self.progress).last_event,
+        })
+    }
+
+    /// Ends the run, and waits until its network has been removed.
+    pub(super) async fn finish(&self, request: FinishRequest) -> FinishResult {
+        self.request_finish(request.interrupt);
+        let leftovers = self.leftovers.wait().await.clone();
+        let report = self.report.wait().await.clone();
+        let mut plans = self.script().plans().to_vec();
+        let plan = match self.loaded.plan.networks.is_empty() {
+            true => plans.remove(0),
+            false => Plan {
+                networks: plans,
+                ..self.loaded.plan.clone()
+            },
+        };
+        let run_dir = self.info.run_dir.clone();
+        let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir);
+        FinishResult {
+            verdict: report.verdict,
+            exit_code: exit::for_report(&report),
+            summary: strip_str(&summary).to_string(),
+            report,
+            run_dir,
+            leftovers,
+        }
+    }
+
+    fn script(&self) -> MutexGuard<'_, Script> {
+        lock(self.script.get_or_init(|| Mutex::new(Script::new(&self.loaded))))
+    }
+
+    fn compile(&self, request: StepRequest) -> Result<Draft, ControlError> {
+        let text = match request.step {
+            StepSource::Toml(text) => text,
+            StepSource::Json(step) => toml::to_string(&step).context(
+                InfraCode::InvalidRequest,
+                "the step has a value that TOML lacks, such as null",
+            )?,
+        };
+        let position = lock(&self.progress).position();
+        let compiled = self
+            .script()
+            .compile(&text, request.id.as_deref(), position, &self.validation);
+        compiled.map_err(|diagnostics| {
+            let first = diagnostics
+                .problems()
+                .iter()
+                .find(|problem| problem.severity == Severity::Error);
+            ControlError {
+                exit_code: exit::USAGE,
+                code: first.map_or("", |problem| problem.code).to_owned(),
+                message: diagnostics.render(RenderStyle::PLAIN),
+            }
+        })
+    }
+
+    fn write_replay(&self) {
+        let script = self.script();
+        if let Err(error) = fs_err::write(
+            self.info.run_dir.join(REPLAY),
+            script.replay(self.started.elapsed().into()),
+        ) {
+            tracing::warn!("{error}");
+        }
+    }
+
+    /// Waits until the records have ended, and returns the result of a step from the report.
+    async fn wait_for_final_result(&self, network: usize, step: usize) -> Option<&StepReport> {
+        let mut report = self.report.wait().await;
+        if let Some(name) = self.loaded.plan.each_network()[network].network_name() {
+            report = report.networks.get(name)?;
+        }
+        report.steps.iter().find(|result| result.index == step)
+    }
+
+    /// Returns for each network the IDs of the faults that `names` select or, if it is empty, of all active faults.
+    fn select_faults(&self, names: &[String]) -> Result<Vec<Vec<String>>, ControlError> {
+        let script = self.script();
+        let mut selected = Vec::new();
+        let mut unknown = names.to_vec();
+        for (plan, (_, control)) in script.plans().iter().zip(&self.networks) {
+            let active = control.inspector().map(|network| network.faults()).unwrap_or_default();
+            let mut ids = Vec::from_iter(active.iter().rev().map(|active| active.fault.id.clone()));
+            if !names.is_empty() {
+                // A repeated fault can also be healed between two occurrences.
+                let repeated = plan
+                    .faults()
+                    .filter(|(step, _)| plan.is_sent(step.index) && plan.repetitions(step.index).is_some());
+                ids.extend(repeated.map(|(_, fault)| fault.id.clone()));
+                let is_named = |id: &String, name: &String| id == name || qualify(plan, id) == *name;
+                ids.retain(|id| names.iter().any(|name| is_named(id, name)));
+                unknown.retain(|name| !ids.iter().any(|id| is_named(id, name)));
+            }
+            selected.push(ids.into_iter().unique().collect());
+        }
+        if let Some(name) = unknown.first() {
+            let active = self
+                .started_networks()
+                .faults(false)
+                .iter()
+                .map(|fault| &fault.id)
+                .join(", ");
+            let active = if active.is_empty() { "none" } else { &active };
+            return Err(ControlError::new(
+                InfraCode::InvalidRequest,
+                format!("fault \"{name}\" is not active; active faults: {active}"),
+            ));
+        }
+        Ok(selected)
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        match self.report.get() {
+            Some(report) => report.findings.clone(),
+            None => lock(&self.progress).findings.clone(),
+        }
+    }
+
+    fn require_open(&self) -> Result<(), ControlError> {
+        match self.state() {
+            RunState::Starting | RunState::Running => Ok(()),
+            RunState::Finishing | RunState::Held => {
+                Err(self.explain(InfraCode::RunEnded, "the run accepts no more steps"))
+            }
+        }
+    }
+
+    /// Returns an error that quotes the run's worst finding, if it has one.
+    fn explain(&self, code: InfraCode, message: &str) -> ControlError {
+        let Some(worst) = self.findings().into_iter().min_by_key(|finding| finding.class) else {
+            return ControlError::new(code, message);
+        };
+        let message = format!("{message}: {}", strip_str(&finding::one_line(&worst, FINDING_WIDTH)));
+        ControlError {
+            exit_code: exit::code(worst.class.min(Verdict::Infrastructure)),
+            ..ControlError::new(code, message)
+        }
+    }
+}
+
+/// If a sent step injects the fault `id`, returns the ID of its first occurrence.
+fn find_sent_fault<'a>(plan: &'a Plan, id: &str) -> Option<&'a str> {
+    let repeated_by = plan
+        .repeats
+        .iter()
+        .find(|repeat| repeat.fault.id == id)
+        .map(|repeat| repeat.step);
+    let (step, first) = plan
+        .faults()
+        .find(|(step, fault)| fault.id == id || repeated_by == Some(step.index))?;
+    plan.is_sent(step.index).then_some(&first.id)
+}
+
+/// Converts the judge's result of a step. `undecided` stands for a step that has none.
+const fn to_step_state(end: StepEnd, undecided: StepState) -> StepState {
+    match end {
+        StepEnd::Ok => StepState::Passed,
+        StepEnd::Failed => StepState::Failed,
+        StepEnd::Inconclusive => StepState::Inconclusive,
+        StepEnd::NotReached => undecided,
+    }
+}
+
+/// Returns the exit code for a step in this state, given the findings since it was sent.
+fn step_exit_code(state: StepState, findings: &[Finding]) -> u8 {
+    let without_finding = match state {
+        StepState::Passed | StepState::Running => return exit::PASSED,
+        StepState::Failed => Verdict::ExpectationFailed,
+        StepState::Inconclusive => Verdict::Inconclusive,
+        StepState::Aborted => Verdict::Interrupted,
+    };
+    exit::code(
+        findings
+            .iter()
+            .map(|finding| finding.class)
+            .min()
+            .unwrap_or(without_finding),
+    )
+}

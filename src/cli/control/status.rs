@@ -1,0 +1,163 @@
+//! Answers the requests that only need the started nodes: their state, addresses and accounts, and commands in them.
+
+use std::collections::BTreeMap;
+
+use itertools::Itertools as _;
+use trialnet_chain::{RPC, chain_id, describe_accounts};
+use trialnet_engine::{Inspector, NodeSnapshot};
+use trialnet_model::command::Exit;
+use trialnet_model::error::InfraCode;
+use trialnet_model::process::RunState as ProcessState;
+use trialnet_model::{Ms, Plan};
+use trialnet_report::describe::describe_fault;
+
+use super::api::{Account, ControlError, Endpoints, ExecRequest, ExecResult, FaultStatus, NodeState, NodeStatus};
+
+const DEFAULT_EXEC_TIMEOUT: Ms = Ms::secs(60);
+const MAX_EXEC_TIMEOUT: Ms = Ms::secs(24 * 60 * 60);
+
+/// Returns the name by which the API refers to a node, account or fault of the network of `plan`.
+pub(super) fn qualify(plan: &Plan, name: &str) -> String {
+    match plan.network_name() {
+        Some(network) => format!("{network}/{name}"),
+        None => name.to_owned(),
+    }
+}
+
+/// The networks of a run whose nodes exist.
+pub(super) struct Networks(pub(super) Vec<Inspector>);
+
+impl Networks {
+    pub(super) fn chain_id(&self) -> Option<String> {
+        self.0.first().map(|network| chain_id(network.plan()))
+    }
+
+    pub(super) fn env(&self) -> BTreeMap<String, String> {
+        self.0.first().map(Inspector::env).unwrap_or_default()
+    }
+
+    pub(super) fn endpoints(&self) -> Endpoints {
+        let mut endpoints = Endpoints::new();
+        for network in &self.0 {
+            for (node, ports) in network.endpoints() {
+                endpoints.insert(qualify(network.plan(), &node), ports);
+            }
+        }
+        endpoints
+    }
+
+    pub(super) fn accounts(&self) -> Vec<Account> {
+        let mut all = Vec::new();
+        for plan in self.0.iter().map(Inspector::plan) {
+            let accounts: Vec<Account> =
+                serde_json::from_value(describe_accounts(plan)).expect("the template variable has the same fields");
+            all.extend(accounts.into_iter().map(|account| Account {
+                name: qualify(plan, &account.name),
+                ..account
+            }));
+        }
+        all
+    }
+
+    /// Lists the active faults. Those of a network that `is_held` no longer expire.
+    pub(super) fn faults(&self, is_held: bool) -> Vec<FaultStatus> {
+        let mut all = Vec::new();
+        for network in &self.0 {
+            all.extend(network.faults().into_iter().map(|active| {
+                FaultStatus {
+                    id: qualify(network.plan(), &active.fault.id),
+                    description: describe_fault(&active.fault),
+                    targets: active
+                        .targets
+                        .iter()
+                        .map(|node| qualify(network.plan(), node))
+                        .collect(),
+                    age_ms: active.age.0,
+                    ends_in_ms: active.expires_in.filter(|_| !is_held).map(|time| time.0),
+                }
+            }));
+        }
+        all
+    }
+
+    pub(super) async fn read_nodes(&self) -> Vec<NodeStatus> {
+        let mut all = Vec::new();
+        for network in &self.0 {
+            let mut endpoints = network.endpoints();
+            for node in network.read_nodes().await {
+                let endpoints = endpoints.remove(&node.name).unwrap_or_default();
+                let first = node
+                    .processes
+                    .as_ref()
+                    .and_then(|processes| processes.components.first());
+                all.push(NodeStatus {
+                    name: qualify(network.plan(), &node.name),
+                    state: summarize_processes(&node),
+                    pid: first
+                        .filter(|first| first.run != ProcessState::Gone)
+                        .and_then(|first| first.pid),
+                    pod: first.and_then(|first| Some(first.container.as_ref()?.pod_uid.clone())),
+                    height: node.height,
+                    peers: node.peers,
+                    rpc: endpoints.get(RPC).map(|address| format!("http://{address}")),
+                    endpoints,
+                    logs: network.log_files(&node.name),
+                    version: node.version,
+                    reason: node.error,
+                });
+            }
+        }
+        all
+    }
+
+    pub(super) async fn exec(&self, request: ExecRequest) -> Result<ExecResult, ControlError> {
+        if request.command.is_empty() {
+            return Err(ControlError::new(InfraCode::InvalidRequest, "`command` is empty"));
+        }
+        let (node, component) = request.node.split_once('.').unzip();
+        let (network, node) = self.find_node(node.unwrap_or(&request.node))?;
+        let timeout = request
+            .timeout_ms
+            .map_or(DEFAULT_EXEC_TIMEOUT, Ms)
+            .min(MAX_EXEC_TIMEOUT);
+        let output = network.exec(node, component, request.command, timeout).await?;
+        Ok(ExecResult {
+            exit_code: match output.exit {
+                Exit::Code(code) => Some(code),
+                Exit::Signal | Exit::TimedOut => None,
+            },
+            description: output.exit.describe(timeout),
+            stdout: output.stdout,
+            stderr: output.stderr,
+        })
+    }
+
+    /// Returns the network of the node that the API calls `name`, and the node's name within it.
+    fn find_node(&self, name: &str) -> Result<(&Inspector, &str), ControlError> {
+        let mut known = Vec::new();
+        for network in &self.0 {
+            for node in network.plan().target_names() {
+                let qualified = qualify(network.plan(), node);
+                if qualified == name {
+                    return Ok((network, node));
+                }
+                known.push(qualified);
+            }
+        }
+        let message = format!("unknown node {name}; the run has the nodes {}", known.iter().join(", "));
+        Err(ControlError::new(InfraCode::InvalidRequest, message))
+    }
+}
+
+fn summarize_processes(node: &NodeSnapshot) -> NodeState {
+    let Some(processes) = &node.processes else {
+        return NodeState::Unknown;
+    };
+    let has = |state| processes.components.iter().any(|component| component.run == state);
+    match (has(ProcessState::Gone), has(ProcessState::Paused)) {
+        (true, _) if !node.was_started => NodeState::NotStarted,
+        (true, _) => NodeState::Down,
+        (false, true) => NodeState::Paused,
+        (false, false) => NodeState::Running,
+    }
+}

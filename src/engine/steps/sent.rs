@@ -1,0 +1,199 @@
+//! Runs the steps that are sent to a run in progress, beside those of its scenario.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::poll_membership;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::record::{FaultState, Record};
+use trialnet_model::sent::SentStep;
+use trialnet_model::verdict::StepReport;
+use trialnet_model::{Action, Plan, Step};
+
+use super::Abort;
+use crate::backend::Deployer;
+use crate::control::{AcceptedStep, Request};
+use crate::dispatcher::bug;
+use crate::network::Network;
+use crate::prepare::{observer_config, tested_query};
+
+/// Serves the requests of a [`Control`](crate::Control). Dropping it aborts the steps that still run.
+pub(crate) struct SentSteps {
+    /// The network, with a plan that has all accepted steps.
+    network: Arc<Network>,
+    deployer: Arc<dyn Deployer>,
+    clock: Clock,
+    tasks: JoinSet<()>,
+}
+
+impl SentSteps {
+    pub(crate) fn new(network: Arc<Network>, deployer: Arc<dyn Deployer>, clock: Clock) -> Self {
+        Self {
+            network,
+            deployer,
+            clock,
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Serves requests until `closed` is cancelled, and then waits for the accepted steps. A failed step is a finding,
+    /// but does not end the run: its sender decides how to go on.
+    pub(crate) async fn serve(
+        mut self,
+        mut inbox: mpsc::UnboundedReceiver<Request>,
+        closed: &CancellationToken,
+    ) -> Result<(), Abort> {
+        let panicked = |error| Abort::InfraError(bug(format!("a step did not complete: {error}")));
+        loop {
+            tokio::select! {
+                biased;
+                () = closed.cancelled() => break,
+                Some(ended) = self.tasks.join_next() => ended.map_err(panicked)?,
+                Some(request) = inbox.recv() => self.handle(request).await,
+            }
+        }
+        drop(inbox);
+        while let Some(ended) = self.tasks.join_next().await {
+            ended.map_err(panicked)?;
+        }
+        Ok(())
+    }
+
+    async fn handle(&mut self, request: Request) {
+        // A request takes effect even if its sender no longer waits for the reply.
+        match request {
+            Request::Step(sent, reply) => drop(reply.send(Box::pin(self.accept(sent)).await)),
+            Request::Heal(fault, reply) => {
+                let network = Arc::clone(&self.network);
+                self.tasks
+                    .spawn(async move { drop(reply.send(heal_manually(&network, fault).await)) });
+            }
+        }
+    }
+
+    /// Prepares a step, adds it to the plan, and starts it.
+    async fn accept(&mut self, sent: Box<SentStep>) -> Result<AcceptedStep, InfraError> {
+        let mut plan = Plan::clone(&self.network.plan);
+        let index = plan.add_step(&sent);
+        let step = plan.steps[index].clone();
+        let limit = plan.timeouts.start;
+        let prepared = timeout(limit.duration(), self.prepare(&plan, &step)).await;
+        prepared.context(
+            InfraCode::StartTimeout,
+            format!("cannot prepare the step within timeouts.start = {limit}"),
+        )??;
+
+        let network = Arc::new(self.network.with_plan(plan));
+        network.engine.record(Record::StepSent(sent));
+        network.faults.set_plan(Arc::clone(&network.plan));
+        network.logs.add_step(&step).await;
+        if self.network.plan.every_fault().next().is_none() {
+            network.start_following_signers();
+        }
+        self.network = Arc::clone(&network);
+        self.poll_for_step(&step);
+        network.current_step.store(index, Ordering::Relaxed);
+        let (reply, result) = oneshot::channel();
+        self.tasks.spawn(Box::pin(run_and_report(network, step, reply)));
+        Ok(AcceptedStep { index, result })
+    }
+
+    /// Does for the last step of `plan` what a run does before its start for the steps of its scenario.
+    async fn prepare(&self, plan: &Plan, step: &Step) -> Result<(), InfraError> {
+        let Network {
+            chain,
+            prepared,
+            faults,
+            ..
+        } = &*self.network;
+        prepared.add_step(plan, step, *chain, &*self.deployer).await?;
+        let requirements = plan.agent_requirements();
+        if requirements != self.network.plan.agent_requirements() {
+            self.deployer.prepare_agents(requirements).await?;
+        }
+        if plan.has_cluster_outage() && !self.network.plan.has_cluster_outage() {
+            self.deployer.check_outages().await?;
+        }
+        faults.calibrate_clocks(plan).await
+    }
+
+    /// Records the peers or the validators once per second while `step` tests them. The observer does so only for the
+    /// steps that it knew at its start.
+    fn poll_for_step(&self, step: &Step) {
+        if tested_query(step).is_none() {
+            return;
+        }
+        let network = Arc::clone(&self.network);
+        let config = observer_config(&network.plan, &network.prepared.rendered.keys, network.targets.clone());
+        let polling = poll_membership(config, self.clock, network.engine.samples.clone());
+        let index = step.index;
+        self.network.spawn(async move {
+            tokio::select! {
+                _ = network.wait_for_judgment(index) => {}
+                () = polling => {}
+            }
+        });
+    }
+}
+
+/// Runs a step, sends its result to `reply`, and then waits for the repetitions of its fault.
+async fn run_and_report(network: Arc<Network>, step: Step, reply: oneshot::Sender<StepReport>) {
+    let report = async {
+        let step = step.clone();
+        drop(reply.send(network.engine.query(move |judge| judge.step_report(&step)).await));
+    };
+    let mut repetitions = JoinSet::new();
+    let run = async {
+        if run_or_join(&network, &step).await.is_ok() {
+            network.repeat(&step, &mut repetitions).await;
+        }
+    };
+    if step.background {
+        tokio::join!(biased; run, report);
+    } else {
+        run.await;
+        report.await;
+    }
+    repetitions.join_all().await;
+}
+
+async fn run_or_join(network: &Arc<Network>, step: &Step) -> Result<(), Abort> {
+    let Action::Join { id, within } = &step.action else {
+        return Box::pin(network.run_step(step)).await;
+    };
+    let joined = network
+        .plan
+        .steps
+        .iter()
+        .position(|other| other.id.as_ref() == Some(id));
+    let waiting = joined.map(|joined| {
+        let network = Arc::clone(network);
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            network.wait_for_judgment(joined).await;
+            Ok(())
+        }))
+    });
+    network.join(step, id, *within, waiting).await
+}
+
+async fn heal_manually(network: &Network, id: String) -> Result<(), InfraError> {
+    let mut all = network.faults.list_active().into_iter();
+    let Some(active) = all.find(|active| active.fault.id == id) else {
+        return Err(InfraError::new(
+            InfraCode::InvalidRequest,
+            format!("fault \"{id}\" is not active"),
+        ));
+    };
+    // Record this before the revert: from here on the fault's effect is uncertain.
+    network
+        .engine
+        .record_fault(&id, FaultState::ManualHeal, &active.targets, "");
+    let failure = format!("cannot heal {id}");
+    network.heal(&[id]).await.context(InfraCode::RevertFailed, failure)
+}

@@ -1,0 +1,286 @@
+//! The scenario of a run in progress, which grows by the steps that are sent to it.
+//!
+//! A sent step has no validator of its own. It is appended to the text of the steps that have begun, and that text is
+//! compiled like any file. So a step means the same from any source, and the text replays the run.
+
+mod document;
+mod preparation;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::sent::SentStep;
+use trialnet_model::{Ms, Plan};
+
+pub use self::document::{PreparedNodes, PreparedResource};
+use self::document::{Settings, StepText};
+use crate::diag::{Diagnostics, Problem, Severity};
+use crate::{LoadedScenario, Options, load_all, load_all_text, paths, raw, read_source};
+
+/// The source names that diagnostics show for a sent step, and for a scenario that this module has changed.
+const STEP_NAME: &str = "the step";
+const SCENARIO_NAME: &str = "the prepared scenario";
+/// The precision of the pauses between replayed steps.
+const DELAY_PRECISION: Ms = Ms(100);
+/// The largest valid `timeouts.run`.
+const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
+
+/// Like [`load_all`], but also accepts a file that has no steps, or nodes that no step starts.
+///
+/// # Errors
+/// All problems in the file, if it has any others.
+pub fn load_networks(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    let diagnostics = match load_all(path, options) {
+        Ok(runs) => return Ok(runs),
+        Err(diagnostics) => diagnostics,
+    };
+    let text = read_source(path).unwrap_or_default();
+    let text = paths::resolve(&text, path.parent().unwrap_or(Path::new("."))).unwrap_or(text);
+    let (mut settings, steps) = Settings::split(&text);
+    settings.allow_more_steps();
+    load_all_text(SCENARIO_NAME, &settings.join(&steps), options).map_err(|_| diagnostics)
+}
+
+/// Returns the scenario of a session: the networks of `loaded` without steps, chaos or load. They are prepared for the
+/// steps of `loaded`, for transactions and metrics, and for `extra`.
+///
+/// # Errors
+/// A network cannot be prepared for an element of `extra`.
+pub fn to_session(
+    loaded: &LoadedScenario,
+    extra: &[PreparedNodes],
+    options: &Options<'_>,
+) -> Result<LoadedScenario, Diagnostics> {
+    let (mut settings, _) = Settings::of_run(loaded);
+    for plan in loaded.plan.each_network() {
+        settings.prepare_session(plan, extra);
+    }
+    Ok(load_all_text(SCENARIO_NAME, &settings.join([]), options)?.swap_remove(0))
+}
+
+/// The moment at which a step is sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Position {
+    /// The number of the file's steps that have begun.
+    pub planned_steps: usize,
+    /// The time since a step last began or ended, or else since the network became ready.
+    pub idle: Ms,
+}
+
+/// A valid step that the run has not accepted yet.
+#[derive(Clone, Debug)]
+pub struct Draft {
+    /// The position of the step's network in [`Plan::each_network`].
+    pub network: usize,
+    /// The step, for the engine.
+    pub step: SentStep,
+    /// The warnings about the step.
+    pub warnings: Diagnostics,
+    entry: Entry,
+}
+
+/// The text of a sent step, and its place among the file's steps.
+#[derive(Clone, Debug)]
+struct Entry {
+    text: StepText,
+    planned_steps: usize,
+    is_replayed: bool,
+}
+
+/// The scenario of a run in progress.
+#[derive(Clone, Debug)]
+pub struct Script {
+    settings: Settings,
+    /// The steps of the file.
+    planned: Vec<StepText>,
+    sent: Vec<Entry>,
+    /// The plan of each network, with its sent steps.
+    plans: Vec<Plan>,
+}
+
+impl Script {
+    /// Creates the script of a run that has not been sent any step.
+    #[must_use]
+    pub fn new(loaded: &LoadedScenario) -> Self {
+        let (settings, planned) = Settings::of_run(loaded);
+        Self {
+            settings,
+            planned,
+            sent: Vec::new(),
+            plans: loaded.plan.each_network().to_vec(),
+        }
+    }
+
+    /// Returns the plan of each network, with the steps that it has accepted.
+    #[must_use]
+    pub fn plans(&self) -> &[Plan] {
+        &self.plans
+    }
+
+    /// Validates one step, written as in a file but without `[[steps]]`. If it sets no ID, it gets `id`, or else one
+    /// like `kill-1` if later steps can refer to it.
+    ///
+    /// # Errors
+    /// All problems in the step, or the reason why the running nodes cannot support it.
+    pub fn compile(
+        &self,
+        text: &str,
+        id: Option<&str>,
+        position: Position,
+        options: &Options<'_>,
+    ) -> Result<Draft, Diagnostics> {
+        let mut problems = Vec::new();
+        if raw::parse_document(text, &mut problems).is_none() || !problems.is_empty() {
+            return Err(Diagnostics::new(STEP_NAME, text, problems));
+        }
+        let mut text = StepText::parse(text, &self.settings.directory());
+        if let Some(id) = id.map(str::to_owned).or_else(|| self.choose_id(&text)) {
+            text.set_default("id", id);
+        }
+        let delay = Ms(position.idle.min(MAX_RUN_TIME).0 / DELAY_PRECISION.0 * DELAY_PRECISION.0);
+        let is_delayed = delay > Ms(0) && text.delay(delay);
+        let reject = |problem: Problem| {
+            Diagnostics::new(
+                STEP_NAME,
+                text.body(),
+                vec![Problem {
+                    span: 0..text.body().len(),
+                    ..problem
+                }],
+            )
+        };
+        if let Some(id) = text.id().filter(|id| self.has_id(id)) {
+            let problem = Problem::new(
+                code::DUPLICATE_ID,
+                &(0..0),
+                format!("another step of this run has the ID `{id}`"),
+            );
+            return Err(reject(problem.label("duplicate ID").help("choose another ID, or none")));
+        }
+
+        let mut steps = self.merge_steps(position.planned_steps, |_| true);
+        let index = steps.len();
+        steps.push(&text);
+        let scenario = self.settings.with_run_timeout(MAX_RUN_TIME).join(steps);
+        let to_step = |diagnostics: &Diagnostics| quote_step(diagnostics, &scenario, text.body());
+        let compiled = load_all_text(SCENARIO_NAME, &scenario, options)
+            .map_err(|errors| to_step(&errors))?
+            .swap_remove(0);
+
+        let mut networks = compiled.plan.each_network().iter().enumerate();
+        let owner = networks.find(|(_, plan)| plan.steps[index].remote().is_none());
+        let (network, needed) = owner.expect("one network runs each step");
+        let running = &self.plans[network];
+        let mut step = extract_step(needed, index, running);
+        if is_delayed {
+            // The delay has already passed.
+            step.step.when = None;
+        }
+        preparation::check(running, needed, &step, position.planned_steps).map_err(|problem| reject(*problem))?;
+        Ok(Draft {
+            network,
+            step,
+            warnings: to_step(&compiled.warnings),
+            entry: Entry {
+                text,
+                planned_steps: position.planned_steps,
+                is_replayed: true,
+            },
+        })
+    }
+
+    /// Appends a step that the run has accepted, and returns its number among the sent steps, from 0. `is_replayed` is
+    /// `false` for a step that the command of another step has sent, because a replay runs that command again.
+    pub fn commit(&mut self, draft: Draft, is_replayed: bool) -> usize {
+        self.plans[draft.network].add_step(&draft.step);
+        self.sent.push(Entry {
+            is_replayed,
+            ..draft.entry
+        });
+        self.sent.len() - 1
+    }
+
+    /// Notes that the run has continued after the sent step with this number failed.
+    pub fn continue_after(&mut self, number: usize) {
+        self.sent[number].text.continue_on_failure();
+    }
+
+    /// Returns the text of a scenario that replays the run, which has lasted for `elapsed`.
+    #[must_use]
+    pub fn replay(&self, elapsed: Ms) -> String {
+        let limit = self.plans[0].timeouts.run + Ms::secs(elapsed.0 / 1000);
+        let steps = self.merge_steps(self.planned.len(), |entry| entry.is_replayed);
+        self.settings.with_run_timeout(limit.min(MAX_RUN_TIME)).join(steps)
+    }
+
+    /// Returns the first `planned_steps` of the file and the selected sent steps, in the order in which they began.
+    fn merge_steps(&self, planned_steps: usize, selects: impl Fn(&Entry) -> bool) -> Vec<&StepText> {
+        let mut steps = Vec::new();
+        for begun in 0..=planned_steps {
+            let sent = self
+                .sent
+                .iter()
+                .filter(|entry| entry.planned_steps == begun && selects(entry));
+            steps.extend(sent.map(|entry| &entry.text));
+            if begun < planned_steps {
+                steps.extend(self.planned.get(begun));
+            }
+        }
+        steps
+    }
+
+    fn has_id(&self, id: &str) -> bool {
+        let mut all = self.planned.iter().chain(self.sent.iter().map(|entry| &entry.text));
+        all.any(|step| step.id() == Some(id))
+    }
+
+    /// Returns the first unused ID of the form `kill-1`, `kill-2`, …; `None` if the step needs no ID.
+    fn choose_id(&self, step: &StepText) -> Option<String> {
+        let stem = step.action_with_id()?.replace('_', "-");
+        let mut ids = (1..=usize::MAX).map(|number| format!("{stem}-{number}"));
+        ids.find(|id| !self.has_id(id))
+    }
+}
+
+/// Returns the step of `compiled` with this index, together with the parts of that plan that `running` lacks for it.
+fn extract_step(compiled: &Plan, index: usize, running: &Plan) -> SentStep {
+    let mut versions = compiled.versions.clone();
+    versions.retain(|name, _| !running.versions.contains_key(name));
+    SentStep {
+        step: compiled.steps[index].clone(),
+        repeats: compiled
+            .repeats
+            .iter()
+            .filter(|repeat| repeat.step == index)
+            .cloned()
+            .collect(),
+        versions,
+        quorum: compiled.quorum.iter().find(|quorum| quorum.step == index).cloned(),
+    }
+}
+
+/// Makes the diagnostics of `scenario` quote only `step`, with which that text ends. An error elsewhere is one that the
+/// step has caused, so it points at the whole step. A warning elsewhere is dropped.
+fn quote_step(diagnostics: &Diagnostics, scenario: &str, step: &str) -> Diagnostics {
+    let start = scenario.trim_end().len().saturating_sub(step.len());
+    let shift =
+        |span: &std::ops::Range<usize>| Some(span.start.checked_sub(start)?..(span.end - start).min(step.len()));
+    let mut problems = Vec::new();
+    for mut problem in diagnostics.problems().iter().cloned() {
+        let span = shift(&problem.span).filter(|_| problem.file.is_none());
+        if span.is_none() && problem.severity == Severity::Warning {
+            continue;
+        }
+        if problem.file.is_none() {
+            problem.span = span.unwrap_or(0..step.len());
+            let related = problem.related.into_iter();
+            problem.related = related
+                .filter_map(|(span, label)| Some((shift(&span)?, label)))
+                .collect();
+        }
+        problems.push(problem);
+    }
+    Diagnostics::new(STEP_NAME, step, problems)
+}

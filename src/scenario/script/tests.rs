@@ -1,0 +1,164 @@
+use trialnet_model::{Action, StartCondition};
+
+use super::*;
+use crate::RenderStyle;
+use crate::validate::tests::options;
+
+const KILL: &str = "kill = { nodes = [\"validator-0\"] }";
+const TWIN: &str = "twin = { nodes = [\"validator-0\"], unsafe_double_sign = true }";
+const DISK: &str = "power_loss = { nodes = [\"validator-1\"], for = \"1s\" }";
+const WAIT: &str = "[[steps]]\nwait = \"1s\"\n";
+
+fn load(chain: &str, rest: &str) -> LoadedScenario {
+    let text = format!(
+        "format = 2\nname = \"x\"\n[network]\nchain = \"{chain}\"\n\
+         groups.validator = {{ role = \"validator\", count = 4 }}\n{rest}"
+    );
+    load_all_text("x", &text, &options()).unwrap().pop().unwrap()
+}
+
+fn start_session(loaded: &LoadedScenario, extra: &[PreparedNodes]) -> Script {
+    Script::new(&to_session(loaded, extra, &options()).unwrap())
+}
+
+fn send_at(script: &mut Script, text: &str, position: Position) -> Result<Draft, String> {
+    let draft = script.compile(text, None, position, &options());
+    let draft = draft.map_err(|errors| {
+        errors.render(RenderStyle {
+            width: 500,
+            ..RenderStyle::PLAIN
+        })
+    })?;
+    script.commit(draft.clone(), true);
+    Ok(draft)
+}
+
+fn send(script: &mut Script, text: &str) -> Result<Draft, String> {
+    send_at(script, text, Position::default())
+}
+
+fn load_replay(script: &Script) -> Plan {
+    load_all_text("replay", &script.replay(Ms(0)), &options())
+        .unwrap()
+        .remove(0)
+        .plan
+}
+
+#[test]
+fn the_replay_has_the_sent_steps_and_the_pauses_between_them() {
+    let rest = format!("groups.late = {{ role = \"full\", start = \"manual\" }}\n[prepare]\n{WAIT}");
+    let mut script = start_session(&load("devnode", &rest), &[]);
+    assert!(load_replay(&script).steps.is_empty());
+    send(&mut script, KILL).unwrap();
+    let later = Position {
+        idle: Ms(2540),
+        ..Position::default()
+    };
+    let heal = send_at(&mut script, "heal = [\"kill-1\"]", later).unwrap();
+    assert_eq!(heal.step.step.when, None);
+    send(&mut script, "[expect.progress]\nblocks = 1\nwithin = \"5s\"").unwrap();
+    script.continue_after(2);
+
+    let replay = load_replay(&script);
+    let actions = |plan: &Plan| Vec::from_iter(plan.steps.iter().map(|step| step.action.clone()));
+    assert_eq!(actions(&replay), actions(&script.plans[0]));
+    assert_eq!(replay.network, script.plans[0].network);
+    assert_eq!(replay.steps[1].when, Some(StartCondition::After(Ms(2500))));
+    assert!(replay.steps[2].continue_on_failure);
+}
+
+#[test]
+fn errors_point_into_the_step() {
+    let mut script = start_session(&load("devnode", WAIT), &[]);
+    send(&mut script, KILL).unwrap();
+    for (step, expected) in [
+        ("kill = { nodes = [\"validator-9\"] }", "the step:1:19"),
+        ("kil = { nodes = [\"validator-1\"] }", "did you mean"),
+        ("kill = {", "the step:1"),
+        ("", "has no action"),
+        ("start = { nodes = [\"validator-1\"] }", "already running"),
+        ("id = \"kill-1\"\nwait = \"1s\"", "has the ID `kill-1`"),
+        ("wait = \"1s\"\n[[steps]]\nwait = \"2s\"", "unknown key"),
+    ] {
+        let error = send(&mut script, step).unwrap_err();
+        assert!(error.contains(expected), "{step}: {error}");
+    }
+}
+
+#[test]
+fn a_step_is_validated_after_the_steps_that_have_begun() {
+    let rest = format!("{WAIT}[[steps]]\n{KILL}\n[[steps]]\nheal = [\"step-2\"]\n[load]\nrate = 1\n");
+    let mut script = Script::new(&load("devnode", &rest));
+    let at = |planned_steps| Position {
+        planned_steps,
+        idle: Ms(0),
+    };
+    let start = "start = { nodes = [\"validator-0\"] }";
+    assert!(send_at(&mut script, start, at(1)).is_err());
+    send_at(&mut script, "wait = \"2s\"", at(1)).unwrap();
+    assert_eq!(load_replay(&script).steps[1].action, Action::Wait(Ms::secs(2)));
+    send_at(&mut script, start, at(2)).unwrap();
+    assert_eq!(script.plans[0].whole_run_load().unwrap().index, 3);
+}
+
+#[test]
+fn twins_and_disk_faults_need_preparation() {
+    for (step, resource) in [(TWIN, PreparedResource::Twins), (DISK, PreparedResource::Disks)] {
+        let plain = load("cometbft", WAIT);
+        let error = send(&mut start_session(&plain, &[]), step).unwrap_err();
+        assert!(
+            error.contains(&format!("--prepare {}=validator-", resource.as_str())),
+            "{error}"
+        );
+
+        let selectors = vec!["all".to_owned()];
+        send(
+            &mut start_session(&plain, &[PreparedNodes { resource, selectors }]),
+            step,
+        )
+        .unwrap();
+        let with_step = load("cometbft", &format!("[[steps]]\n{step}\n"));
+        send(&mut start_session(&with_step, &[]), step).unwrap();
+    }
+}
+
+#[test]
+fn a_session_is_prepared_for_metrics_and_transactions() {
+    for (chain, step) in [
+        (
+            "cometbft",
+            "expect.metric = { name = \"a\", at_least = 1, within = \"5s\" }",
+        ),
+        ("ethereum-clique", "load = { rate = 5, for = \"2s\" }"),
+    ] {
+        let loaded = load(chain, WAIT);
+        let error = send(&mut Script::new(&loaded), step).unwrap_err();
+        assert!(error.contains(code::NOT_PREPARED), "{error}");
+        send(&mut start_session(&loaded, &[]), step).unwrap();
+    }
+}
+
+#[test]
+fn the_replay_of_a_matrix_has_one_run() {
+    let loaded = load(
+        "devnode",
+        &format!("{WAIT}[matrix]\nblock_time = [\"200ms\", \"300ms\"]\n"),
+    );
+    assert_eq!(load_replay(&start_session(&loaded, &[])).network.block_time, Ms(300));
+}
+
+#[test]
+fn a_step_goes_to_the_network_that_it_names() {
+    let network = "chain = \"devnode\"\ngroups.validator = { role = \"validator\", count = 4 }";
+    let text = format!("format = 2\nname = \"x\"\n[networks.a]\n{network}\n[networks.b]\n{network}\n{WAIT}");
+    let mut script = start_session(&load_all_text("x", &text, &options()).unwrap()[0], &[]);
+    assert!(
+        send(&mut script, KILL)
+            .unwrap_err()
+            .contains("does not name its network")
+    );
+    assert_eq!(
+        send(&mut script, &format!("network = \"b\"\n{KILL}")).unwrap().network,
+        1
+    );
+}

@@ -1,0 +1,213 @@
+//! Tests of a run's `Control`: sent steps, manual heals and held networks.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use trialnet_engine::{Control, ControlOptions};
+use trialnet_model::error::InfraCode;
+use trialnet_model::record::{FaultState, Record};
+use trialnet_model::sent::SentStep;
+use trialnet_model::verdict::{Finding, StepEnd, Verdict};
+use trialnet_model::*;
+use trialnet_testkit::{Memory, NodeDefect, Tamper};
+
+use super::{EndedRun, FULL_LIFECYCLE, expect, fault, plan, progress, run_with_control, two_against_two};
+
+fn session() -> ControlOptions {
+    ControlOptions {
+        is_open_ended: true,
+        holds_on_failure: true,
+        ..ControlOptions::default()
+    }
+}
+
+/// Runs a plan beside `client`, which begins before the nodes start.
+async fn run_with_client(plan: Plan, options: ControlOptions, client: impl AsyncFnOnce(&Control, &Memory)) -> EndedRun {
+    let control = Control::new(options);
+    let backend = OnceLock::new();
+    let chain = trialnet_chain::chain_by_name("devnode");
+    let run = run_with_control(control.clone(), chain, plan, Tamper::None, |memory, _, _| {
+        backend.get_or_init(|| memory.clone());
+    });
+    let client = async { client(&control, backend.get().unwrap()).await };
+    tokio::join!(biased; Box::pin(run), client).0
+}
+
+fn to_sent(action: Action) -> SentStep {
+    SentStep {
+        step: plan(vec![("", action)]).steps.remove(0),
+        repeats: Vec::new(),
+        versions: indexmap::IndexMap::new(),
+        quorum: None,
+    }
+}
+
+async fn send(control: &Control, action: Action) -> StepEnd {
+    control.send(to_sent(action)).await.unwrap().result.await.unwrap().state
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_judges_its_steps_and_outlasts_the_run_timeout() {
+    let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {
+        let of = || "split".to_owned();
+        for action in [
+            two_against_two("split"),
+            expect(Condition::Halt { of: of() }, Window::For(Ms::secs(35))),
+            Action::Heal { faults: vec![of()] },
+            expect(Condition::Recovery { of: of() }, Window::Within(Ms::secs(10))),
+        ] {
+            assert_eq!(send(control, action).await, StepEnd::Ok);
+        }
+        control.finish();
+    })
+    .await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("split"), FULL_LIFECYCLE);
+    assert_eq!(ended.finished.report.steps.len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_step_decides_the_verdict_but_does_not_end_the_session() {
+    let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {
+        assert_eq!(send(control, progress(10_000)).await, StepEnd::Failed);
+        assert_eq!(send(control, progress(1)).await, StepEnd::Ok);
+        control.finish();
+    })
+    .await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_still_runs_is_awaited_by_finish_and_cannot_pass_after_an_interruption() {
+    for (end, verdict) in [
+        (Control::finish as fn(&Control), Verdict::ExpectationFailed),
+        (Control::interrupt, Verdict::Interrupted),
+    ] {
+        let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {
+            control.send(to_sent(progress(10_000))).await.unwrap();
+            end(control);
+        })
+        .await;
+        ended.assert_verdict(verdict);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_can_be_sent_during_a_step_of_the_scenario() {
+    let steps = vec![("", Action::Wait(Ms::secs(5))), ("", progress(2))];
+    let ended = run_with_client(plan(steps), ControlOptions::default(), async |control, _| {
+        let stop = fault("victim", sample::STOP, &["validator-1"], FaultDuration::UntilHealed);
+        assert_eq!(send(control, stop).await, StepEnd::Ok);
+    })
+    .await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_invariant_holds_the_network_with_its_faults() {
+    let ended = run_with_client(plan(Vec::new()), session(), async |control, memory| {
+        send(
+            control,
+            fault(
+                "victim",
+                sample::STOP,
+                &["validator-1"],
+                FaultDuration::For(Ms::secs(20)),
+            ),
+        )
+        .await;
+        memory.die("validator-2", 3);
+        sleep(Duration::from_secs(100)).await;
+        let network = control.inspector().unwrap();
+        assert_eq!(network.faults().len(), 1);
+        let responds = Vec::from_iter(network.read_nodes().await.iter().map(|node| node.height.is_some()));
+        assert_eq!(responds, [true, false, false, true]);
+        assert_eq!(
+            control.send(to_sent(progress(1))).await.unwrap_err().code(),
+            InfraCode::RunEnded
+        );
+        control.finish();
+    })
+    .await;
+    ended.assert_verdict(Verdict::LivenessFailed);
+    assert!(ended.records.iter().any(|timed| timed.record == Record::Held));
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_pass_nor_a_session_that_never_became_ready_is_held() {
+    let holding = ControlOptions {
+        is_open_ended: false,
+        ..session()
+    };
+    run_with_client(plan(vec![("", progress(2))]), holding, async |_, _| {})
+        .await
+        .assert_verdict(Verdict::Passed);
+    let ended = run_with_client(plan(Vec::new()), session(), async |_, memory| {
+        memory.add_defect("validator-1", NodeDefect::Late(90));
+        sleep(Duration::from_millis(2500)).await;
+        memory.die("validator-2", 3);
+    })
+    .await;
+    ended.assert_verdict(Verdict::LivenessFailed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manual_heal_makes_a_halt_expectation_inconclusive() {
+    let halt = Condition::Halt { of: "split".to_owned() };
+    let recovery = Condition::Recovery { of: "split".to_owned() };
+    let plan = plan(vec![
+        ("", progress(2)),
+        ("split", two_against_two("split")),
+        ("", expect(halt, Window::For(Ms::secs(5)))),
+        (
+            "",
+            Action::Heal {
+                faults: vec!["split".to_owned()],
+            },
+        ),
+        ("", expect(recovery, Window::Within(Ms::secs(10)))),
+    ]);
+    let ended = run_with_client(plan, ControlOptions::default(), async |control, _| {
+        assert_eq!(
+            control.heal("another").await.unwrap_err().code(),
+            InfraCode::InvalidRequest
+        );
+        sleep(Duration::from_secs(3)).await;
+        control.heal("split").await.unwrap();
+    })
+    .await;
+    ended.assert_verdict(Verdict::Inconclusive);
+    let Finding {
+        code, observed, step, ..
+    } = &ended.finished.report.findings[0];
+    assert_eq!(
+        (code.as_str(), *step),
+        ("evidence/not-evaluated", Some(2)),
+        "{observed}"
+    );
+    assert!(
+        observed.contains("ended before the chain was observed to halt"),
+        "{observed}"
+    );
+    let states = [
+        FaultState::Planned,
+        FaultState::Injected,
+        FaultState::Verified,
+        FaultState::ManualHeal,
+        FaultState::Reverted,
+        FaultState::RevertVerified,
+    ];
+    // The `heal` step runs during or after the manual heal, so it is a no-op.
+    let (late, lifecycle): (Vec<_>, Vec<_>) = ended
+        .states("split")
+        .into_iter()
+        .partition(|state| *state == FaultState::AlreadyEnded);
+    assert_eq!((late.len(), lifecycle.as_slice()), (1, states.as_slice()));
+    let lifecycle = &ended.finished.report.faults[0];
+    assert!(
+        lifecycle.manual_heal_ms.is_some() && lifecycle.recovery_ms.is_some(),
+        "{lifecycle:?}"
+    );
+}
