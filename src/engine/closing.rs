@@ -4,16 +4,17 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use trialnet_chain::clock::Clock;
-use trialnet_chain::history::Auditor;
+use trialnet_chain::history::{Auditor, find_pruning_boundary};
 use trialnet_chain::observe::find_frequent_error;
 use trialnet_judge::Judge;
-use trialnet_model::record::{AuditRequest, Phase, Record};
+use trialnet_model::record::{AuditRequest, Phase, Query, Record};
 use trialnet_model::{Ms, NodeName, STOP_GRACE};
 
 use crate::backend::ProcessOp;
-
 use crate::network::Network;
 use crate::prepare::validators;
+use crate::probe::poll_until;
+use crate::steps::{LOOKUP_TIMEOUT, Loads, is_lost};
 
 /// How many of the audit's requests are in flight at once.
 const CONCURRENT_READS: usize = 32;
@@ -24,13 +25,24 @@ const EXIT_RECORD_TIMEOUT: Ms = Ms::secs(10);
 /// How long a node of a failed run may take to report its consensus round.
 const DIAGNOSIS_TIMEOUT: Ms = Ms(500);
 
-impl Network {
+/// Reads the blocks, application states and transactions that the judge compares at the end of a run.
+pub(crate) struct ClosingAudit<'a> {
+    network: &'a Network,
+    loads: &'a Loads,
+}
+
+impl<'a> ClosingAudit<'a> {
+    pub(crate) fn new(network: &'a Network, loads: &'a Loads) -> Self {
+        Self { network, loads }
+    }
+
     /// Reads what the judge needs to compare all nodes. The judge reports the data that is still missing afterwards.
-    pub(crate) async fn audit(&self, clock: Clock) {
-        self.engine.record(Record::Phase(Phase::Auditing));
+    pub(crate) async fn run(&self, clock: Clock) {
+        self.network.engine.record(Record::Phase(Phase::Auditing));
         self.audit_blocks(clock).await;
         self.audit_transactions().await;
-        self.engine
+        self.network
+            .engine
             .wait_for(|judge| (!judge.awaits_readings()).then_some(()))
             .await;
     }
@@ -38,13 +50,13 @@ impl Network {
     /// Reads headers and application states until none is missing, or until `timeouts.settle` has passed without any
     /// progress.
     async fn audit_blocks(&self, clock: Clock) {
-        let validators = validators(&self.plan, &self.prepared.rendered.keys);
-        let record = |record| self.engine.record(record);
+        let validators = validators(&self.network.plan, &self.network.prepared.rendered.keys);
+        let record = |record| self.network.engine.record(record);
         let mut previous = Vec::new();
         let mut progressed = Instant::now();
         let mut pause = RETRY_PAUSES.0;
         loop {
-            let requests = self.engine.query(Judge::audit_requests).await;
+            let requests = self.network.engine.query(Judge::audit_requests).await;
             if requests.is_empty() {
                 return;
             }
@@ -55,7 +67,7 @@ impl Network {
             if current != previous {
                 previous = current;
                 progressed = Instant::now();
-            } else if progressed.elapsed() > self.plan.timeouts.settle.duration() {
+            } else if progressed.elapsed() > self.network.plan.timeouts.settle.duration() {
                 return;
             } else {
                 sleep(pause.duration()).await;
@@ -63,7 +75,7 @@ impl Network {
             }
             let read = |request: AuditRequest| {
                 let auditor = Auditor {
-                    rpc: &self.rpc[&request.node],
+                    rpc: &self.network.rpc[&request.node],
                     validators: &validators,
                     clock,
                     record: &record,
@@ -76,86 +88,112 @@ impl Network {
 
     /// Asks every node again for the transactions that it has reported as committed.
     pub(crate) async fn audit_transactions(&self) {
-        join_all(self.rpc.keys().map(|node| self.audit_transactions_of(node))).await;
+        join_all(self.network.rpc.keys().map(|node| self.audit_transactions_of(node))).await;
     }
 
     async fn audit_transactions_of(&self, node: &NodeName) {
         let name = node.clone();
         let of_steps = move |judge: &Judge| (!judge.view().has_exited(&name)).then(|| judge.view().commits_of(&name));
-        let Some(of_steps) = self.engine.query(of_steps).await else {
+        let Some(of_steps) = self.network.engine.query(of_steps).await else {
             return;
         };
         let of_steps = of_steps
             .into_iter()
             .map(|(id, hash, height)| (id, vec![(hash, height)]));
-        for (id, commits) in Vec::from_iter(of_steps.chain(self.load_commits_of(node))) {
+        for (id, commits) in Vec::from_iter(of_steps.chain(self.loads.commits_of(node))) {
             self.recheck_commits(&id, node.clone(), commits).await;
         }
     }
 
-    /// Stops the nodes with SIGTERM, and then the services that they may need, so that the judge sees their exit
-    /// codes and their last log lines.
-    pub(crate) async fn shut_down(&self) {
-        self.stop_all(&self.engine.query(Judge::awaited_shutdowns).await).await;
-        self.engine
-            .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
-            .await;
-        let is_searched = |name: &NodeName| self.logs.is_searched(name);
-        let services = Vec::from_iter(
-            self.plan
-                .services
-                .iter()
-                .map(|service| service.name.clone())
-                .filter(is_searched),
-        );
-        let running =
-            move |judge: &Judge| Vec::from_iter(services.into_iter().filter(|name| !judge.view().has_exited(name)));
-        self.stop_all(&self.engine.query(running).await).await;
-    }
-
-    async fn stop_all(&self, names: &[NodeName]) {
-        let stops = names
-            .iter()
-            .map(|name| self.ops.nodes.control(name, ProcessOp::Stop(STOP_GRACE, None)));
-        for error in join_all(stops).await.into_iter().filter_map(Result::err) {
-            tracing::warn!("cannot stop a process: {error}");
+    /// Asks `node` again for these transactions of the step `id`, except pruned ones, and records the result.
+    async fn recheck_commits(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
+        let (rpc, mut unanswered) = (&self.network.rpc[&node], txs.len() as u64);
+        let (mut confirmed, mut lost) = (0, Vec::new());
+        for (hash, height) in txs {
+            match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
+                Ok(Some(tx)) if tx.height == height => confirmed += 1,
+                Ok(None) if find_pruning_boundary(rpc, Query::Headers, height).await.is_some() => {}
+                Ok(None) if !is_lost(self.network, rpc, &hash, height).await => continue,
+                Ok(_) => lost.push((hash, height)),
+                Err(_) => break,
+            }
+            unanswered -= 1;
         }
-    }
-
-    /// Records each node's consensus round and its most frequent recent error.
-    pub(crate) async fn diagnose(&self) {
-        join_all(self.rpc.keys().map(|node| self.diagnose_node(node))).await;
-    }
-
-    async fn diagnose_node(&self, node: &NodeName) {
-        let leader = timeout(DIAGNOSIS_TIMEOUT.duration(), self.rpc[node].leader()).await;
-        let round = leader.ok().and_then(Result::ok).map(|leader| leader.round);
-        // A node may be stuck because of a service that it requires, such as its signer.
-        let is_involved = |name: &NodeName| {
-            name == node
-                || self
-                    .plan
-                    .service(name)
-                    .is_some_and(|service| service.required_by.contains(node))
-        };
-        let mut files = Vec::new();
-        for spec in self
-            .prepared
-            .rendered
-            .nodes
-            .iter()
-            .filter(|spec| is_involved(&spec.name))
-        {
-            files.extend(
-                spec.components
-                    .iter()
-                    .map(|component| self.ops.nodes.log(&spec.name, &component.name)),
-            );
-        }
-        self.engine.record(Record::Diagnosis {
-            node: node.clone(),
-            round,
-            error: find_frequent_error(&files),
+        let id = id.to_owned();
+        self.network.engine.record(Record::CommitsRechecked {
+            id,
+            node,
+            confirmed,
+            lost,
+            unanswered,
         });
     }
+}
+
+/// Stops the nodes with SIGTERM, and then the services that they may need, so that the judge sees their exit
+/// codes and their last log lines.
+pub(crate) async fn shut_down(network: &Network) {
+    stop_all(network, &network.engine.query(Judge::awaited_shutdowns).await).await;
+    network
+        .engine
+        .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
+        .await;
+    let is_searched = |name: &NodeName| network.logs.is_searched(name);
+    let services = Vec::from_iter(
+        network
+            .plan
+            .services
+            .iter()
+            .map(|service| service.name.clone())
+            .filter(is_searched),
+    );
+    let running =
+        move |judge: &Judge| Vec::from_iter(services.into_iter().filter(|name| !judge.view().has_exited(name)));
+    stop_all(network, &network.engine.query(running).await).await;
+}
+
+async fn stop_all(network: &Network, names: &[NodeName]) {
+    let stops = names
+        .iter()
+        .map(|name| network.ops.nodes.control(name, ProcessOp::Stop(STOP_GRACE, None)));
+    for error in join_all(stops).await.into_iter().filter_map(Result::err) {
+        tracing::warn!("cannot stop a process: {error}");
+    }
+}
+
+/// Records each node's consensus round and its most frequent recent error.
+pub(crate) async fn diagnose(network: &Network) {
+    join_all(network.rpc.keys().map(|node| diagnose_node(network, node))).await;
+}
+
+async fn diagnose_node(network: &Network, node: &NodeName) {
+    let leader = timeout(DIAGNOSIS_TIMEOUT.duration(), network.rpc[node].leader()).await;
+    let round = leader.ok().and_then(Result::ok).map(|leader| leader.round);
+    // A node may be stuck because of a service that it requires, such as its signer.
+    let is_involved = |name: &NodeName| {
+        name == node
+            || network
+                .plan
+                .service(name)
+                .is_some_and(|service| service.required_by.contains(node))
+    };
+    let mut files = Vec::new();
+    for spec in network
+        .prepared
+        .rendered
+        .nodes
+        .iter()
+        .filter(|spec| is_involved(&spec.name))
+    {
+        files.extend(
+            spec.components
+                .iter()
+                .map(|component| network.ops.nodes.log(&spec.name, &component.name)),
+        );
+    }
+    network.engine.record(Record::Diagnosis {
+        node: node.clone(),
+        round,
+        error: find_frequent_error(&files),
+    });
 }

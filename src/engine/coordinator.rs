@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use trialnet_model::Plan;
 
 use crate::network::Network;
+use crate::outputs::StepOutputs;
 
 /// How far a network has got, in chronological order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +40,15 @@ struct Member {
     is_held: bool,
     /// The network, once its nodes have been started.
     network: Weak<Network>,
+    outputs: Arc<StepOutputs>,
+}
+
+/// A network of the scenario whose nodes have been started.
+pub(crate) struct PublishedNetwork {
+    /// The network's key in `[networks]`.
+    pub(crate) name: String,
+    pub(crate) network: Arc<Network>,
+    pub(crate) outputs: Arc<StepOutputs>,
 }
 
 /// One network's handle to the state of all networks. With a single network, no method waits.
@@ -66,6 +76,7 @@ impl Coordinator {
             has_failed: false,
             is_held: false,
             network: Weak::new(),
+            outputs: Arc::default(),
         };
         let (index, members) = (self.members.borrow().len(), self.members.clone());
         members.send_modify(|members| members.push(member));
@@ -100,15 +111,24 @@ impl Coordinator {
         self.members.borrow().iter().any(|member| member.is_held)
     }
 
-    /// Makes the started network available to the others.
-    pub(crate) fn publish(&self, network: &Arc<Network>) {
-        self.update(|own| own.network = Arc::downgrade(network));
+    /// Makes the started network and the output of its steps available to the others.
+    pub(crate) fn publish(&self, network: &Arc<Network>, outputs: &Arc<StepOutputs>) {
+        self.update(|own| {
+            own.network = Arc::downgrade(network);
+            own.outputs = Arc::clone(outputs);
+        });
     }
 
-    /// Returns the published networks with their names, including this one. Empty for a scenario with `[network]`.
-    pub(crate) fn networks(&self) -> Vec<(String, Arc<Network>)> {
-        let with_name = |member: &Member| Some((member.name.clone(), member.network.upgrade()?));
-        self.members.borrow().iter().filter_map(with_name).collect()
+    /// Returns the published networks, including this one. Empty for a scenario with `[network]`.
+    pub(crate) fn networks(&self) -> Vec<PublishedNetwork> {
+        let published = |member: &Member| {
+            Some(PublishedNetwork {
+                name: member.name.clone(),
+                network: member.network.upgrade()?,
+                outputs: Arc::clone(&member.outputs),
+            })
+        };
+        self.members.borrow().iter().filter_map(published).collect()
     }
 
     /// Returns how far this network has got.

@@ -22,15 +22,18 @@ use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
-use crate::blocks::no_blocks;
+use crate::blocks::{no_blocks, start_block_txs};
+use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
+use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare};
-use crate::steps::{Abort, SentSteps, StepFailure};
+use crate::signers::start_following_signers;
+use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
 use crate::{Cancel, Control, Inspector, Keep};
 
 /// The time between SIGTERM and SIGKILL during teardown.
@@ -63,6 +66,8 @@ pub(crate) struct RunDriver {
     /// Whether the network has become ready.
     pub(crate) was_ready: AtomicBool,
     pub(crate) coordinator: Coordinator,
+    /// The loads that the steps send. The closing audit looks up their commits again.
+    pub(crate) loads: Arc<Loads>,
     /// The running network; set once the nodes have been started.
     pub(crate) network: OnceLock<Arc<Network>>,
 }
@@ -160,7 +165,7 @@ impl RunDriver {
                 {
                     let _late = timeout(
                         self.plan.timeouts.settle.duration(),
-                        Box::pin(network.audit_transactions()),
+                        Box::pin(ClosingAudit::new(network, &self.loads).audit_transactions()),
                     )
                     .await;
                 }
@@ -172,7 +177,7 @@ impl RunDriver {
                 .await;
             }
             if self.engine.verdict().await < Verdict::Infrastructure {
-                Box::pin(network.diagnose()).await;
+                Box::pin(diagnose(network)).await;
             }
         }
         watching.abort();
@@ -203,19 +208,21 @@ impl RunDriver {
     async fn run_phases(self: Arc<Self>) -> Result<(), Abort> {
         let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
         let inbox = self.control.take_inbox();
-        let network = self.start().await.map_err(Abort::InfraError)?;
+        let host_env = self.control.options.host_env.clone();
+        let environment = Arc::new(Environment::new(self.coordinator.clone(), host_env));
+        let network = self.start(&environment).await.map_err(Abort::InfraError)?;
         self.was_ready.store(true, Ordering::Relaxed);
 
         engine.record(Record::Phase(Phase::Running));
-        network.start_scraping();
-        Box::pin(self.run_all_steps(&network, inbox)).await?;
+        start_scraping(&network);
+        Box::pin(self.run_all_steps(&network, environment, inbox)).await?;
         self.coordinator.synchronize(Stage::Finished).await;
 
         engine.record(Record::Phase(Phase::Settling));
         if let Err(error) = network.faults.heal_all().await {
             tracing::warn!("{error}");
         }
-        network.wait_for_loads(timeouts.settle).await;
+        self.loads.wait_for_first_commits(timeouts.settle).await;
         if self
             .plan
             .network
@@ -231,7 +238,7 @@ impl RunDriver {
         engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
         let _late = timeout(
             (timeouts.settle + timeouts.run).duration(),
-            Box::pin(network.audit(self.clock)),
+            Box::pin(ClosingAudit::new(&network, &self.loads).run(self.clock)),
         )
         .await;
         Ok(())
@@ -242,8 +249,11 @@ impl RunDriver {
     async fn run_all_steps(
         &self,
         network: &Arc<Network>,
+        environment: Arc<Environment>,
         inbox: mpsc::UnboundedReceiver<Request>,
     ) -> Result<(), Abort> {
+        let loads = Arc::clone(&self.loads);
+        let runner = StepRunner::new(Arc::clone(network), self.coordinator.clone(), environment, loads);
         let wait_for_finish = || async {
             if self.control.options.is_open_ended {
                 self.control.finished.cancelled().await;
@@ -251,22 +261,22 @@ impl RunDriver {
         };
         let closed = CancellationToken::new();
         let own_steps = async {
-            try_join(Box::pin(network.run_steps()), Box::pin(network.run_chaos()).map(Ok)).await?;
+            try_join(Box::pin(runner.run_steps()), Box::pin(run_chaos(network)).map(Ok)).await?;
             wait_for_finish().await;
             closed.cancel();
             Ok(())
         };
-        let sent_steps = SentSteps::new(Arc::clone(network), Arc::clone(&self.deployer), self.clock);
+        let sent_steps = SentSteps::new(runner.clone(), Arc::clone(&self.deployer), self.clock);
         let steps = async {
             try_join(own_steps, sent_steps.serve(inbox, &closed)).await?;
-            network.steps_done.cancel();
+            self.loads.end_whole_run_load();
             Ok(())
         };
         let load = async {
             let Some(step) = self.plan.whole_run_load() else {
                 return Ok(());
             };
-            Box::pin(network.run_step(step)).await
+            Box::pin(runner.run_step(step)).await
         };
         let deadline = async {
             wait_for_finish().await;
@@ -275,11 +285,11 @@ impl RunDriver {
         tokio::select! {
             biased;
             ended = try_join(steps, load) => ended.map(drop),
-            () = deadline => Err(self.record_run_timeout(network)),
+            () = deadline => Err(self.record_run_timeout(&runner)),
         }
     }
 
-    fn record_run_timeout(&self, network: &Network) -> Abort {
+    fn record_run_timeout(&self, runner: &StepRunner) -> Abort {
         // The network that runs the current step reports the timeout.
         if let Some(Stage::Step(step)) = self.coordinator.stage()
             && let Some(remote) = self.plan.steps[step].remote()
@@ -292,12 +302,12 @@ impl RunDriver {
             expected,
             "the steps are still running; raise timeouts.run or shorten the steps",
         );
-        network.record_step(network.current_step.load(Ordering::Relaxed), failure.into());
+        runner.fail_current_step(failure);
         Abort::Recorded
     }
 
     /// Prepares and starts the network, and waits until it is ready.
-    async fn start(&self) -> Result<Arc<Network>, InfraError> {
+    async fn start(&self, environment: &Arc<Environment>) -> Result<Arc<Network>, InfraError> {
         let (engine, deployer, limit) = (&self.engine, &*self.deployer, self.plan.timeouts.start);
         let late = |reason: &str| {
             let message = format!("the network was not ready within timeouts.start = {limit}: {reason}");
@@ -321,11 +331,15 @@ impl RunDriver {
             reason => late(&format!("not every process could be started: {reason}")),
         })??;
         let network = self.connect(ops, prepared, dialer)?;
-        self.coordinator.publish(&network);
-        self.control.set_inspector(Some(Inspector(Arc::clone(&network))));
-        let mut first_tx = network.start_block_txs();
+        environment.publish(&network);
+        self.control.set_inspector(Some(Inspector {
+            network: Arc::clone(&network),
+            environment: Arc::clone(environment),
+        }));
+        let mut first_tx = start_block_txs(&network);
+        let services = Services::new(Arc::clone(environment));
         // These come first, because the chain may be waiting for one of them.
-        Box::pin(network.start_services(ServiceStart::WithNodes)).await?;
+        Box::pin(services.start_services(&network, ServiceStart::WithNodes)).await?;
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), |judge| {
                 judge.view().is_ready()
@@ -352,10 +366,10 @@ impl RunDriver {
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
         self.coordinator.synchronize(Stage::Ready).await;
-        Box::pin(network.start_services(ServiceStart::Auto)).await?;
+        Box::pin(services.start_services(&network, ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.
         self.coordinator.synchronize(Stage::Running).await;
-        network.start_following_signers();
+        start_following_signers(&network);
         engine.record(Record::Ready);
         Ok(network)
     }
@@ -364,7 +378,7 @@ impl RunDriver {
     /// nodes, and renewing the faults' leases. `dialer` connects to the in-cluster observer, if there is one.
     fn connect(&self, ops: NodeOps, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
         let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
-        let mut network = Network::new(
+        let network = Network::new(
             Arc::clone(plan),
             self.chain,
             engine.clone(),
@@ -373,8 +387,6 @@ impl RunDriver {
             self.clock,
             over.clone(),
         )?;
-        network.coordinator = self.coordinator.clone();
-        network.host_env.clone_from(&self.control.options.host_env);
         if let Some(dialer) = dialer {
             stream::follow(dialer, self.clock, engine.observer_events.clone(), over.clone());
         } else {
@@ -425,7 +437,7 @@ impl RunDriver {
             let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
             kill.run_until_cancelled(release).await;
             if is_complete {
-                kill.run_until_cancelled(Box::pin(network.shut_down())).await;
+                kill.run_until_cancelled(Box::pin(shut_down(network))).await;
                 kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
             }
             network.logs.stop();

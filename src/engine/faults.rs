@@ -36,6 +36,7 @@ use trialnet_model::record::FaultState;
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Plan};
 
+use self::apply::Injector;
 use self::recheck::Changes;
 pub(crate) use self::revert::RELEASE_TIMEOUT;
 pub use self::state::FaultSnapshot;
@@ -68,7 +69,8 @@ pub(crate) struct FaultController {
     /// The plan at the start of the run; see [`State::plan`] for all steps.
     plan: Arc<Plan>,
     engine: EngineHandle,
-    pub(crate) prober: Prober,
+    pub(crate) prober: Arc<Prober>,
+    pub(crate) injector: Injector,
     /// The paths, relative to a node's home, that hold its consensus key.
     key_files: Vec<String>,
     /// The injections and reverts in progress.
@@ -90,7 +92,9 @@ impl FaultController {
         stop: CancellationToken,
     ) -> Arc<Self> {
         let state = State::new(Arc::clone(&plan));
+        let prober = Arc::new(prober);
         Arc::new(Self {
+            injector: Injector::new(Arc::clone(&prober), engine.clone()),
             state: Mutex::new(state),
             key_files,
             plan,

@@ -14,6 +14,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::{Ms, NodeName, Plan};
 
+use crate::environment::Environment;
 use crate::faults::FaultSnapshot;
 use crate::network::Network;
 
@@ -22,7 +23,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Read access to a network whose nodes have started.
 #[derive(Clone)]
-pub struct Inspector(pub(crate) Arc<Network>);
+pub struct Inspector {
+    pub(crate) network: Arc<Network>,
+    pub(crate) environment: Arc<Environment>,
+}
 
 /// The state of a node or a service at one moment. A value is `None` if it could not be read.
 #[derive(Clone, Debug, Default)]
@@ -47,26 +51,27 @@ impl Inspector {
     /// Returns the plan with which the network has started, including the settings that its chain has detected.
     #[must_use]
     pub fn plan(&self) -> &Plan {
-        &self.0.plan
+        &self.network.plan
     }
 
     /// Returns the active faults, in injection order.
     #[must_use]
     pub fn faults(&self) -> Vec<FaultSnapshot> {
-        self.0.faults.list_active()
+        self.network.faults.list_active()
     }
 
     /// Returns the environment variables that a `run` step on the host gets. They cover all networks of the scenario.
     #[must_use]
     pub fn env(&self) -> BTreeMap<String, String> {
-        self.0.command_env(true, self.0.first_node())
+        self.environment
+            .command_env(&self.network, true, self.network.first_node())
     }
 
     /// Returns the addresses at which the host reaches each node and service, by port name.
     #[must_use]
     pub fn endpoints(&self) -> BTreeMap<NodeName, BTreeMap<String, SocketAddr>> {
         let mut endpoints = BTreeMap::new();
-        for (name, node) in self.0.host_addresses().nodes {
+        for (name, node) in self.network.host_addresses().nodes {
             let ports = node.ports.into_iter();
             let addresses = ports.map(|(port, number)| (port, SocketAddr::new(node.ip, number)));
             endpoints.insert(name, addresses.collect());
@@ -77,15 +82,15 @@ impl Inspector {
     /// Returns the log file of each component of a node or service.
     #[must_use]
     pub fn log_files(&self, node: &str) -> BTreeMap<String, PathBuf> {
-        let with_file = |component: &String| (component.clone(), self.0.ops.nodes.log(node, component));
+        let with_file = |component: &String| (component.clone(), self.network.ops.nodes.log(node, component));
         self.components(node).map(with_file).collect()
     }
 
     /// Reads the state of each node, and then of each service.
     pub async fn read_nodes(&self) -> Vec<NodeSnapshot> {
-        let started = self.0.faults.started_nodes();
+        let started = self.network.faults.started_nodes();
         let mut reads = Vec::new();
-        for name in self.0.plan.target_names() {
+        for name in self.network.plan.target_names() {
             reads.push(self.read_node(name, started.contains(name)));
         }
         join_all(reads).await
@@ -110,15 +115,21 @@ impl Inspector {
         };
         let exec = Exec {
             args,
-            env: self.0.command_env(false, node),
+            env: self.environment.command_env(&self.network, false, node),
             files: BTreeMap::new(),
             timeout,
         };
-        self.0.ops.nodes.exec(node, component, &exec).await
+        self.network.ops.nodes.exec(node, component, &exec).await
     }
 
     fn components(&self, node: &str) -> impl Iterator<Item = &String> {
-        let spec = self.0.prepared.rendered.nodes.iter().find(|spec| spec.name == node);
+        let spec = self
+            .network
+            .prepared
+            .rendered
+            .nodes
+            .iter()
+            .find(|spec| spec.name == node);
         spec.into_iter()
             .flat_map(|spec| &spec.components)
             .map(|component| &component.name)
@@ -130,7 +141,7 @@ impl Inspector {
             was_started,
             ..NodeSnapshot::default()
         };
-        match read_in_time(self.0.ops.nodes.state(name)).await {
+        match read_in_time(self.network.ops.nodes.state(name)).await {
             Ok(processes) => snapshot.processes = Some(processes),
             Err(error) => snapshot.error = Some(error),
         }
@@ -138,7 +149,7 @@ impl Inspector {
             let mut components = processes.components.iter();
             components.all(|component| component.run == RunState::Running)
         });
-        let Some(rpc) = self.0.rpc.get(name).filter(|_| may_respond) else {
+        let Some(rpc) = self.network.rpc.get(name).filter(|_| may_respond) else {
             return snapshot;
         };
         let (status, version, peers) = tokio::join!(

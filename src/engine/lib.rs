@@ -12,11 +12,13 @@ mod control;
 mod coordinator;
 mod dispatcher;
 mod driver;
+mod environment;
 mod faults;
 mod inspect;
 mod logs;
 mod network;
 mod objects;
+mod outputs;
 mod prepare;
 mod probe;
 mod signers;
@@ -163,6 +165,7 @@ async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
         keep: setup.keep,
         control: setup.control,
         was_ready: false.into(),
+        loads: Arc::default(),
         coordinator,
         network: std::sync::OnceLock::new(),
     };

@@ -1,40 +1,38 @@
-//! A started network: the state that its steps share.
+//! A started network: its plan, and the means to reach its nodes and its judge.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::Target;
 use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
-use trialnet_chain::template::{NetworkVariables, Variables};
-use trialnet_chain::{Chain, ExternalKeys, RPC};
+use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
+use trialnet_chain::{Chain, RPC};
+use trialnet_judge::StepOutcome;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::record::{Record, StepState};
+use trialnet_model::spec::Addresses;
 use trialnet_model::{Ms, NodeName, Plan, Start};
 
 use crate::access;
 use crate::backend::NodeOps;
-use crate::coordinator::Coordinator;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
 use crate::logs::Logs;
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
-use crate::steps::{LoadTracker, Revisions, Series};
 
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
 
-/// A started network. Clones share all state except the plan, which is longer for each sent step.
+/// A handle to a started network. It never changes: the state of the steps is in the components of the step runner.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) plan: Arc<Plan>,
     pub(crate) chain: &'static dyn Chain,
     pub(crate) engine: EngineHandle,
-    /// The connection to the other networks of the scenario.
-    pub(crate) coordinator: Coordinator,
     pub(crate) ops: NodeOps,
     pub(crate) prepared: Arc<Prepared>,
     /// The RPC endpoint of each node, for the observer to poll.
@@ -42,25 +40,8 @@ pub(crate) struct Network {
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
-    /// Additional environment variables for the commands that run on the host.
-    pub(crate) host_env: BTreeMap<String, String>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
-    /// Cancelled when the chaos schedule and the steps have finished. It ends a load that lasts for the whole run.
-    pub(crate) steps_done: CancellationToken,
-    /// The index of the current step.
-    pub(crate) current_step: Arc<AtomicUsize>,
-    /// The consensus keys that are not derived from the run's seed: those that setup jobs created or a step swapped.
-    pub(crate) keys: Arc<Mutex<ExternalKeys>>,
-    /// The commit-polling state of each transaction load that has started.
-    pub(crate) loads: Arc<Mutex<Vec<LoadTracker>>>,
-    /// The repeated faults, by the ID of the first occurrence.
-    pub(crate) series: Arc<Mutex<BTreeMap<String, Series>>>,
-    /// The output of each `run` step that has an ID, by that ID: the template variable `steps`.
-    pub(crate) step_outputs: Arc<Mutex<BTreeMap<String, serde_json::Value>>>,
-    pub(crate) revisions: Arc<Mutex<Revisions>>,
-    /// The voting power that a `tx` step has requested for each node, until the validator set is seen to contain it.
-    pub(crate) pending_powers: Arc<Mutex<BTreeMap<NodeName, u64>>>,
 }
 
 impl Network {
@@ -120,9 +101,6 @@ impl Network {
         );
         Ok(Self {
             faults: FaultController::new(Arc::clone(&plan), engine.clone(), prober, key_files, over.clone()),
-            keys: Arc::new(Mutex::new(prepared.rendered.keys.clone())),
-            step_outputs: Arc::default(),
-            revisions: Arc::default(),
             plan,
             chain,
             engine,
@@ -131,14 +109,7 @@ impl Network {
             targets,
             rpc,
             logs: Arc::new(logs),
-            host_env: BTreeMap::new(),
-            coordinator: Coordinator::default(),
             over,
-            steps_done: CancellationToken::new(),
-            current_step: Arc::default(),
-            loads: Arc::default(),
-            series: Arc::default(),
-            pending_powers: Arc::default(),
         })
     }
 
@@ -171,5 +142,53 @@ impl Network {
     /// Runs a task in the background until it ends or the network is removed.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(self.over.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Returns the addresses at which nodes reach each other. Attached pods have only those that the host reaches.
+    pub(crate) fn addresses(&self) -> Addresses {
+        (self.prepared.inputs.as_ref()).map_or_else(|| self.host_addresses(), RenderInputs::addresses)
+    }
+
+    /// Returns the addresses at which the host reaches the nodes, which may be port-forwards.
+    pub(crate) fn host_addresses(&self) -> Addresses {
+        let reserved = self.prepared.inputs.as_ref().map(RenderInputs::addresses);
+        let mut addresses = reserved.unwrap_or_else(|| placeholder_addresses(&self.plan));
+        for (name, node) in &mut addresses.nodes {
+            node.ports.retain(|port, number| {
+                let address = self.ops.nodes.endpoint(name, port).map(|endpoint| endpoint.address);
+                let found = address.map(|at| (node.ip, node.host, *number) = (at.ip(), at.ip().to_string(), at.port()));
+                found.is_ok()
+            });
+        }
+        addresses
+    }
+
+    /// Returns the variables for these `addresses`, and those of the node with the index `node`, if any. They lack
+    /// `steps` and `networks`.
+    pub(crate) fn variables_at(&self, addresses: &Addresses, node: Option<usize>) -> Variables {
+        let outputs = self.prepared.inputs.as_ref().map(|inputs| &inputs.outputs);
+        let network = NetworkVariables::new(&self.plan, addresses, outputs.unwrap_or(&BTreeMap::new()));
+        node.map_or_else(|| network.shared.clone(), |node| network.of_node(node))
+    }
+
+    pub(crate) async fn quorum_height(&self) -> u64 {
+        self.engine.query(|judge| judge.view().quorum_height()).await
+    }
+
+    pub(crate) fn record_step(&self, step: usize, state: StepState) {
+        if state == StepState::Began && !self.plan.steps[step].is_expectation() {
+            self.logs.mark_action();
+        }
+        self.engine.record(Record::Step { step, state });
+    }
+
+    /// Waits until the judge has decided the result of a step. Returns `false` if the step has failed.
+    pub(crate) async fn wait_for_judgment(&self, step: usize) -> bool {
+        let judged = self.engine.wait_for(move |judge| match judge.step_outcome(step) {
+            StepOutcome::Pending(_) => None,
+            StepOutcome::Met(_) | StepOutcome::Inconclusive(_) => Some(true),
+            StepOutcome::Failed(_) => Some(false),
+        });
+        judged.await
     }
 }

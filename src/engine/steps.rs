@@ -1,15 +1,17 @@
-//! Runs the steps of a plan. The submodules implement the more complex actions.
+//! Runs the steps of a plan. The submodules implement the actions, and own the state that outlives a step.
 
+mod attempts;
 mod chaos;
 mod corrupt;
+mod failure;
 mod governance;
 mod leader;
 mod load;
 mod membership;
-mod networks;
 mod objects;
 mod readings;
 mod repeat;
+mod revisions;
 mod run;
 mod sent;
 mod services;
@@ -21,98 +23,51 @@ mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{OptionFuture, try_join};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_judge::{Judge, StepOutcome};
 use trialnet_model::codes::FindingCode;
-use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{Record, StepState};
+use trialnet_model::error::InfraCode;
+use trialnet_model::record::StepState;
 use trialnet_model::verdict::Class;
 use trialnet_model::{
-    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Removal, StartCondition, Step, Window,
+    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Plan, Removal, StartCondition, Step, Window,
 };
 
-pub(crate) use self::load::LoadTracker;
-pub(crate) use self::repeat::Series;
+pub(crate) use self::chaos::run_chaos;
+use self::corrupt::corrupt;
+use self::failure::Cause;
+pub(crate) use self::failure::{Abort, StepFailure};
+use self::governance::inject_halt;
+use self::leader::resolve_targets;
+pub(crate) use self::load::Loads;
+use self::membership::ValidatorSet;
+use self::objects::Objects;
+use self::readings::start_polling;
+pub(crate) use self::readings::start_scraping;
+use self::repeat::RepeatedFaults;
+use self::revisions::Revisions;
+use self::run::Commands;
 pub(crate) use self::sent::SentSteps;
-pub(crate) use self::upgrade::Revisions;
+pub(crate) use self::services::Services;
+use self::snapshots::snapshot;
+use self::state_sync::state_sync_specs;
+pub(crate) use self::tx_results::{LOOKUP_TIMEOUT, is_lost};
+use self::txs::{Transactions, poll_for_expectation};
+use self::upgrade::Upgrades;
 use crate::backend::KubeNodeDisruption;
-use crate::coordinator::Stage;
+use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::bug;
+use crate::environment::Environment;
 use crate::faults::FaultError;
 use crate::network::Network;
 
 /// How long to wait, after a node did not respond to a `tx` step, for the observer to decide whether the node is
 /// unreachable. The judge tolerates three seconds without a response, and each failed request takes two.
 const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
-
-/// The reason why a run ends early. The driver must record any reason other than `Recorded`.
-#[derive(Debug)]
-pub(crate) enum Abort {
-    Recorded,
-    InfraError(InfraError),
-    /// The other network with this name has failed.
-    Stopped(String),
-}
-
-/// The failure of a step's action or of its `when` condition.
-#[derive(Debug)]
-pub(crate) struct StepFailure {
-    cause: Cause,
-    expected: String,
-    observed: String,
-}
-
-/// Whether trialnet or the chain caused a [`StepFailure`].
-#[derive(Clone, Copy, Debug)]
-enum Cause {
-    /// Trialnet could not perform the action.
-    Infra(InfraCode),
-    /// The chain did not do what the step requires.
-    Chain(FindingCode, Class),
-}
-
-impl StepFailure {
-    fn new(cause: Cause, expected: String, observed: impl ToString) -> Self {
-        let observed = observed.to_string();
-        Self {
-            cause,
-            expected,
-            observed,
-        }
-    }
-
-    fn infra(code: InfraCode, expected: String, error: impl ToString) -> Self {
-        Self::new(Cause::Infra(code), expected, error)
-    }
-
-    /// Creates the failure for an expectation that was not met.
-    pub(crate) fn unmet(code: FindingCode, expected: String, observed: impl ToString) -> Self {
-        Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
-    }
-
-    fn is_infra(&self) -> bool {
-        matches!(self.cause, Cause::Infra(_))
-    }
-}
-
-impl From<StepFailure> for StepState {
-    fn from(failure: StepFailure) -> Self {
-        let (code, class) = match failure.cause {
-            Cause::Infra(code) => (code.into(), Class::Infrastructure),
-            Cause::Chain(code, class) => (code, class),
-        };
-        Self::Failed {
-            code,
-            class,
-            expected: failure.expected,
-            observed: failure.observed,
-        }
-    }
-}
 
 /// A running background step. Dropping it aborts the step.
 type Background = AbortOnDropHandle<Result<(), Abort>>;
@@ -122,24 +77,98 @@ async fn join_background(id: &str, step: Background) -> Result<(), Abort> {
     step.await.map_err(failed).map_err(Abort::InfraError)?
 }
 
-impl Network {
+/// Runs steps by passing each action to its component.
+///
+/// No component stores the network or its plan: each call gets them as an argument. The runner of a sent step can
+/// therefore have a longer plan, and still share all components with the other runners.
+#[derive(Clone)]
+pub(crate) struct StepRunner {
+    network: Arc<Network>,
+    coordinator: Coordinator,
+    /// The index of the step that was started last.
+    current_step: Arc<AtomicUsize>,
+    commands: Arc<Commands>,
+    environment: Arc<Environment>,
+    loads: Arc<Loads>,
+    objects: Arc<Objects>,
+    repeated_faults: Arc<RepeatedFaults>,
+    services: Arc<Services>,
+    transactions: Arc<Transactions>,
+    upgrades: Arc<Upgrades>,
+    validators: Arc<ValidatorSet>,
+}
+
+impl StepRunner {
+    /// Creates the runner of a network that has run no step yet. The driver also uses the components that it passes.
+    pub(crate) fn new(
+        network: Arc<Network>,
+        coordinator: Coordinator,
+        environment: Arc<Environment>,
+        loads: Arc<Loads>,
+    ) -> Self {
+        let revisions = Arc::new(Revisions::default());
+        let keys = network.prepared.rendered.keys.clone();
+        let validators = Arc::new(ValidatorSet::new(keys, Arc::clone(&revisions)));
+        let transactions = Transactions::new(
+            Arc::clone(&environment),
+            Arc::clone(&revisions),
+            Arc::clone(&validators),
+        );
+        Self {
+            network,
+            coordinator,
+            current_step: Arc::default(),
+            commands: Arc::new(Commands::new(Arc::clone(&environment))),
+            objects: Arc::new(Objects::new(Arc::clone(&environment))),
+            repeated_faults: Arc::new(RepeatedFaults::new(Arc::clone(&validators))),
+            services: Arc::new(Services::new(Arc::clone(&environment))),
+            transactions: Arc::new(transactions),
+            upgrades: Arc::new(Upgrades::new(revisions, Arc::clone(&validators))),
+            environment,
+            loads,
+            validators,
+        }
+    }
+
+    /// Returns a runner with the same components, for a plan that has more steps.
+    fn with_plan(&self, plan: Plan) -> Self {
+        Self {
+            network: Arc::new(self.network.with_plan(plan)),
+            ..self.clone()
+        }
+    }
+
+    /// Records a failure of the step that was started last.
+    pub(crate) fn fail_current_step(&self, failure: StepFailure) {
+        let step = self.current_step.load(Ordering::Relaxed);
+        self.network.record_step(step, failure.into());
+    }
+
     /// Runs the steps in order. If a failure ends the run, background steps and repeated faults are aborted.
-    pub(crate) async fn run_steps(self: &Arc<Self>) -> Result<(), Abort> {
-        let (mut background, mut series) = (BTreeMap::new(), JoinSet::new());
-        let whole_run_load = self.plan.whole_run_load().map(|step| step.index);
-        for step in self.plan.steps.iter().filter(|step| Some(step.index) != whole_run_load) {
+    pub(crate) async fn run_steps(&self) -> Result<(), Abort> {
+        let mut background = BTreeMap::new();
+        let mut series = JoinSet::new();
+        let whole_run_load = self.network.plan.whole_run_load().map(|step| step.index);
+        for step in self
+            .network
+            .plan
+            .steps
+            .iter()
+            .filter(|step| Some(step.index) != whole_run_load)
+        {
             self.current_step.store(step.index, Ordering::Relaxed);
             self.coordinator.enter(Stage::Step(step.index));
             if let Action::Join { id, within } = &step.action {
                 self.join(step, id, *within, background.remove(id)).await?;
             } else if step.background {
-                let (network, step) = (Arc::clone(self), step.clone());
+                let runner = self.clone();
+                let step = step.clone();
                 let id = step.id.clone().unwrap_or_else(|| format!("step-{}", step.index + 1));
-                let task = tokio::spawn(Box::pin(async move { network.run_step(&step).await }));
+                let task = tokio::spawn(Box::pin(async move { runner.run_step(&step).await }));
                 background.insert(id, AbortOnDropHandle::new(task));
             } else {
                 Box::pin(self.run_step(step)).await?;
-                self.repeat(step, &mut series).await;
+                self.repeated_faults.repeat(&self.network, step, &mut series).await;
             }
         }
         self.coordinator.enter(Stage::Finishing);
@@ -153,7 +182,7 @@ impl Network {
 
     /// Runs a `join` step: waits for the background step `id`. `task` is `None` if an earlier `join` has awaited it.
     async fn join(&self, step: &Step, id: &str, within: Ms, task: Option<Background>) -> Result<(), Abort> {
-        self.record_step(step.index, StepState::Began);
+        self.network.record_step(step.index, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
             let failure = StepFailure::unmet(
@@ -163,22 +192,22 @@ impl Network {
             );
             return self.fail_step(step, failure);
         };
-        self.record_step(step.index, StepState::Ended);
+        self.network.record_step(step.index, StepState::Ended);
         ended.unwrap_or(Ok(()))
     }
 
     /// Waits until the step's start condition (`when`) holds, and then runs the step.
-    pub(crate) async fn run_step(self: &Arc<Self>, step: &Step) -> Result<(), Abort> {
+    pub(crate) async fn run_step(&self, step: &Step) -> Result<(), Abort> {
         if let Some(when) = &step.when {
-            self.record_step(step.index, StepState::Waiting);
+            self.network.record_step(step.index, StepState::Waiting);
             if let Err(failure) = self.wait_for_condition(when).await {
                 return self.fail_step(step, failure);
             }
         }
-        self.record_step(step.index, StepState::Began);
+        self.network.record_step(step.index, StepState::Began);
         let mut passed = true;
         if let Action::Expect(expect) = &step.action {
-            if let Err(failure) = self.start_polling(step.index, expect) {
+            if let Err(failure) = start_polling(&self.network, &self.environment, step.index, expect) {
                 return self.fail_step(step, failure);
             }
             passed = Box::pin(self.expect(step.index, expect)).await;
@@ -187,20 +216,23 @@ impl Network {
                 && failure.is_infra()
             {
                 // If the node is unreachable for the observer too, report that rather than the failed request.
-                let (node, since) = (tx.node.clone(), self.engine.call(|dispatcher| dispatcher.last).await);
+                let (node, since) = (
+                    tx.node.clone(),
+                    self.network.engine.call(|dispatcher| dispatcher.last).await,
+                );
                 let is_resolved = move |judge: &Judge| judge.is_failure_resolved(&node, since);
-                self.engine.wait_until(REACHABILITY_TIMEOUT, is_resolved).await;
+                self.network.engine.wait_until(REACHABILITY_TIMEOUT, is_resolved).await;
             }
             return self.fail_step(step, failure);
         }
-        self.record_step(step.index, StepState::Ended);
+        self.network.record_step(step.index, StepState::Ended);
         // The judge decides the result of a load, a rollout or a command.
         if (matches!(step.action, Action::Load(_) | Action::Run(_) | Action::Resource(_)) || step.change.is_some())
             && !step.continue_on_failure
         {
             let index = step.index;
             passed = !matches!(
-                self.engine.query(move |judge| judge.step_outcome(index)).await,
+                self.network.engine.query(move |judge| judge.step_outcome(index)).await,
                 StepOutcome::Failed(_)
             );
         }
@@ -210,25 +242,8 @@ impl Network {
 
     /// Records the failure of a step. Returns an error, which ends the run, unless the step has `continue_on_failure`.
     fn fail_step(&self, step: &Step, failure: StepFailure) -> Result<(), Abort> {
-        self.record_step(step.index, failure.into());
+        self.network.record_step(step.index, failure.into());
         step.continue_on_failure.then_some(()).ok_or(Abort::Recorded)
-    }
-
-    pub(crate) fn record_step(&self, step: usize, state: StepState) {
-        if state == StepState::Began && !self.plan.steps[step].is_expectation() {
-            self.logs.mark_action();
-        }
-        self.engine.record(Record::Step { step, state });
-    }
-
-    /// Waits until the judge has decided the result of a step. Returns `false` if the step has failed.
-    async fn wait_for_judgment(&self, step: usize) -> bool {
-        let judged = self.engine.wait_for(move |judge| match judge.step_outcome(step) {
-            StepOutcome::Pending(_) => None,
-            StepOutcome::Met(_) | StepOutcome::Inconclusive(_) => Some(true),
-            StepOutcome::Failed(_) => Some(false),
-        });
-        judged.await
     }
 
     async fn wait_for_condition(&self, when: &StartCondition) -> Result<(), StepFailure> {
@@ -237,7 +252,7 @@ impl Network {
             StartCondition::Moved { of, nodes, within } => {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
                 let is_upgraded = move |judge: &Judge| judge.view().upgraded_count(&of) >= nodes;
-                if !self.engine.wait_until(within, is_upgraded).await {
+                if !self.network.engine.wait_until(within, is_upgraded).await {
                     return Err(StepFailure::unmet(
                         FindingCode::RunWhen,
                         expected,
@@ -247,9 +262,9 @@ impl Network {
             }
             StartCondition::Height { height, within } => {
                 let is_reached = move |judge: &Judge| judge.view().quorum_height() >= height;
-                if !self.engine.wait_until(within, is_reached).await {
+                if !self.network.engine.wait_until(within, is_reached).await {
                     let expected = format!("the quorum reaches height {height} within {within}");
-                    let observed = format!("the quorum is at height {}", self.quorum_height().await);
+                    let observed = format!("the quorum is at height {}", self.network.quorum_height().await);
                     let cause = Cause::Chain(FindingCode::RunWhen, Class::LivenessFailed);
                     return Err(StepFailure::new(cause, expected, observed));
                 }
@@ -258,22 +273,26 @@ impl Network {
         Ok(())
     }
 
-    async fn quorum_height(&self) -> u64 {
-        self.engine.query(|judge| judge.view().quorum_height()).await
-    }
-
     /// Performs the action of a step. Does nothing for `join` and `expect`, which only wait.
-    async fn act(self: &Arc<Self>, step: &Step) -> Result<(), StepFailure> {
+    async fn act(&self, step: &Step) -> Result<(), StepFailure> {
+        let network = &self.network;
         match &step.action {
-            _ if let Some(change) = &step.change => Box::pin(self.change_objects(step, change)).await?,
-            Action::Resource(check) => Box::pin(self.check_resource(step.index, check)).await?,
+            _ if let Some(change) = &step.change => {
+                Box::pin(self.objects.change_objects(network, step, change)).await?
+            }
+            Action::Resource(check) => Box::pin(self.objects.check_resource(network, step.index, check)).await?,
             Action::Fault(fault) => self.inject(fault).await?,
             Action::Start { nodes } => {
                 let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));
                 let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
-                let specs = try_join(self.state_sync_specs(nodes), self.service_specs(nodes)).await;
+                let specs = try_join(
+                    state_sync_specs(network, nodes),
+                    self.services.service_specs(network, nodes),
+                )
+                .await;
                 let specs = specs.map_err(|error| failed(FaultError::from(error)))?;
-                self.faults
+                network
+                    .faults
                     .start(nodes.clone(), [specs.0, specs.1].concat())
                     .await
                     .map_err(failed)?;
@@ -281,30 +300,30 @@ impl Network {
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));
                 let failed = |error| StepFailure::infra(InfraCode::RevertFailed, expected, error);
-                self.heal(faults).await.map_err(failed)?;
+                self.repeated_faults.heal(network, faults).await.map_err(failed)?;
             }
             Action::Remote(remote) => self.coordinator.wait_for_step(&remote.network, step.index).await,
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
-            Action::Load(load) => self.load(load).await,
-            Action::Run(run) => Box::pin(self.run_command(step, run)).await?,
-            Action::Tx(tx) => self.submit_tx(tx).await?,
+            Action::Load(load) => self.loads.run(network, load).await,
+            Action::Run(run) => Box::pin(self.commands.run_command(network, step, run)).await?,
+            Action::Tx(tx) => self.transactions.submit_tx(network, tx).await?,
             Action::Join { .. } | Action::Expect(_) => {}
             Action::Evict { nodes, drain } => {
                 for node in nodes {
                     self.expect_blocked_eviction(step, node, *drain).await?;
                 }
             }
-            Action::CorruptFiles(corrupt) => self.corrupt(corrupt).await?,
-            Action::Snapshot(snapshot) => self.snapshot(snapshot).await?,
+            Action::CorruptFiles(corrupt) => corrupt(network, corrupt).await?,
+            Action::Snapshot(snapshot) => snapshot(network, snapshot).await?,
             Action::ApiOutage(time) => {
-                let outage = async { self.ops.cluster()?.pause_api_server(*time).await };
+                let outage = async { network.ops.cluster()?.pause_api_server(*time).await };
                 let expected = format!("the API server is unavailable for {time} and then recovers");
                 outage
                     .await
                     .map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
             }
-            Action::Upgrade(upgrade) => self.upgrade(upgrade).await?,
-            Action::Membership(membership) => self.change_membership(membership).await?,
+            Action::Upgrade(upgrade) => self.upgrades.upgrade(network, upgrade).await?,
+            Action::Membership(membership) => self.validators.change_membership(network, membership).await?,
         }
         Ok(())
     }
@@ -316,9 +335,9 @@ impl Network {
             return true;
         }
         tokio::select! {
-            result = self.wait_for_judgment(step) => result,
-            never = self.logs.read_at_deadline(step, expect) => match never {},
-            never = self.poll_for_expectation(step, expect) => match never {},
+            result = self.network.wait_for_judgment(step) => result,
+            never = self.network.logs.read_at_deadline(step, expect) => match never {},
+            never = poll_for_expectation(&self.network, step, expect) => match never {},
         }
     }
 
@@ -329,11 +348,18 @@ impl Network {
         let (action, evicted, restored) = if drain {
             let nodes = std::slice::from_ref(node);
             let disruption = KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME);
-            let drained = async { self.ops.cluster()?.disrupt_kube_nodes(&id, nodes, disruption).await }.await;
-            let restored = async { self.ops.cluster()?.restore_kube_nodes(&id).await }.await;
+            let drained = async {
+                self.network
+                    .ops
+                    .cluster()?
+                    .disrupt_kube_nodes(&id, nodes, disruption)
+                    .await
+            }
+            .await;
+            let restored = async { self.network.ops.cluster()?.restore_kube_nodes(&id).await }.await;
             (format!("drain of {node} for {BLOCKED_DRAIN_TIME}"), drained, restored)
         } else {
-            let evicted = async { self.ops.pods()?.remove_pod(node, Removal::Evict).await }.await;
+            let evicted = async { self.network.ops.pods()?.remove_pod(node, Removal::Evict).await }.await;
             (format!("eviction of {node}"), evicted, Ok(()))
         };
         let expected = format!("the disruption budget blocks the {action}");
@@ -352,16 +378,15 @@ impl Network {
 
     async fn inject(&self, fault: &Fault) -> Result<(), StepFailure> {
         if let Some(proposal) = fault.proposal() {
-            return self.halt(fault, proposal).await;
+            return inject_halt(&self.network, fault, proposal).await;
         }
         let failed = |error: FaultError| {
             let expected = format!("the effect of {} ({}) is verified", fault.id, fault.keyword());
             StepFailure::infra(InfraCode::FaultFailed, expected, error)
         };
-        let targets = self
-            .resolve_targets(fault)
+        let targets = resolve_targets(&self.network, &self.validators, fault)
             .await
             .map_err(|error| failed(error.into()))?;
-        self.faults.inject(fault.clone(), targets).await.map_err(failed)
+        self.network.faults.inject(fault.clone(), targets).await.map_err(failed)
     }
 }

@@ -1,6 +1,6 @@
 //! Calls the backend to bring the nodes and links into their desired state.
 //!
-//! Each function gets a snapshot of the desired state, taken when the injection or revert was queued. The snapshots are
+//! The injector gets a snapshot of the desired state, taken when the injection or revert was queued. The snapshots are
 //! applied in queue order, so the newest one is applied last.
 
 use std::sync::Arc;
@@ -11,10 +11,12 @@ use trialnet_model::clock::ClockSkew;
 use trialnet_model::disk::CacheFlush;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::record::NodeEvent;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
+use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{
-    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, Plan, ProcessAction, STOP_GRACE, VolumeCondition,
+    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, Plan, ProcessAction, STOP_GRACE, VolumeCondition,
     misbehave,
 };
 
@@ -22,10 +24,13 @@ use super::FaultController;
 use super::desired::{DesiredNode, DesiredRunState, DesiredState};
 use super::state::ActiveFault;
 use crate::backend::{KubeNodeDisruption, ProcessOp};
-use crate::probe::poll_until;
+use crate::dispatcher::EngineHandle;
+use crate::probe::{Prober, poll_until};
 
 /// The grace period when a node is restarted to clear its misbehavior.
 const MISBEHAVIOR_GRACE: Ms = Ms(500);
+/// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
+const INITIAL_HOME: &str = "[twin]";
 
 /// Runs an operation on all nodes concurrently.
 pub(super) async fn for_each<'a, Op>(nodes: &'a [NodeName], op: impl Fn(&'a str) -> Op) -> Result<(), InfraError>
@@ -36,7 +41,17 @@ where
     try_join_all(ops).await.map(drop)
 }
 
-impl FaultController {
+/// Makes the backend calls of injections and reverts. It has no access to the set of active faults.
+pub(crate) struct Injector {
+    prober: Arc<Prober>,
+    engine: EngineHandle,
+}
+
+impl Injector {
+    pub(super) fn new(prober: Arc<Prober>, engine: EngineHandle) -> Self {
+        Self { prober, engine }
+    }
+
     /// Calls the backend to inject a new fault: to kill its targets, cut its links, and so on.
     pub(super) async fn apply(&self, fault: &ActiveFault, desired: &DesiredState) -> Result<(), InfraError> {
         let (ops, targets, component) = (&self.prober.ops, &fault.targets, fault.fault.component.as_deref());
@@ -180,31 +195,6 @@ impl FaultController {
         Ok(())
     }
 
-    /// Checks that the clocks that the faults of `plan` will skew can be skewed and read, unless that is known.
-    pub(crate) async fn calibrate_clocks(&self, plan: &Plan) -> Result<(), InfraError> {
-        let mut targets = Vec::from_iter(plan.targets_of(|disruption| matches!(disruption, Disruption::Clock(_))));
-        targets.retain(|node| !lock(&self.prober.clock_baselines).contains_key(node));
-        let desired = lock(&self.state).desired();
-        let running = desired.select(&targets, |node| node.is_running() && node.clock == ClockSkew::default());
-        for_each(&running, |node| async move {
-            self.prober.ops.clocks()?.set_clock(node, ClockSkew::default()).await?;
-            self.prober.calibrate_clock(node).await
-        })
-        .await
-    }
-
-    /// Protects what the nodes wrote during their first start from a power loss. Nodes rarely sync such files, as geth
-    /// does not sync its JWT secret, and a real kernel would write them back within 30 seconds.
-    pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
-        let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
-        let targets = &targets | &self.plan.network.preparation.disks;
-        let running = Vec::from_iter(&targets & &lock(&self.state).present);
-        for_each(&running, |node| async move {
-            self.prober.ops.disks()?.flush_cache(node, CacheFlush::WriteBack).await
-        })
-        .await
-    }
-
     /// Applies a process operation to all `nodes` concurrently.
     pub(super) async fn control(&self, nodes: &[NodeName], op: ProcessOp<'_>) -> Result<(), InfraError> {
         for_each(nodes, |node| self.prober.ops.nodes.control(node, op)).await
@@ -227,32 +217,6 @@ impl FaultController {
             nodes.control(node, ProcessOp::Pause).await?;
         }
         Ok(())
-    }
-
-    /// Starts a node's exited components in the background, unless a fault keeps the node down or paused. Errors are
-    /// only logged; the caller probes the node afterwards.
-    pub(super) fn start_components(self: &Arc<Self>, node: &str) {
-        if lock(&self.state).desired().node(node).run <= DesiredRunState::Restarting {
-            let node = [node.to_owned()];
-            self.detach(|this| async move { Ok(this.control(&node, ProcessOp::Start).await?) });
-        }
-    }
-
-    /// Tells restarted nodes again to misbehave as their active faults require, because a restart clears the
-    /// misbehavior. Skips `crash`, which has already happened.
-    pub(super) fn reapply_misbehavior(self: &Arc<Self>, nodes: &[NodeName]) {
-        let desired = lock(&self.state).desired();
-        for node in desired.select(nodes, DesiredNode::is_running) {
-            let behaviors = desired.node(&node).misbehaviors.iter();
-            for behavior in behaviors.filter(|behavior| misbehave::name_in(behavior) != "crash") {
-                let (node, behavior) = (node.clone(), behavior.clone());
-                self.detach(|this| async move {
-                    let send = || this.set_misbehavior(&node, Some(&behavior));
-                    let sent = poll_until(this.plan.timeouts.start, send).await;
-                    sent.map_err(|error| super::FaultError::Probe(error.into()))
-                });
-            }
-        }
     }
 
     /// Clears the nodes' misbehavior over RPC. A hung node cannot receive the command, so it is restarted instead.
@@ -283,5 +247,83 @@ impl FaultController {
         let change = behavior.map_or("stop misbehaving".to_owned(), |name| format!("misbehave ({name})"));
         let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command to {change}"));
         result.map_err(|error| error.on_node(node))
+    }
+
+    /// Resets the twin of `validator`, gives it a copy of the validator's files at `paths`, and starts it.
+    async fn start_twin(&self, validator: &str, paths: &[String]) -> Result<(), InfraError> {
+        let (twin, volumes) = (Node::twin_name(validator), self.prober.ops.volumes()?);
+        let (name, signed) = (INITIAL_HOME.to_owned(), Vec::new());
+        if self.prober.generation(&twin).await? == 0 {
+            volumes.copy(&twin, &SnapshotOp::Save { name }).await?;
+        } else {
+            volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
+            self.engine.record_node(&twin, NodeEvent::Wiped);
+        }
+        volumes
+            .copy(validator, &SnapshotOp::Pack { paths: paths.into() })
+            .await?;
+        for file in (0..).map(SnapshotOp::archive_part) {
+            let text = volumes.read(validator, &file).await?;
+            let is_last = text.is_empty();
+            volumes.copy(&twin, &SnapshotOp::Write { file, text }).await?;
+            if is_last {
+                break;
+            }
+        }
+        volumes.copy(&twin, &SnapshotOp::Unpack { paths: paths.into() }).await?;
+        self.prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
+    }
+}
+
+impl FaultController {
+    /// Checks that the clocks that the faults of `plan` will skew can be skewed and read, unless that is known.
+    pub(crate) async fn calibrate_clocks(&self, plan: &Plan) -> Result<(), InfraError> {
+        let mut targets = Vec::from_iter(plan.targets_of(|disruption| matches!(disruption, Disruption::Clock(_))));
+        targets.retain(|node| !lock(&self.prober.clock_baselines).contains_key(node));
+        let desired = lock(&self.state).desired();
+        let running = desired.select(&targets, |node| node.is_running() && node.clock == ClockSkew::default());
+        for_each(&running, |node| async move {
+            self.prober.ops.clocks()?.set_clock(node, ClockSkew::default()).await?;
+            self.prober.calibrate_clock(node).await
+        })
+        .await
+    }
+
+    /// Protects what the nodes wrote during their first start from a power loss. Nodes rarely sync such files, as geth
+    /// does not sync its JWT secret, and a real kernel would write them back within 30 seconds.
+    pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
+        let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
+        let targets = &targets | &self.plan.network.preparation.disks;
+        let running = Vec::from_iter(&targets & &lock(&self.state).present);
+        for_each(&running, |node| async move {
+            self.prober.ops.disks()?.flush_cache(node, CacheFlush::WriteBack).await
+        })
+        .await
+    }
+
+    /// Starts a node's exited components in the background, unless a fault keeps the node down or paused. Errors are
+    /// only logged; the caller probes the node afterwards.
+    pub(super) fn start_components(self: &Arc<Self>, node: &str) {
+        if lock(&self.state).desired().node(node).run <= DesiredRunState::Restarting {
+            let node = [node.to_owned()];
+            self.detach(|this| async move { Ok(this.injector.control(&node, ProcessOp::Start).await?) });
+        }
+    }
+
+    /// Tells restarted nodes again to misbehave as their active faults require, because a restart clears the
+    /// misbehavior. Skips `crash`, which has already happened.
+    pub(super) fn reapply_misbehavior(self: &Arc<Self>, nodes: &[NodeName]) {
+        let desired = lock(&self.state).desired();
+        for node in desired.select(nodes, DesiredNode::is_running) {
+            let behaviors = desired.node(&node).misbehaviors.iter();
+            for behavior in behaviors.filter(|behavior| misbehave::name_in(behavior) != "crash") {
+                let (node, behavior) = (node.clone(), behavior.clone());
+                self.detach(|this| async move {
+                    let send = || this.injector.set_misbehavior(&node, Some(&behavior));
+                    let sent = poll_until(this.plan.timeouts.start, send).await;
+                    sent.map_err(|error| super::FaultError::Probe(error.into()))
+                });
+            }
+        }
     }
 }

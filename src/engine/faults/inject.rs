@@ -89,7 +89,7 @@ impl FaultController {
         let before = self.prober.states(replaced).await;
         let before = before.map_err(|error| unverified(error.into()))?;
         // After an error the fault may be partly applied, so it stays active and is reverted as usual.
-        self.apply(fault, &injection.desired).await.map_err(report)?;
+        self.injector.apply(fault, &injection.desired).await.map_err(report)?;
         drop(ticket);
         self.record(fault, FaultState::Injected, "");
         let mut evidence = self.verify_injection(&injection, &before).await.map_err(unverified)?;
@@ -289,7 +289,7 @@ impl FaultController {
         targets: &[NodeName],
     ) -> Result<Result<Vec<Evidence>, FaultError>, FaultError> {
         let stop = ProcessOp::Stop(STOP_GRACE, fault.component.as_deref());
-        let stopped = self.control(targets, stop).await;
+        let stopped = self.injector.control(targets, stop).await;
         stopped.map_err(|error| self.report(error))?;
         self.engine.record_fault(&fault.id, FaultState::Injected, targets, "");
         let check = NodeCheck::Gone(fault.component.clone());
@@ -305,7 +305,7 @@ impl FaultController {
             self.record_evidence(&fault, FaultState::Verified, evidence.clone());
         }
         // Do not leave nodes down, even if verification failed.
-        self.control(targets, ProcessOp::Start).await.map_err(report)?;
+        self.injector.control(targets, ProcessOp::Start).await.map_err(report)?;
         gone?;
         self.record(&fault, FaultState::Reverted, "");
         let checks = [Check::Nodes(targets.clone(), NodeCheck::Responds)];

@@ -120,8 +120,8 @@ impl FaultController {
         let _ticket = revert.ticket.wait().await;
         self.verify_disks_affected(&fault, &revert.desired).await;
         let result = retry_revert(fault.id(), || async {
-            self.restore(&fault, &fault.targets, &revert.desired).await?;
-            self.clear_misbehavior(&misbehaving).await
+            self.injector.restore(&fault, &fault.targets, &revert.desired).await?;
+            self.injector.clear_misbehavior(&misbehaving).await
         });
         let result = result.await;
         self.update(|state| state.reverting.retain(|other| other.id() != fault.id()));
@@ -261,10 +261,11 @@ impl FaultController {
             let (_change, ticket) = (change, ticket.wait().await);
             let restored = if fault.impact.pauses {
                 // Unlike a revert, this also resumes a node that Kubernetes is still restarting.
-                this.control(&desired.select(&nodes, |node| !node.is_paused()), ProcessOp::Resume)
+                this.injector
+                    .control(&desired.select(&nodes, |node| !node.is_paused()), ProcessOp::Resume)
                     .await
             } else {
-                this.restore(&fault, &nodes, &desired).await
+                this.injector.restore(&fault, &nodes, &desired).await
             };
             drop(ticket);
             if fault.remaining_targets().is_empty() || fault.impact.on_links && fault.links(|_| true).is_empty() {
@@ -303,7 +304,7 @@ impl FaultController {
             let (_change, ticket) = (change, ticket.wait().await);
             let mut down = desired.select(&nodes, |node| node.is_running() || node.is_paused());
             down.retain(|node| specs.iter().all(|spec| spec.name != *node));
-            let started = for_each(&down, |node| this.ensure_started(node, &desired)).await;
+            let started = for_each(&down, |node| this.injector.ensure_started(node, &desired)).await;
             started.map_err(|error| this.report(error))?;
             drop(ticket);
             this.reapply_misbehavior(&nodes);
@@ -311,7 +312,7 @@ impl FaultController {
                 this.record(fault, FaultState::Reverted, "");
             }
             // On Kubernetes each gets a new pod, which other changes need not wait for.
-            let replaced = try_join_all(specs.iter().map(|spec| this.replace(spec, None))).await;
+            let replaced = try_join_all(specs.iter().map(|spec| this.injector.replace(spec, None))).await;
             replaced.map_err(|error| this.report(error))?;
             let checks = [
                 Check::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),
@@ -359,11 +360,13 @@ impl FaultController {
     async fn release_fault(&self, fault: &ActiveFault, before: &DesiredState) -> Result<(), InfraError> {
         let paused = before.select(&fault.targets, |node| fault.impact.pauses && node.is_paused());
         let releasing = retry_revert(fault.id(), || async {
-            self.control(&paused, ProcessOp::Resume).await?;
+            self.injector.control(&paused, ProcessOp::Resume).await?;
             if fault.impact.on_kube_nodes {
                 self.prober.ops.cluster()?.restore_kube_nodes(fault.id()).await?;
             }
-            self.apply_shared(fault, &fault.targets, &DesiredState::default()).await
+            self.injector
+                .apply_shared(fault, &fault.targets, &DesiredState::default())
+                .await
         });
         let late = || {
             InfraError::new(

@@ -1,46 +1,16 @@
-//! Starts and verifies twins: second instances of validators, with the same consensus key.
+//! Verifies twins: second instances of validators, with the same consensus key.
 
 use trialnet_model::error::InfraError;
 use trialnet_model::evidence::Evidence;
-use trialnet_model::record::NodeEvent;
 use trialnet_model::sync::lock;
-use trialnet_model::volume::{Digest, SnapshotOp};
+use trialnet_model::volume::Digest;
 use trialnet_model::{Ms, Node, NodeName, Plan, TWIN_SYNC_TIMEOUT, effects, quorum};
 
 use super::FaultController;
 use super::state::ActiveFault;
-use crate::backend::ProcessOp;
 use crate::probe::{ProbeFailure, Probed, poll_probe, poll_until};
 
-/// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
-const INITIAL_HOME: &str = "[twin]";
-
 impl FaultController {
-    /// Resets the twin of `validator`, gives it a copy of the validator's files at `paths`, and starts it.
-    pub(super) async fn start_twin(&self, validator: &str, paths: &[String]) -> Result<(), InfraError> {
-        let (twin, volumes) = (Node::twin_name(validator), self.prober.ops.volumes()?);
-        let (name, signed) = (INITIAL_HOME.to_owned(), Vec::new());
-        if self.prober.generation(&twin).await? == 0 {
-            volumes.copy(&twin, &SnapshotOp::Save { name }).await?;
-        } else {
-            volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
-            self.engine.record_node(&twin, NodeEvent::Wiped);
-        }
-        volumes
-            .copy(validator, &SnapshotOp::Pack { paths: paths.into() })
-            .await?;
-        for file in (0..).map(SnapshotOp::archive_part) {
-            let text = volumes.read(validator, &file).await?;
-            let is_last = text.is_empty();
-            volumes.copy(&twin, &SnapshotOp::Write { file, text }).await?;
-            if is_last {
-                break;
-            }
-        }
-        volumes.copy(&twin, &SnapshotOp::Unpack { paths: paths.into() }).await?;
-        self.prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
-    }
-
     /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
     /// this also waits for that, unless other faults separate it from a quorum.
     pub(super) async fn verify_twin(&self, validator: &str) -> Probed {

@@ -7,38 +7,42 @@ use trialnet_model::record::FaultState;
 use crate::faults::Outcome;
 use crate::network::Network;
 
-impl Network {
-    /// Injects each fault of the chaos schedule at its scheduled offset from now, and returns when all have ended.
-    ///
-    /// Each fault is verified before the next is injected, except for restarts, which run concurrently. A fault that
-    /// would take down more nodes than the chain tolerates is recorded as skipped.
-    pub(crate) async fn run_chaos(&self) {
-        let Some(chaos) = &self.plan.chaos else { return };
-        let (mut ready, mut restarts) = (Instant::now(), Vec::new());
-        for ScheduledFault { at, fault } in &chaos.schedule {
-            tokio::time::sleep_until(ready + at.duration()).await;
-            let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
-            if let Some(reason) = self.engine.query(move |judge| judge.view().budget_conflict(&id)).await {
-                self.engine
-                    .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
-            } else if fault.impact().restarts {
-                restarts.push(self.faults.inject(fault.clone(), targets));
-            } else {
-                let begun = Instant::now();
-                wait_for_injection(self.faults.inject(fault.clone(), targets)).await;
-                // A twin takes seconds to catch up. Otherwise the faults that are due meanwhile would collide.
-                if fault.impact().twins {
-                    ready += begun.elapsed();
-                }
+/// Injects each fault of the chaos schedule at its scheduled offset from now, and returns when all have ended.
+///
+/// Each fault is verified before the next is injected, except for restarts, which run concurrently. A fault that
+/// would take down more nodes than the chain tolerates is recorded as skipped.
+pub(crate) async fn run_chaos(network: &Network) {
+    let Some(chaos) = &network.plan.chaos else { return };
+    let (mut ready, mut restarts) = (Instant::now(), Vec::new());
+    for ScheduledFault { at, fault } in &chaos.schedule {
+        tokio::time::sleep_until(ready + at.duration()).await;
+        let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
+        if let Some(reason) = network
+            .engine
+            .query(move |judge| judge.view().budget_conflict(&id))
+            .await
+        {
+            network
+                .engine
+                .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
+        } else if fault.impact().restarts {
+            restarts.push(network.faults.inject(fault.clone(), targets));
+        } else {
+            let begun = Instant::now();
+            wait_for_injection(network.faults.inject(fault.clone(), targets)).await;
+            // A twin takes seconds to catch up. Otherwise the faults that are due meanwhile would collide.
+            if fault.impact().twins {
+                ready += begun.elapsed();
             }
         }
-        for restart in restarts {
-            wait_for_injection(restart).await;
-        }
-        self.engine
-            .wait_for(|judge| judge.view().is_chaos_idle().then_some(()))
-            .await;
     }
+    for restart in restarts {
+        wait_for_injection(restart).await;
+    }
+    network
+        .engine
+        .wait_for(|judge| judge.view().is_chaos_idle().then_some(()))
+        .await;
 }
 
 /// Waits for the injection of a chaos fault or a repeated fault, and returns whether it succeeded. A failure is only

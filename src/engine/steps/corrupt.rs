@@ -10,56 +10,58 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 use trialnet_model::volume::{Damage, Digest};
 
-use super::StepFailure;
+use super::failure::StepFailure;
 use crate::network::Network;
 
-impl Network {
-    /// Corrupts the files that the step names, and records each file's digest before and after.
-    pub(super) async fn corrupt(&self, step: &Corrupt) -> Result<(), StepFailure> {
-        for node in &step.nodes {
-            let expected = format!("{} is corrupted on {node}", step.file);
-            let corrupted = self.corrupt_node(node, step).await;
-            corrupted.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
-        }
-        Ok(())
+/// Corrupts the files that the step names, and records each file's digest before and after.
+pub(super) async fn corrupt(network: &Network, step: &Corrupt) -> Result<(), StepFailure> {
+    for node in &step.nodes {
+        let expected = format!("{} is corrupted on {node}", step.file);
+        let corrupted = corrupt_node(network, node, step).await;
+        corrupted.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
     }
+    Ok(())
+}
 
-    async fn corrupt_node(&self, node: &str, Corrupt { id, file, bytes, .. }: &Corrupt) -> Result<(), InfraError> {
-        let volumes = self.ops.volumes()?;
-        let failed = |message: String| Err(InfraError::new(InfraCode::FaultFailed, message));
-        let before = volumes.digests(node, file).await?;
-        let seed = |digest: &Digest| format!("{} {id} {node} {}", self.plan.seed, digest.file);
-        let targets = before.iter().filter(|digest| digest.size > 0);
-        let damages: Vec<Damage> = targets
-            .map(|digest| Damage {
-                file: digest.file.clone(),
-                sha256: digest.sha256.clone(),
-                offsets: offsets(&seed(digest), digest.size, *bytes),
-            })
-            .collect();
-        if damages.is_empty() {
-            return failed(match before.first() {
-                Some(empty) => format!("{} is empty", empty.file),
-                None => format!("no file matches {file}"),
-            });
-        }
-        volumes.corrupt(node, &damages).await?;
-        let after = volumes.digests(node, file).await?;
-        for Damage { file, sha256, offsets } in damages {
-            let now = after.iter().find(|digest| digest.file == file);
-            let Some(now) = now.filter(|now| now.sha256 != sha256) else {
-                return failed(format!("{file} is unchanged"));
-            };
-            let event = NodeEvent::Damaged {
-                file,
-                offsets,
-                before: sha256,
-                after: now.sha256.clone(),
-            };
-            self.engine.record_node(node, event);
-        }
-        Ok(())
+async fn corrupt_node(
+    network: &Network,
+    node: &str,
+    Corrupt { id, file, bytes, .. }: &Corrupt,
+) -> Result<(), InfraError> {
+    let volumes = network.ops.volumes()?;
+    let failed = |message: String| Err(InfraError::new(InfraCode::FaultFailed, message));
+    let before = volumes.digests(node, file).await?;
+    let seed = |digest: &Digest| format!("{} {id} {node} {}", network.plan.seed, digest.file);
+    let targets = before.iter().filter(|digest| digest.size > 0);
+    let damages: Vec<Damage> = targets
+        .map(|digest| Damage {
+            file: digest.file.clone(),
+            sha256: digest.sha256.clone(),
+            offsets: offsets(&seed(digest), digest.size, *bytes),
+        })
+        .collect();
+    if damages.is_empty() {
+        return failed(match before.first() {
+            Some(empty) => format!("{} is empty", empty.file),
+            None => format!("no file matches {file}"),
+        });
     }
+    volumes.corrupt(node, &damages).await?;
+    let after = volumes.digests(node, file).await?;
+    for Damage { file, sha256, offsets } in damages {
+        let now = after.iter().find(|digest| digest.file == file);
+        let Some(now) = now.filter(|now| now.sha256 != sha256) else {
+            return failed(format!("{file} is unchanged"));
+        };
+        let event = NodeEvent::Damaged {
+            file,
+            offsets,
+            before: sha256,
+            after: now.sha256.clone(),
+        };
+        network.engine.record_node(node, event);
+    }
+    Ok(())
 }
 
 /// Returns distinct pseudo-random offsets into a file of `size` bytes, in ascending order. Their number is `bytes`, or

@@ -9,8 +9,8 @@ use trialnet_model::record::{FaultState, ProposalState, Record};
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Fault, Ms, NodeName};
 
-use super::StepFailure;
-use super::upgrade::batch_failure;
+use super::failure::StepFailure;
+use super::upgrade::{batch_failure, expect_halt};
 use crate::network::Network;
 use crate::probe::{TimedOut, poll_until};
 
@@ -46,121 +46,126 @@ impl ProposalError {
     }
 }
 
-impl Network {
-    /// Submits a governance proposal for an upgrade, has the validators vote for it, and waits until it passes. `nodes`
-    /// are the nodes that must halt for the upgrade; RPC requests try them first. Returns the absolute upgrade height.
-    pub(super) async fn pass_proposal(
-        &self,
-        step: &str,
-        proposal: &Proposal,
-        nodes: &[&NodeName],
-    ) -> Result<u64, StepFailure> {
-        let proposal = proposal.resolve(self.quorum_height().await);
-        let within = proposal.voting + self.plan.timeouts.start;
-        let passed = self.propose_and_vote(step, &proposal, nodes, within).await;
-        let Proposal { plan, height, .. } = proposal;
-        let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
-        passed.map(|()| height).map_err(|error| match error.is_infra(height) {
-            true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
-            false => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
-        })
-    }
+/// Submits a governance proposal for an upgrade, has the validators vote for it, and waits until it passes. `nodes`
+/// are the nodes that must halt for the upgrade; RPC requests try them first. Returns the absolute upgrade height.
+pub(super) async fn pass_proposal(
+    network: &Network,
+    step: &str,
+    proposal: &Proposal,
+    nodes: &[&NodeName],
+) -> Result<u64, StepFailure> {
+    let proposal = proposal.resolve(network.quorum_height().await);
+    let within = proposal.voting + network.plan.timeouts.start;
+    let passed = propose_and_vote(network, step, &proposal, nodes, within).await;
+    let Proposal { plan, height, .. } = proposal;
+    let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
+    passed.map(|()| height).map_err(|error| match error.is_infra(height) {
+        true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
+        false => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
+    })
+}
 
-    async fn propose_and_vote(
-        &self,
-        step: &str,
-        proposal: &Proposal,
-        nodes: &[&NodeName],
-        within: Ms,
-    ) -> Result<(), ProposalError> {
-        let plan = &self.plan;
-        let governance: &dyn Governance = self.chain.capabilities().governance.ok_or(ProposalError::Unsupported)?;
-        let record = |state| {
-            self.engine.record(Record::Proposal {
-                id: step.to_owned(),
-                plan: proposal.plan.clone(),
-                height: proposal.height,
-                state,
-            });
-        };
-        let propose = |rpc| async move { governance.propose(plan, step, proposal, &rpc).await };
-        let hash = &self.request_any(nodes, propose).await?;
-        self.wait_for_success(hash, nodes).await?;
-        let read_id = |rpc| async move { governance.proposal_id(hash, &rpc).await };
-        let id = self.request_any(nodes, read_id).await?;
-        record(ProposalState::Open);
-        let vote = |rpc| async move { governance.vote(plan, step, id, &rpc).await };
-        for hash in self.request_any(nodes, vote).await? {
-            self.wait_for_success(&hash, nodes).await?;
-        }
-        let read_status = |rpc| async move { governance.proposal_status(id, &rpc).await };
-        let decided = || async {
-            match self.request_any(nodes, read_status).await? {
-                ProposalStatus::Open => Err(ProposalError::Open),
-                ProposalStatus::Passed => Ok(Ok(())),
-                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
-            }
-        };
-        poll_until(within, decided).await.map_err(Box::new)??;
-        record(ProposalState::Passed);
-        Ok(())
+async fn propose_and_vote(
+    network: &Network,
+    step: &str,
+    proposal: &Proposal,
+    nodes: &[&NodeName],
+    within: Ms,
+) -> Result<(), ProposalError> {
+    let plan = &network.plan;
+    let governance: &dyn Governance = network
+        .chain
+        .capabilities()
+        .governance
+        .ok_or(ProposalError::Unsupported)?;
+    let record = |state| {
+        network.engine.record(Record::Proposal {
+            id: step.to_owned(),
+            plan: proposal.plan.clone(),
+            height: proposal.height,
+            state,
+        });
+    };
+    let propose = |rpc| async move { governance.propose(plan, step, proposal, &rpc).await };
+    let hash = &request_any(network, nodes, propose).await?;
+    wait_for_success(network, hash, nodes).await?;
+    let read_id = |rpc| async move { governance.proposal_id(hash, &rpc).await };
+    let id = request_any(network, nodes, read_id).await?;
+    record(ProposalState::Open);
+    let vote = |rpc| async move { governance.vote(plan, step, id, &rpc).await };
+    for hash in request_any(network, nodes, vote).await? {
+        wait_for_success(network, &hash, nodes).await?;
     }
+    let read_status = |rpc| async move { governance.proposal_status(id, &rpc).await };
+    let decided = || async {
+        match request_any(network, nodes, read_status).await? {
+            ProposalStatus::Open => Err(ProposalError::Open),
+            ProposalStatus::Passed => Ok(Ok(())),
+            ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
+        }
+    };
+    poll_until(within, decided).await.map_err(Box::new)??;
+    record(ProposalState::Passed);
+    Ok(())
+}
 
-    /// Waits until a block includes the transaction with this `hash`, and checks its result.
-    async fn wait_for_success(&self, hash: &str, nodes: &[&NodeName]) -> Result<(), ProposalError> {
-        let look_up = || async {
-            let found = self.request_any(nodes, |rpc| async move { rpc.tx(hash).await }).await?;
-            found.ok_or_else(|| ProposalError::Pending(hash.to_owned()))
-        };
-        let committed = poll_until(self.plan.timeouts.start, look_up).await.map_err(Box::new)?;
-        (committed.code == 0)
-            .then_some(())
-            .ok_or(ProposalError::TxFailed(committed))
-    }
+/// Waits until a block includes the transaction with this `hash`, and checks its result.
+async fn wait_for_success(network: &Network, hash: &str, nodes: &[&NodeName]) -> Result<(), ProposalError> {
+    let look_up = || async {
+        let found = request_any(network, nodes, |rpc| async move { rpc.tx(hash).await }).await?;
+        found.ok_or_else(|| ProposalError::Pending(hash.to_owned()))
+    };
+    let committed = poll_until(network.plan.timeouts.start, look_up)
+        .await
+        .map_err(Box::new)?;
+    (committed.code == 0)
+        .then_some(())
+        .ok_or(ProposalError::TxFailed(committed))
+}
 
-    /// Sends a request to one node after another, and returns the first successful response, or else the first refusal
-    /// or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
-    /// propagate a transaction.
-    async fn request_any<T, Response>(
-        &self,
-        first: &[&NodeName],
-        request: impl Fn(Rpc) -> Response,
-    ) -> Result<T, ProposalError>
-    where
-        Response: Future<Output = Result<T, RpcError>>,
-    {
-        let mut last_error = ProposalError::NoNode;
-        let mut all: Vec<_> = self.rpc.iter().collect();
-        all.sort_by_key(|(node, _)| !first.contains(node));
-        for (node, rpc) in all {
-            match request(rpc.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(_) if matches!(last_error, ProposalError::Rpc(_, RpcError::Refused { .. })) => {}
-                Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
-            }
+/// Sends a request to one node after another, and returns the first successful response, or else the first refusal
+/// or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
+/// propagate a transaction.
+async fn request_any<T, Response>(
+    network: &Network,
+    first: &[&NodeName],
+    request: impl Fn(Rpc) -> Response,
+) -> Result<T, ProposalError>
+where
+    Response: Future<Output = Result<T, RpcError>>,
+{
+    let mut last_error = ProposalError::NoNode;
+    let mut all: Vec<_> = network.rpc.iter().collect();
+    all.sort_by_key(|(node, _)| !first.contains(node));
+    for (node, rpc) in all {
+        match request(rpc.clone()).await {
+            Ok(response) => return Ok(response),
+            Err(_) if matches!(last_error, ProposalError::Rpc(_, RpcError::Refused { .. })) => {}
+            Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
         }
-        Err(last_error)
     }
+    Err(last_error)
+}
 
-    /// Injects a halt fault: passes a governance proposal for an upgrade that no node's binary supports, and waits
-    /// until the nodes halt.
-    pub(super) async fn halt(&self, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
-        let nodes = fault.targets.nodes();
-        let height = self.pass_proposal(&fault.id, proposal, &Vec::from_iter(nodes)).await?;
-        let halt = self.expect_halt(height, false).await;
-        let failures = halt.check(&self.engine, nodes).await;
-        if !failures.is_empty() {
-            return Err(batch_failure(failures));
-        }
-        for state in [FaultState::Planned, FaultState::Injected] {
-            self.engine.record_fault(&fault.id, state, nodes, "");
-        }
-        let halted = Evidence::Halted {
-            nodes: nodes.len(),
-            height,
-        };
-        self.engine
-            .record_evidence(&fault.id, FaultState::Verified, nodes, vec![halted]);
-        Ok(())
+/// Injects a halt fault: passes a governance proposal for an upgrade that no node's binary supports, and waits
+/// until the nodes halt.
+pub(super) async fn inject_halt(network: &Network, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
+    let nodes = fault.targets.nodes();
+    let height = pass_proposal(network, &fault.id, proposal, &Vec::from_iter(nodes)).await?;
+    let halt = expect_halt(network, height, false).await;
+    let failures = halt.check(&network.engine, nodes).await;
+    if !failures.is_empty() {
+        return Err(batch_failure(failures));
     }
+    for state in [FaultState::Planned, FaultState::Injected] {
+        network.engine.record_fault(&fault.id, state, nodes, "");
+    }
+    let halted = Evidence::Halted {
+        nodes: nodes.len(),
+        height,
+    };
+    network
+        .engine
+        .record_evidence(&fault.id, FaultState::Verified, nodes, vec![halted]);
+    Ok(())
 }

@@ -4,9 +4,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use trialnet_chain::rpc::{Leader, Rpc, RpcError};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::sync::lock;
 use trialnet_model::{Fault, LEADER_TIMEOUT, Ms, NodeName, Targets};
 
+use super::membership::ValidatorSet;
 use crate::network::Network;
 use crate::prepare::validators;
 use crate::probe::poll_until;
@@ -25,47 +25,49 @@ enum LeaderError {
     NotEligible(NodeName, String),
 }
 
-impl Network {
-    /// Returns a fault's targets. With `pick = "leader"`, waits until one of the nodes that the fault selects is the
-    /// block proposer, and returns that node.
-    pub(super) async fn resolve_targets(&self, fault: &Fault) -> Result<Vec<NodeName>, InfraError> {
-        let Targets::Leader { among } = &fault.targets else {
-            return Ok(fault.targets.nodes().to_vec());
-        };
-        let names = validators(&self.plan, &lock(&self.keys));
-        let leader = poll_until(LEADER_TIMEOUT, || async {
-            let address = self.proposer().await?;
-            let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address);
-            if !among.contains(&leader) {
-                return Err(LeaderError::NotEligible(leader, among.join(", ")));
-            }
-            Ok(vec![leader])
-        });
-        leader.await.context(
-            InfraCode::FaultFailed,
-            format!("cannot choose a target for {:?}", fault.id),
-        )
-    }
-
-    /// Returns the address of the current proposer, as the nodes report it.
-    async fn proposer(&self) -> Result<String, LeaderError> {
-        let request = |rpc: Rpc| async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await };
-        let mut responses: FuturesUnordered<_> = self.rpc.values().cloned().map(request).collect();
-        let (mut reports, mut error) = (Vec::new(), LeaderError::Unknown);
-        while let Some(response) = responses.next().await {
-            match response {
-                Ok(Ok(leader)) => reports.push(leader),
-                Ok(Err(failure)) => error = LeaderError::Rpc(failure),
-                Err(_late) => {}
-            }
-            // A majority makes the remaining responses unnecessary.
-            if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > self.clients_without_twins().count()) {
-                break;
-            }
+/// Returns a fault's targets. With `pick = "leader"`, waits until one of the nodes that the fault selects is the
+/// block proposer, and returns that node.
+pub(super) async fn resolve_targets(
+    network: &Network,
+    validator_set: &ValidatorSet,
+    fault: &Fault,
+) -> Result<Vec<NodeName>, InfraError> {
+    let Targets::Leader { among } = &fault.targets else {
+        return Ok(fault.targets.nodes().to_vec());
+    };
+    let names = validators(&network.plan, &validator_set.keys());
+    let leader = poll_until(LEADER_TIMEOUT, || async {
+        let address = proposer(network).await?;
+        let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address);
+        if !among.contains(&leader) {
+            return Err(LeaderError::NotEligible(leader, among.join(", ")));
         }
-        let (leader, _) = agreed_proposer(&reports).ok_or(error)?;
-        Ok(leader.address.clone())
+        Ok(vec![leader])
+    });
+    leader.await.context(
+        InfraCode::FaultFailed,
+        format!("cannot choose a target for {:?}", fault.id),
+    )
+}
+
+/// Returns the address of the current proposer, as the nodes report it.
+async fn proposer(network: &Network) -> Result<String, LeaderError> {
+    let request = |rpc: Rpc| async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await };
+    let mut responses: FuturesUnordered<_> = network.rpc.values().cloned().map(request).collect();
+    let (mut reports, mut error) = (Vec::new(), LeaderError::Unknown);
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(Ok(leader)) => reports.push(leader),
+            Ok(Err(failure)) => error = LeaderError::Rpc(failure),
+            Err(_late) => {}
+        }
+        // A majority makes the remaining responses unnecessary.
+        if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > network.clients_without_twins().count()) {
+            break;
+        }
     }
+    let (leader, _) = agreed_proposer(&reports).ok_or(error)?;
+    Ok(leader.address.clone())
 }
 
 /// Returns the most recent proposer that at least two nodes report, and the number of nodes that report it. This

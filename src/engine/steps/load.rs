@@ -21,8 +21,9 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms};
 
-use self::blocks::Uncommitted;
-pub(crate) use self::sample::LoadTracker;
+use self::blocks::{Uncommitted, start_counting_commits};
+use self::sample::LoadTracker;
+use super::tx_results::report_if_malformed;
 use crate::network::Network;
 
 /// How late a transaction may be sent. A later one is skipped, so that a slow period is not followed by a flood.
@@ -35,6 +36,8 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 /// A load in progress.
 struct Generator<'a> {
     network: &'a Arc<Network>,
+    /// Ends the load if it has no duration.
+    steps_done: &'a CancellationToken,
     transactions: &'static dyn Transactions,
     load: &'a Load,
     start: Instant,
@@ -47,27 +50,42 @@ struct Generator<'a> {
     tracker: LoadTracker,
 }
 
-impl Network {
+/// Sends the loads of a network, and remembers their sampled commits for the closing audit.
+#[derive(Default)]
+pub(crate) struct Loads {
+    /// The commit-polling state of each load that has started.
+    trackers: Mutex<Vec<LoadTracker>>,
+    /// Cancelled by [`Self::end_whole_run_load`].
+    steps_done: CancellationToken,
+}
+
+impl Loads {
+    /// Ends the load that has no duration. Call this when the chaos schedule and the steps have finished.
+    pub(crate) fn end_whole_run_load(&self) {
+        self.steps_done.cancel();
+    }
+
     /// Runs a load step, until its duration is over or, if it has none, until all other steps have finished.
-    pub(super) async fn load(self: &Arc<Self>, load: &Load) {
-        let Some(transactions) = self.chain.capabilities().transactions else {
+    pub(super) async fn run(&self, network: &Arc<Network>, load: &Load) {
+        let Some(transactions) = network.chain.capabilities().transactions else {
             return;
         };
-        let uncommitted = self.start_counting_commits(&load.id).await;
+        let uncommitted = start_counting_commits(network, &load.id).await;
         let generator = Generator {
-            network: self,
+            network,
+            steps_done: &self.steps_done,
             transactions,
             load,
             start: Instant::now(),
             end: OnceLock::new(),
             ended: CancellationToken::new(),
             counts: Mutex::default(),
-            tracker: LoadTracker::new(&self.plan, load, uncommitted.first_inclusion.clone()),
+            tracker: LoadTracker::new(&network.plan, load, uncommitted.first_inclusion.clone()),
             uncommitted,
         };
-        lock(&self.loads).push(generator.tracker.clone());
+        lock(&self.trackers).push(generator.tracker.clone());
         let record_periodically = async {
-            while self.over.run_until_cancelled(sleep(RECORD_INTERVAL)).await.is_some() {
+            while network.over.run_until_cancelled(sleep(RECORD_INTERVAL)).await.is_some() {
                 generator.record_counts();
             }
         };
@@ -79,6 +97,24 @@ impl Network {
         generator.record_counts();
         generator.uncommitted.close();
     }
+
+    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as
+    /// committed.
+    pub(crate) fn commits_of(&self, node: &str) -> Vec<(String, Vec<(String, u64)>)> {
+        let trackers = lock(&self.trackers);
+        trackers.iter().filter_map(|tracker| tracker.commits_of(node)).collect()
+    }
+
+    /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped looking.
+    pub(crate) async fn wait_for_first_commits(&self, timeout: Ms) {
+        let loads = lock(&self.trackers).clone();
+        let known = async {
+            for tracker in loads {
+                tracker.wait_for_first_commit().await;
+            }
+        };
+        let _known = tokio::time::timeout(timeout.duration(), known).await;
+    }
 }
 
 impl Generator<'_> {
@@ -86,7 +122,7 @@ impl Generator<'_> {
         let end = self.load.duration.map(|duration| self.start + duration.duration());
         match end {
             Some(end) => sleep_until(end).await,
-            None => self.network.steps_done.cancelled().await,
+            None => self.steps_done.cancelled().await,
         }
         self.end.get_or_init(|| end.unwrap_or_else(Instant::now));
         self.ended.cancel();
@@ -144,7 +180,7 @@ impl Generator<'_> {
             Ok(hash) => {
                 counts.accepted += 1;
                 self.uncommitted.insert(&hash, due);
-                self.network.track_if_sampled(&self.tracker, target, hash, due);
+                self.tracker.track_if_sampled(self.network, target, hash, due);
             }
             Err(error) => {
                 let (cause, reason) = error.to_failure();
@@ -153,7 +189,7 @@ impl Generator<'_> {
                     RpcFailure::Timeout => counts.timed_out += 1,
                     _ => counts.refused += 1,
                 }
-                self.network.report_if_malformed(&self.load.id, &reason);
+                report_if_malformed(self.network, &self.load.id, &reason);
                 counts.error = Some(format!("{}: {reason}", self.load.nodes[target]));
             }
         }

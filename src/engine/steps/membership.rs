@@ -1,21 +1,26 @@
 //! Requests validator set changes one at a time, and waits until each change has taken effect on the chain.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use futures::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::{ChainError, MembershipMethod, ValidatorKey, ValidatorVotes, power_tx, validator_key};
-
+use trialnet_chain::{
+    ChainError, ExternalKeys, MembershipMethod, ValidatorKey, ValidatorVotes, power_tx, validator_key,
+};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
 use trialnet_model::sync::lock;
+use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Ms, NodeName};
 
-use super::StepFailure;
-use super::tx_results::wait_for_failure;
+use super::failure::StepFailure;
+use super::revisions::Revisions;
+use super::tx_results::{is_malformed, wait_for_failure};
 use crate::network::Network;
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
@@ -64,33 +69,65 @@ impl Refusal {
     }
 }
 
-impl Network {
+/// Changes the validator set, and knows which node has which consensus key.
+pub(super) struct ValidatorSet {
+    revisions: Arc<Revisions>,
+    /// The consensus keys that are not derived from the run's seed: those that setup jobs created or a step swapped.
+    keys: Mutex<ExternalKeys>,
+    /// The voting power that a `tx` step has requested for each node, until the validator set is seen to contain it.
+    pending_powers: Mutex<BTreeMap<NodeName, u64>>,
+}
+
+impl ValidatorSet {
+    /// Creates the state of a network whose setup jobs have created `keys`.
+    pub(super) fn new(keys: ExternalKeys, revisions: Arc<Revisions>) -> Self {
+        Self {
+            revisions,
+            keys: Mutex::new(keys),
+            pending_powers: Mutex::default(),
+        }
+    }
+
+    /// Returns the current consensus keys that are not derived from the run's seed.
+    pub(super) fn keys(&self) -> ExternalKeys {
+        lock(&self.keys).clone()
+    }
+
+    /// Notes that a node has accepted a transaction that gives `validator` this voting power.
+    pub(super) fn set_pending_power(&self, validator: &NodeName, power: u64) {
+        lock(&self.pending_powers).insert(validator.clone(), power);
+    }
+
     /// Applies a step's validator set changes in order, and waits for each to take effect.
-    pub(super) async fn change_membership(&self, membership: &Membership) -> Result<(), StepFailure> {
+    pub(super) async fn change_membership(
+        &self,
+        network: &Network,
+        membership: &Membership,
+    ) -> Result<(), StepFailure> {
         let deadline = Instant::now() + membership.within.duration();
         for change in &membership.changes {
             let mut failure = None;
             // The chain jails validators on its own.
             if membership.by != ChangeMethod::Jail {
-                let (through, hash) = self.request_change(membership, change).await?;
-                let sent = through.first().map(|node| &self.rpc[node]).zip(hash);
+                let (through, hash) = self.request_change(network, membership, change).await?;
+                let sent = through.first().map(|node| &network.rpc[node]).zip(hash);
                 failure = sent.map(|(rpc, hash)| async move { wait_for_failure(rpc, &hash).await });
-                self.record_change(membership, change, MembershipState::Requested { through });
+                record_change(network, membership, change, MembershipState::Requested { through });
             }
             let height = tokio::select! {
-                height = self.wait_for_change(membership, change, deadline) => height,
+                height = self.wait_for_change(network, membership, change, deadline) => height,
                 Some(tx) = OptionFuture::from(failure) => {
                     let reason = format!("the transaction failed {}", tx.describe_failure());
-                    return Err(self.refusal_failure(change, reason));
+                    return Err(refusal_failure(network, change, reason));
                 }
             };
             // Leftover votes would re-add a validator that is removed later.
-            self.discard_votes(membership, change).await;
+            self.discard_votes(network, membership, change).await;
             let Some(height) = height else {
                 let (within, change) = (membership.within, describe_change(change));
                 let expected = format!("within {within}, the chain's validator set shows that {change}");
-                let validators = self.engine.query(|judge| judge.view().describe_validators()).await;
-                let height = self.quorum_height().await;
+                let validators = network.engine.query(|judge| judge.view().describe_validators()).await;
+                let height = network.quorum_height().await;
                 let observed = format!("the validators are {validators}; the quorum is at height {height}");
                 return Err(StepFailure::unmet(
                     FindingCode::MembershipNotInForce,
@@ -100,36 +137,33 @@ impl Network {
             };
             // This supersedes any earlier request, even if the chain has jailed the node since.
             lock(&self.pending_powers).remove(&change.validator);
-            self.record_change(membership, change, MembershipState::InForce { height });
+            record_change(network, membership, change, MembershipState::InForce { height });
         }
         Ok(())
     }
 
     /// Waits until a voting power change takes effect, and returns the height at which it did; `None` on timeout. On a
     /// chain where validators vote on changes, resends the votes periodically.
-    async fn wait_for_change(&self, membership: &Membership, change: &PowerChange, deadline: Instant) -> Option<u64> {
+    async fn wait_for_change(
+        &self,
+        network: &Network,
+        membership: &Membership,
+        change: &PowerChange,
+        deadline: Instant,
+    ) -> Option<u64> {
         let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
         let PowerChange { validator, power } = change;
-        while let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership
+        while let Some(MembershipMethod::Votes(votes)) = network.chain.capabilities().membership
             && left() > VOTE_INTERVAL
         {
-            if let Some(height) = self.wait_for_power(validator, *power, VOTE_INTERVAL).await {
+            if let Some(height) = wait_for_power(network, validator, *power, VOTE_INTERVAL).await {
                 return Some(height);
             }
-            if let Err(refusal) = self.vote(votes, membership, change).await {
+            if let Err(refusal) = self.vote(network, votes, membership, change).await {
                 tracing::debug!("cannot vote on {} now: {refusal}", change.validator);
             }
         }
-        self.wait_for_power(validator, *power, left()).await
-    }
-
-    /// Waits until a node has the voting power `power`, and returns the height at which it took effect; `None` on
-    /// timeout.
-    async fn wait_for_power(&self, node: &str, power: u64, timeout: Ms) -> Option<u64> {
-        let node = node.to_owned();
-        self.engine
-            .wait_within(timeout, move |judge| judge.view().power_applied_at(&node, power))
-            .await
+        wait_for_power(network, validator, *power, left()).await
     }
 
     /// Waits until the voting power that an earlier `tx` step requested for a node has taken effect. Two changes to one
@@ -137,12 +171,12 @@ impl Network {
     ///
     /// # Errors
     /// The power does not take effect within `timeouts.settle`.
-    pub(super) async fn wait_for_pending_power(&self, validator: &NodeName) -> Result<(), Refusal> {
+    pub(super) async fn wait_for_pending_power(&self, network: &Network, validator: &NodeName) -> Result<(), Refusal> {
         let Some(power) = lock(&self.pending_powers).get(validator).copied() else {
             return Ok(());
         };
-        let timeout = self.plan.timeouts.settle;
-        if self.wait_for_power(validator, power, timeout).await.is_none() {
+        let timeout = network.plan.timeouts.settle;
+        if wait_for_power(network, validator, power, timeout).await.is_none() {
             let validator = validator.clone();
             return Err(Refusal::Pending {
                 validator,
@@ -156,13 +190,18 @@ impl Network {
 
     /// Requests a voting power change by transaction or by votes, depending on the chain. Returns the nodes that
     /// received the request, and the hash of the transaction if it is known.
-    async fn request_change(&self, membership: &Membership, change: &PowerChange) -> Result<Request, StepFailure> {
-        let result = match self.chain.capabilities().membership {
-            Some(MembershipMethod::Transaction(_)) => self.send_change(membership, change).await,
+    async fn request_change(
+        &self,
+        network: &Network,
+        membership: &Membership,
+        change: &PowerChange,
+    ) -> Result<Request, StepFailure> {
+        let result = match network.chain.capabilities().membership {
+            Some(MembershipMethod::Transaction(_)) => self.send_change(network, membership, change).await,
             Some(MembershipMethod::Votes(votes)) => {
-                (self.vote(votes, membership, change).await).map(|through| (through, None))
+                (self.vote(network, votes, membership, change).await).map(|through| (through, None))
             }
-            None if self.plan.network.has_set_validator() => self.send_change(membership, change).await,
+            None if network.plan.network.has_set_validator() => self.send_change(network, membership, change).await,
             None => Err(Refusal::Unsupported),
         };
         result.map_err(|refusal| match refusal {
@@ -170,37 +209,21 @@ impl Network {
                 let expected = "trialnet can send the request to change the validator set".to_owned();
                 StepFailure::infra(InfraCode::InvalidTx, expected, reason)
             }
-            refusal => self.refusal_failure(change, refusal.to_string()),
+            refusal => refusal_failure(network, change, refusal.to_string()),
         })
-    }
-
-    /// Returns the failure of a step whose request was rejected, or failed in a block, for this `reason`.
-    fn refusal_failure(&self, change: &PowerChange, reason: String) -> StepFailure {
-        let expected = format!(
-            "a node accepts the request to change the validator set so that {}",
-            describe_change(change)
-        );
-        if self.is_malformed(&reason) {
-            return StepFailure::infra(InfraCode::InvalidTx, expected, reason);
-        }
-        StepFailure::unmet(FindingCode::MembershipRefused, expected, reason)
-    }
-
-    fn record_change(&self, membership: &Membership, change: &PowerChange, state: MembershipState) {
-        self.engine.record(Record::Membership {
-            id: membership.id.clone(),
-            node: change.validator.clone(),
-            power: change.power,
-            state,
-        });
     }
 
     /// Sends a voting power transaction to the first node that accepts it, and returns that node. A transaction that
     /// may have arrived is never resent, because a duplicate removal would halt every CometBFT node.
-    async fn send_change(&self, membership: &Membership, change: &PowerChange) -> Result<Request, Refusal> {
-        self.wait_for_pending_power(&change.validator).await?;
-        let (mut refusal, is_defined) = (Refusal::NoNode, self.plan.network.has_set_validator());
-        let mut targets: Vec<_> = self.request_targets(membership).collect();
+    async fn send_change(
+        &self,
+        network: &Network,
+        membership: &Membership,
+        change: &PowerChange,
+    ) -> Result<Request, Refusal> {
+        self.wait_for_pending_power(network, &change.validator).await?;
+        let (mut refusal, is_defined) = (Refusal::NoNode, network.plan.network.has_set_validator());
+        let mut targets: Vec<_> = request_targets(network, membership).collect();
         if is_defined {
             // The request may build on the node's validator set, which is outdated on a node that lags.
             let statuses = join_all(targets.iter().map(|(_, rpc)| rpc.status())).await;
@@ -211,17 +234,18 @@ impl Network {
         }
         for (node, rpc) in targets {
             if change.power == 0
-                && let Err(error) = self.check_removable(rpc, &change.validator).await
+                && let Err(error) = self.check_removable(network, rpc, &change.validator).await
             {
                 refusal = Refusal::on_node(node, error);
                 continue;
             }
             let sent = if is_defined {
-                let id = self.key_of(&change.validator)?.public;
+                let id = self.key_of(network, &change.validator)?.public;
                 rpc.set_validator(&id, change.power).await
             } else {
-                let (id, version) = (&membership.id, self.version_of(node));
-                let bytes = power_tx(self.chain, &self.plan, &lock(&self.keys), id, change, &version)?;
+                let id = &membership.id;
+                let version = self.revisions.version_of(&network.plan, node);
+                let bytes = power_tx(network.chain, &network.plan, &lock(&self.keys), id, change, &version)?;
                 rpc.send_tx(&bytes).await
             };
             match sent {
@@ -246,8 +270,8 @@ impl Network {
     ///
     /// # Errors
     /// The node's key is unknown or not in the validator set, or the query failed.
-    pub(super) async fn check_removable(&self, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
-        let address = self.key_of(validator)?.address;
+    pub(super) async fn check_removable(&self, network: &Network, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
+        let address = self.key_of(network, validator)?.address;
         let set = rpc.validators(None).await?;
         if set.validators.iter().any(|member| member.address == address) {
             return Ok(());
@@ -261,13 +285,14 @@ impl Network {
     /// Asks nodes to vote for a validator change (Clique), and returns the nodes that accepted the request.
     async fn vote(
         &self,
+        network: &Network,
         votes: &dyn ValidatorVotes,
         membership: &Membership,
         change: &PowerChange,
     ) -> Result<Vec<NodeName>, Refusal> {
-        let account = self.key_of(&change.validator)?.address.to_lowercase();
+        let account = self.key_of(network, &change.validator)?.address.to_lowercase();
         let (mut through, mut refusal) = (Vec::new(), Refusal::NoNode);
-        for (node, rpc) in self.request_targets(membership) {
+        for (node, rpc) in request_targets(network, membership) {
             match votes.propose(rpc, &account, change.power > 0).await {
                 Ok(()) => through.push(node.clone()),
                 Err(error) => refusal = Refusal::on_node(node, error),
@@ -278,29 +303,78 @@ impl Network {
 
     /// Tells the Clique validators to stop voting for a change. Errors are only logged, because a node that is down
     /// forgets its vote when it restarts.
-    async fn discard_votes(&self, membership: &Membership, change: &PowerChange) {
-        let Some(MembershipMethod::Votes(votes)) = self.chain.capabilities().membership else {
+    async fn discard_votes(&self, network: &Network, membership: &Membership, change: &PowerChange) {
+        let Some(MembershipMethod::Votes(votes)) = network.chain.capabilities().membership else {
             return;
         };
-        let Ok(ValidatorKey { address, .. }) = self.key_of(&change.validator) else {
+        let Ok(ValidatorKey { address, .. }) = self.key_of(network, &change.validator) else {
             return;
         };
-        for (node, rpc) in self.request_targets(membership) {
+        for (node, rpc) in request_targets(network, membership) {
             if let Err(error) = votes.discard(rpc, &address.to_lowercase()).await {
                 tracing::debug!("cannot withdraw the vote of {node} on {}: {error}", change.validator);
             }
         }
     }
 
-    fn key_of(&self, validator: &str) -> Result<ValidatorKey, Refusal> {
-        let key = validator_key(&self.plan, &lock(&self.keys), validator);
+    fn key_of(&self, network: &Network, validator: &str) -> Result<ValidatorKey, Refusal> {
+        let key = validator_key(&network.plan, &lock(&self.keys), validator);
         key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))
     }
 
-    fn request_targets<'a>(&'a self, membership: &'a Membership) -> impl Iterator<Item = (&'a NodeName, &'a Rpc)> {
-        let nodes = membership.through.iter();
-        nodes.filter_map(|node| Some((node, self.rpc.get(node)?)))
+    /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
+    pub(super) fn swap_known_keys(&self, network: &Network, KeyMove { from, to, .. }: &KeyMove) {
+        let mut keys = lock(&self.keys);
+        let of = |node| validator_key(&network.plan, &keys, node);
+        if let (Some(old), Some(new)) = (of(from), of(to)) {
+            keys.insert(to.clone(), old);
+            keys.insert(from.clone(), new);
+        }
+        let mut pending = lock(&self.pending_powers);
+        let powers = [(to, pending.remove(from)), (from, pending.remove(to))];
+        for (node, power) in powers {
+            pending.extend(power.map(|power| (node.clone(), power)));
+        }
     }
+}
+
+/// Waits until a node has the voting power `power`, and returns the height at which it took effect; `None` on
+/// timeout.
+async fn wait_for_power(network: &Network, node: &str, power: u64, timeout: Ms) -> Option<u64> {
+    let node = node.to_owned();
+    network
+        .engine
+        .wait_within(timeout, move |judge| judge.view().power_applied_at(&node, power))
+        .await
+}
+
+/// Returns the failure of a step whose request was rejected, or failed in a block, for this `reason`.
+fn refusal_failure(network: &Network, change: &PowerChange, reason: String) -> StepFailure {
+    let expected = format!(
+        "a node accepts the request to change the validator set so that {}",
+        describe_change(change)
+    );
+    if is_malformed(network, &reason) {
+        return StepFailure::infra(InfraCode::InvalidTx, expected, reason);
+    }
+    StepFailure::unmet(FindingCode::MembershipRefused, expected, reason)
+}
+
+fn record_change(network: &Network, membership: &Membership, change: &PowerChange, state: MembershipState) {
+    network.engine.record(Record::Membership {
+        id: membership.id.clone(),
+        node: change.validator.clone(),
+        power: change.power,
+        state,
+    });
+}
+
+fn request_targets<'a>(
+    network: &'a Network,
+    membership: &'a Membership,
+) -> impl Iterator<Item = (&'a NodeName, &'a Rpc)> {
+    let nodes = membership.through.iter();
+    nodes.filter_map(|node| Some((node, network.rpc.get(node)?)))
 }
 
 /// Describes the state after a voting power change, such as "validator-3 is no longer a validator".

@@ -9,44 +9,64 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::objects::{ResourceCheck, StepChange};
 use trialnet_model::reading::Reading;
-use trialnet_model::record::FaultState;
-use trialnet_model::record::Record;
+use trialnet_model::record::{FaultState, Record};
 use trialnet_model::{Action, Fault, Ms, NodeName, Step};
 
-use super::StepFailure;
+use super::attempts::record_attempts;
+use super::failure::StepFailure;
 use super::readings::{render_predicate, select_value};
+use crate::environment::Environment;
 use crate::network::Network;
 use crate::probe::{ProbeFailure, poll_probe};
 
-impl Network {
+/// Runs the `apply`, `patch` and `expect.resource` steps.
+pub(super) struct Objects {
+    environment: Arc<Environment>,
+}
+
+impl Objects {
+    pub(super) fn new(environment: Arc<Environment>) -> Self {
+        Self { environment }
+    }
+
     /// Runs an `apply` or `patch` step: makes its change, and waits for the effect that its action declares.
-    pub(super) async fn change_objects(self: &Arc<Self>, step: &Step, change: &StepChange) -> Result<(), StepFailure> {
+    pub(super) async fn change_objects(
+        self: &Arc<Self>,
+        network: &Arc<Network>,
+        step: &Step,
+        change: &StepChange,
+    ) -> Result<(), StepFailure> {
         let failed = |error: InfraError| StepFailure::infra(error.code(), change.change.to_string(), error);
         match &step.action {
-            Action::Start { nodes } => self.add_pods(step, nodes, change).await,
-            Action::Fault(fault) if fault.impact().keeps_dead => self.remove_pods(fault, change).await,
+            Action::Start { nodes } => self.add_pods(network, step, nodes, change).await,
+            Action::Fault(fault) if fault.impact().keeps_dead => self.remove_pods(network, fault, change).await,
             Action::Fault(fault) => {
-                let (this, own) = (Arc::clone(self), (fault.clone(), change.clone()));
-                let rollout = async move { this.roll_out(&own.0, &own.1).await };
+                let rollout = {
+                    let this = Arc::clone(self);
+                    let network = Arc::clone(network);
+                    let fault = fault.clone();
+                    let change = change.clone();
+                    async move { this.roll_out(&network, &fault, &change).await }
+                };
                 let targets = fault.targets.nodes().to_vec();
-                let rolled_out = async { self.faults.spawn_restart("rollout", targets, rollout)?.await }.await;
+                let rolled_out = async { network.faults.spawn_restart("rollout", targets, rollout)?.await }.await;
                 rolled_out.map_err(|error| failed(InfraError::new(InfraCode::FaultFailed, error.to_string())))?
             }
-            _ => self.make_change(change, &[]).await,
+            _ => self.make_change(network, change, &[]).await,
         }
     }
 
     /// Renders a change and sends it to the cluster. Controllers may then create, replace or remove the pods of
     /// `nodes`.
-    async fn make_change(&self, step: &StepChange, nodes: &[NodeName]) -> Result<(), StepFailure> {
+    async fn make_change(&self, network: &Network, step: &StepChange, nodes: &[NodeName]) -> Result<(), StepFailure> {
         let made = async {
-            let variables = self
+            let variables = network
                 .prepared
                 .objects
-                .add_variables(self.variables(), step.group.as_ref());
+                .add_variables(self.environment.variables(network), step.group.as_ref());
             let change = variables.render_change(&step.change);
             let change = change.context(InfraCode::Render, "cannot render the step's templates")?;
-            let objects = self.ops.objects()?;
+            let objects = network.ops.objects()?;
             objects.set_replacing(nodes, true);
             objects.change(&change).await
         };
@@ -55,8 +75,13 @@ impl Network {
     }
 
     /// Makes a change, and waits until the pod of each of the fault's targets is replaced and responds.
-    async fn roll_out(&self, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
-        let (engine, prober, id, nodes) = (&self.engine, &self.faults.prober, &fault.id, fault.targets.nodes());
+    async fn roll_out(&self, network: &Network, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
+        let (engine, prober, id, nodes) = (
+            &network.engine,
+            &network.faults.prober,
+            &fault.id,
+            fault.targets.nodes(),
+        );
         let version = change.expect_version.as_deref();
         let reporting = version.map(|version| format!(" and report version {version}"));
         let expected = format!(
@@ -68,7 +93,7 @@ impl Network {
         let failed = |failure| rollout_failure(expected.clone(), &failure);
         let before = prober.states(nodes).await.map_err(|error| failed(error.into()))?;
         engine.record_fault(id, FaultState::Planned, nodes, "");
-        self.make_change(change, nodes).await?;
+        self.make_change(network, change, nodes).await?;
         engine.record_fault(id, FaultState::Injected, nodes, "");
         let deadline = Instant::now() + change.within.duration();
 
@@ -90,7 +115,8 @@ impl Network {
             Ok(evidence)
         });
         let evidence = all.await.map_err(failed)?;
-        self.ops
+        network
+            .ops
             .objects
             .iter()
             .for_each(|objects| objects.set_replacing(nodes, false));
@@ -100,21 +126,28 @@ impl Network {
     }
 
     /// Makes a change, and waits until `nodes` have pods that respond.
-    async fn add_pods(&self, step: &Step, nodes: &[NodeName], change: &StepChange) -> Result<(), StepFailure> {
+    async fn add_pods(
+        &self,
+        network: &Network,
+        step: &Step,
+        nodes: &[NodeName],
+        change: &StepChange,
+    ) -> Result<(), StepFailure> {
         let expected = format!("{} get pods that respond within {}", nodes.join(", "), change.within);
-        self.make_change(change, nodes).await?;
-        let responses = (nodes.iter()).map(|node| self.faults.prober.wait_for_rpc(node, change.within, |_| {}));
+        self.make_change(network, change, nodes).await?;
+        let responses = (nodes.iter()).map(|node| network.faults.prober.wait_for_rpc(node, change.within, |_| {}));
         let responded = try_join_all(Vec::from_iter(responses)).await;
         let evidence = responded
             .map_err(|failure| rollout_failure(expected, &failure))?
             .concat();
-        self.ops
+        network
+            .ops
             .objects
             .iter()
             .for_each(|objects| objects.set_replacing(nodes, false));
-        self.faults.set_present(nodes, true);
-        for fault in find_ended_removals(&self.plan.steps, step) {
-            let (engine, id, targets) = (&self.engine, &fault.id, fault.targets.nodes());
+        network.faults.set_present(nodes, true);
+        for fault in find_ended_removals(&network.plan.steps, step) {
+            let (engine, id, targets) = (&network.engine, &fault.id, fault.targets.nodes());
             engine.record_fault(id, FaultState::Reverted, targets, "");
             engine.record_evidence(id, FaultState::RevertVerified, targets, evidence.clone());
         }
@@ -122,12 +155,17 @@ impl Network {
     }
 
     /// Makes a change, and waits until the processes of the fault's targets are gone.
-    async fn remove_pods(&self, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
-        let (engine, prober, id, nodes) = (&self.engine, &self.faults.prober, &fault.id, fault.targets.nodes());
+    async fn remove_pods(&self, network: &Network, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
+        let (engine, prober, id, nodes) = (
+            &network.engine,
+            &network.faults.prober,
+            &fault.id,
+            fault.targets.nodes(),
+        );
         let expected = format!("the pods of {} are gone within {}", nodes.join(", "), change.within);
         engine.record_fault(id, FaultState::Planned, nodes, "");
-        self.faults.set_present(nodes, false);
-        self.make_change(change, nodes).await?;
+        network.faults.set_present(nodes, false);
+        self.make_change(network, change, nodes).await?;
         engine.record_fault(id, FaultState::Injected, nodes, "");
         let gone = (nodes.iter()).map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
         let gone = try_join_all(Vec::from_iter(gone)).await;
@@ -138,11 +176,12 @@ impl Network {
 
     /// Runs an `expect.resource` step: reads the object as often as the step's window requires.
     pub(super) async fn check_resource(
-        self: &Arc<Self>,
+        &self,
+        network: &Arc<Network>,
         step: usize,
         check: &ResourceCheck,
     ) -> Result<(), StepFailure> {
-        let variables = self.variables();
+        let variables = self.environment.variables(network);
         let render = || {
             Ok::<_, trialnet_model::error::BoxError>(ResourceCheck {
                 object: variables.render(&check.object)?,
@@ -152,22 +191,24 @@ impl Network {
             })
         };
         let invalid = |error| StepFailure::infra(InfraCode::Render, format!("a valid test that {check}"), error);
-        let (network, check) = (Arc::clone(self), Arc::new(render().map_err(invalid)?));
+        let check = Arc::new(render().map_err(invalid)?);
         let window = check.window;
-        self.engine.record(Record::Test {
+        network.engine.record(Record::Test {
             step,
             expected: check.to_string(),
             predicate: Box::new(check.predicate.clone()),
         });
+        let shared = Arc::clone(network);
         let attempt = move || {
-            let (network, check) = (Arc::clone(&network), Arc::clone(&check));
+            let network = Arc::clone(&shared);
+            let check = Arc::clone(&check);
             async move {
                 let object = async { network.ops.objects()?.read(&check.object).await }.await;
                 let object = object.map_err(|error| StepFailure::infra(error.code(), check.to_string(), error))?;
                 Ok(read_field(object.as_ref(), &check.pointer))
             }
         };
-        self.record_attempts(step, window, attempt).await
+        record_attempts(network, step, window, attempt).await
     }
 }
 

@@ -10,11 +10,12 @@ use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::query::Request;
-use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
+use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::{Condition, Expect, Ms};
+use trialnet_model::{Condition, Expect, Ms, NodeName};
 
-use super::StepFailure;
+use super::failure::StepFailure;
+use crate::environment::Environment;
 use crate::network::Network;
 
 /// The interval at which a step polls each node. The metrics for the report are scraped half as often.
@@ -22,56 +23,72 @@ const POLL_INTERVAL: Ms = Ms(500);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
 
-impl Network {
-    /// For an `expect.metric` or `expect.rpc` step, polls the nodes in the background until the judge has decided it.
-    pub(super) fn start_polling(self: &Arc<Self>, step: usize, expect: &Expect) -> Result<(), StepFailure> {
-        let Condition::Value(source, planned) = expect.condition.clone() else {
-            return Ok(());
-        };
-        let (network, variables, named) = (Arc::clone(self), self.variables(), expect.nodes.clone());
-        let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{planned}`"), error);
-        let condition = Condition::Value(source.clone(), render_predicate(&planned, &variables).map_err(failed)?);
-        self.engine.record(Record::Condition { step, condition });
-        self.spawn(async move {
-            let nodes = named.unwrap_or_else(|| network.rpc.keys().cloned().collect());
-            let polls = join_all(
-                nodes
-                    .iter()
-                    .map(|node| network.poll_node(step, node, &source, &variables)),
-            );
+/// For an `expect.metric` or `expect.rpc` step, polls the nodes in the background until the judge has decided it.
+pub(super) fn start_polling(
+    network: &Arc<Network>,
+    environment: &Environment,
+    step: usize,
+    expect: &Expect,
+) -> Result<(), StepFailure> {
+    let Condition::Value(source, planned) = expect.condition.clone() else {
+        return Ok(());
+    };
+    let variables = environment.variables(network);
+    let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{planned}`"), error);
+    let condition = Condition::Value(source.clone(), render_predicate(&planned, &variables).map_err(failed)?);
+    network.engine.record(Record::Condition { step, condition });
+    let nodes = match &expect.nodes {
+        Some(named) => named.clone(),
+        None => network.rpc.keys().cloned().collect(),
+    };
+    let polling = {
+        let network = Arc::clone(network);
+        async move {
+            let polls = nodes
+                .iter()
+                .map(|node| poll_node(&network, step, node, &source, &variables));
+            let polls = join_all(polls);
             tokio::select! { _ = network.wait_for_judgment(step) => {}, _ = polls => {} }
+        }
+    };
+    network.spawn(polling);
+    Ok(())
+}
+
+async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
+    let connection = network.connection(node);
+    loop {
+        let sent = Instant::now();
+        let reading = Box::pin(read(&connection, source, variables)).await;
+        network.engine.record(Record::Reading {
+            step,
+            node: node.to_owned(),
+            reading,
+            took: sent.elapsed().into(),
         });
-        Ok(())
+        sleep_until(sent + POLL_INTERVAL.duration()).await;
     }
+}
 
-    async fn poll_node(&self, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
-        let connection = self.connection(node);
-        loop {
-            let sent = Instant::now();
-            let reading = Box::pin(read(&connection, source, variables)).await;
-            self.engine.record(Record::Reading {
-                step,
-                node: node.to_owned(),
-                reading,
-                took: sent.elapsed().into(),
-            });
-            sleep_until(sent + POLL_INTERVAL.duration()).await;
-        }
+/// Scrapes the plan's metrics from every node and service until the network is removed.
+pub(crate) fn start_scraping(network: &Arc<Network>) {
+    for node in network
+        .plan
+        .target_names()
+        .filter(|_| !network.plan.metrics().is_empty())
+    {
+        let connection = network.connection(node);
+        network.spawn(scrape_periodically(Arc::clone(network), node.clone(), connection));
     }
+}
 
-    /// Scrapes the plan's metrics from every node and service until the network is removed.
-    pub(crate) fn start_scraping(self: &Arc<Self>) {
-        for node in self.plan.target_names().filter(|_| !self.plan.metrics().is_empty()) {
-            let (network, node, connection) = (Arc::clone(self), node.clone(), self.connection(node));
-            self.spawn(async move {
-                loop {
-                    let (node, next) = (node.clone(), Instant::now() + 2 * POLL_INTERVAL.duration());
-                    let values = scrape_all(&connection, network.plan.metrics()).await;
-                    network.engine.record(Record::Metrics { node, values });
-                    sleep_until(next).await;
-                }
-            });
-        }
+async fn scrape_periodically(network: Arc<Network>, node: NodeName, connection: Connection) {
+    loop {
+        let next = Instant::now() + 2 * POLL_INTERVAL.duration();
+        let values = scrape_all(&connection, network.plan.metrics()).await;
+        let node = node.clone();
+        network.engine.record(Record::Metrics { node, values });
+        sleep_until(next).await;
     }
 }
 

@@ -16,26 +16,28 @@ use trialnet_model::sent::SentStep;
 use trialnet_model::verdict::StepReport;
 use trialnet_model::{Action, Plan, Step};
 
-use super::Abort;
+use super::StepRunner;
+use super::failure::Abort;
 use crate::backend::Deployer;
 use crate::control::{AcceptedStep, Request};
 use crate::dispatcher::bug;
 use crate::network::Network;
 use crate::prepare::{observer_config, tested_query};
+use crate::signers::start_following_signers;
 
 /// Serves the requests of a [`Control`](crate::Control). Dropping it aborts the steps that still run.
 pub(crate) struct SentSteps {
-    /// The network, with a plan that has all accepted steps.
-    network: Arc<Network>,
+    /// The runner whose plan has all accepted steps.
+    runner: StepRunner,
     deployer: Arc<dyn Deployer>,
     clock: Clock,
     tasks: JoinSet<()>,
 }
 
 impl SentSteps {
-    pub(crate) fn new(network: Arc<Network>, deployer: Arc<dyn Deployer>, clock: Clock) -> Self {
+    pub(crate) fn new(runner: StepRunner, deployer: Arc<dyn Deployer>, clock: Clock) -> Self {
         Self {
-            network,
+            runner,
             deployer,
             clock,
             tasks: JoinSet::new(),
@@ -70,16 +72,16 @@ impl SentSteps {
         match request {
             Request::Step(sent, reply) => drop(reply.send(Box::pin(self.accept(sent)).await)),
             Request::Heal(fault, reply) => {
-                let network = Arc::clone(&self.network);
+                let runner = self.runner.clone();
                 self.tasks
-                    .spawn(async move { drop(reply.send(heal_manually(&network, fault).await)) });
+                    .spawn(async move { drop(reply.send(heal_manually(&runner, fault).await)) });
             }
         }
     }
 
     /// Prepares a step, adds it to the plan, and starts it.
     async fn accept(&mut self, sent: Box<SentStep>) -> Result<AcceptedStep, InfraError> {
-        let mut plan = Plan::clone(&self.network.plan);
+        let mut plan = Plan::clone(&self.runner.network.plan);
         let index = plan.add_step(&sent);
         let step = plan.steps[index].clone();
         let limit = plan.timeouts.start;
@@ -89,18 +91,19 @@ impl SentSteps {
             format!("cannot prepare the step within timeouts.start = {limit}"),
         )??;
 
-        let network = Arc::new(self.network.with_plan(plan));
+        let runner = self.runner.with_plan(plan);
+        let network = &runner.network;
         network.engine.record(Record::StepSent(sent));
         network.faults.set_plan(Arc::clone(&network.plan));
         network.logs.add_step(&step).await;
-        if self.network.plan.every_fault().next().is_none() {
-            network.start_following_signers();
+        if self.runner.network.plan.every_fault().next().is_none() {
+            start_following_signers(network);
         }
-        self.network = Arc::clone(&network);
+        self.runner = runner.clone();
         self.poll_for_step(&step);
-        network.current_step.store(index, Ordering::Relaxed);
+        runner.current_step.store(index, Ordering::Relaxed);
         let (reply, result) = oneshot::channel();
-        self.tasks.spawn(Box::pin(run_and_report(network, step, reply)));
+        self.tasks.spawn(Box::pin(run_and_report(runner, step, reply)));
         Ok(AcceptedStep { index, result })
     }
 
@@ -111,13 +114,13 @@ impl SentSteps {
             prepared,
             faults,
             ..
-        } = &*self.network;
+        } = &*self.runner.network;
         prepared.add_step(plan, step, *chain, &*self.deployer).await?;
         let requirements = plan.agent_requirements();
-        if requirements != self.network.plan.agent_requirements() {
+        if requirements != self.runner.network.plan.agent_requirements() {
             self.deployer.prepare_agents(requirements).await?;
         }
-        if plan.has_cluster_outage() && !self.network.plan.has_cluster_outage() {
+        if plan.has_cluster_outage() && !self.runner.network.plan.has_cluster_outage() {
             self.deployer.check_outages().await?;
         }
         faults.calibrate_clocks(plan).await
@@ -129,11 +132,11 @@ impl SentSteps {
         if tested_query(step).is_none() {
             return;
         }
-        let network = Arc::clone(&self.network);
+        let network = Arc::clone(&self.runner.network);
         let config = observer_config(&network.plan, &network.prepared.rendered.keys, network.targets.clone());
         let polling = poll_membership(config, self.clock, network.engine.samples.clone());
         let index = step.index;
-        self.network.spawn(async move {
+        self.runner.network.spawn(async move {
             tokio::select! {
                 _ = network.wait_for_judgment(index) => {}
                 () = polling => {}
@@ -143,15 +146,16 @@ impl SentSteps {
 }
 
 /// Runs a step, sends its result to `reply`, and then waits for the repetitions of its fault.
-async fn run_and_report(network: Arc<Network>, step: Step, reply: oneshot::Sender<StepReport>) {
+async fn run_and_report(runner: StepRunner, step: Step, reply: oneshot::Sender<StepReport>) {
+    let network = &runner.network;
     let report = async {
         let step = step.clone();
         drop(reply.send(network.engine.query(move |judge| judge.step_report(&step)).await));
     };
     let mut repetitions = JoinSet::new();
     let run = async {
-        if run_or_join(&network, &step).await.is_ok() {
-            network.repeat(&step, &mut repetitions).await;
+        if run_or_join(&runner, &step).await.is_ok() {
+            runner.repeated_faults.repeat(network, &step, &mut repetitions).await;
         }
     };
     if step.background {
@@ -163,10 +167,11 @@ async fn run_and_report(network: Arc<Network>, step: Step, reply: oneshot::Sende
     repetitions.join_all().await;
 }
 
-async fn run_or_join(network: &Arc<Network>, step: &Step) -> Result<(), Abort> {
+async fn run_or_join(runner: &StepRunner, step: &Step) -> Result<(), Abort> {
     let Action::Join { id, within } = &step.action else {
-        return Box::pin(network.run_step(step)).await;
+        return Box::pin(runner.run_step(step)).await;
     };
+    let network = &runner.network;
     let joined = network
         .plan
         .steps
@@ -179,10 +184,11 @@ async fn run_or_join(network: &Arc<Network>, step: &Step) -> Result<(), Abort> {
             Ok(())
         }))
     });
-    network.join(step, id, *within, waiting).await
+    runner.join(step, id, *within, waiting).await
 }
 
-async fn heal_manually(network: &Network, id: String) -> Result<(), InfraError> {
+async fn heal_manually(runner: &StepRunner, id: String) -> Result<(), InfraError> {
+    let network = &runner.network;
     let mut all = network.faults.list_active().into_iter();
     let Some(active) = all.find(|active| active.fault.id == id) else {
         return Err(InfraError::new(
@@ -195,5 +201,6 @@ async fn heal_manually(network: &Network, id: String) -> Result<(), InfraError> 
         .engine
         .record_fault(&id, FaultState::ManualHeal, &active.targets, "");
     let failure = format!("cannot heal {id}");
-    network.heal(&[id]).await.context(InfraCode::RevertFailed, failure)
+    let healed = runner.repeated_faults.heal(network, &[id]).await;
+    healed.context(InfraCode::RevertFailed, failure)
 }

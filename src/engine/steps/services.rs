@@ -1,6 +1,8 @@
 //! Starts services. One that starts after the nodes is rendered at that time, so that it can use values of the running
 //! network.
 
+use std::sync::Arc;
+
 use serde_json::json;
 use trialnet_chain::service::render_service;
 use trialnet_model::NodeName;
@@ -10,24 +12,34 @@ use trialnet_model::spec::NodeSpec;
 
 use super::state_sync::majority_block;
 use crate::backend::ProcessOp;
+use crate::environment::Environment;
 use crate::network::Network;
 use crate::probe::poll_until;
 
-impl Network {
+/// Renders and starts services.
+pub(crate) struct Services {
+    environment: Arc<Environment>,
+}
+
+impl Services {
+    pub(crate) fn new(environment: Arc<Environment>) -> Self {
+        Self { environment }
+    }
+
     /// Starts the services whose `start` is `when`, in order, and waits for each to be ready.
-    pub(crate) async fn start_services(&self, when: ServiceStart) -> Result<(), InfraError> {
-        for service in self.plan.services.iter().filter(|service| service.start == when) {
+    pub(crate) async fn start_services(&self, network: &Network, when: ServiceStart) -> Result<(), InfraError> {
+        for service in network.plan.services.iter().filter(|service| service.start == when) {
             let name = &service.name;
             // The backend starts the others together with the nodes.
             if when == ServiceStart::Auto {
-                let replacement = self.render_replacement(service).await?;
+                let replacement = self.render_replacement(network, service).await?;
                 let op = (replacement.as_ref()).map_or(ProcessOp::Start, |spec| ProcessOp::Replace(spec, None));
-                self.ops.nodes.control(name, op).await?;
+                network.ops.nodes.control(name, op).await?;
             }
-            let ready = self
+            let ready = network
                 .faults
                 .prober
-                .wait_for_rpc(name, self.plan.timeouts.start, |_| {})
+                .wait_for_rpc(name, network.plan.timeouts.start, |_| {})
                 .await;
             let ready = ready.context(
                 InfraCode::ServiceNotReady,
@@ -39,32 +51,39 @@ impl Network {
     }
 
     /// Returns the new specs of the services among `starting` that start for the first time and need one.
-    pub(super) async fn service_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
-        let (present, mut specs) = (self.faults.started_nodes(), Vec::new());
-        for service in &self.plan.services {
+    pub(super) async fn service_specs(
+        &self,
+        network: &Network,
+        starting: &[NodeName],
+    ) -> Result<Vec<NodeSpec>, InfraError> {
+        let (present, mut specs) = (network.faults.started_nodes(), Vec::new());
+        for service in &network.plan.services {
             if starting.contains(&service.name) && !present.contains(&service.name) {
-                specs.extend(self.render_replacement(service).await?);
+                specs.extend(self.render_replacement(network, service).await?);
             }
         }
         Ok(specs)
     }
 
     /// Renders a service with the current variables. Returns `None` if it was deployed with the same spec.
-    async fn render_replacement(&self, service: &Service) -> Result<Option<NodeSpec>, InfraError> {
+    async fn render_replacement(&self, network: &Network, service: &Service) -> Result<Option<NodeSpec>, InfraError> {
         let on_service = |error: InfraError| error.on_node(&service.name);
-        let variables = self.variables();
+        let variables = self.environment.variables(network);
         let mut rendered = render_service(service, &variables);
         // Only a service that uses `latest` depends on nodes that respond.
         let unknown = rendered.as_ref().err().and_then(|error| error.unknown.as_ref());
         if unknown.is_some_and(|(name, _)| name == "latest") {
-            let block = poll_until(self.plan.timeouts.start, || majority_block(self.rpc.iter().collect())).await;
+            let block = poll_until(network.plan.timeouts.start, || {
+                majority_block(network.rpc.iter().collect())
+            })
+            .await;
             let block = block.context(InfraCode::Rpc, "cannot find the latest block for the service");
             let (height, hash, _) = block.map_err(on_service)?;
             let variables = variables.with("latest", &json!({ "height": height, "hash": hash }));
             rendered = render_service(service, &variables);
         }
         let spec = (rendered.context(InfraCode::Render, "cannot render the service")).map_err(on_service)?;
-        let is_new = !self.prepared.rendered.nodes.contains(&spec);
+        let is_new = !network.prepared.rendered.nodes.contains(&spec);
         Ok(is_new.then_some(NodeSpec { started: true, ..spec }))
     }
 }

@@ -6,58 +6,56 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 use trialnet_model::volume::SnapshotOp;
 
-use super::StepFailure;
+use super::failure::StepFailure;
 use crate::network::Network;
 
-impl Network {
-    /// Runs a snapshot step: saves a copy of each listed node's data or, with `restore`, restores that copy.
-    pub(super) async fn snapshot(&self, step: &Snapshot) -> Result<(), StepFailure> {
-        let Snapshot { id, nodes, restore, .. } = step;
-        for node in nodes {
-            let copied = if *restore {
-                self.restore_snapshot(node, id, !step.resets_signing_state).await
-            } else {
-                self.save_snapshot(node, id).await
-            };
-            let expected = format!("the snapshot {id} of the data of {node} is saved or restored");
-            copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
-        }
-        Ok(())
+/// Runs a snapshot step: saves a copy of each listed node's data or, with `restore`, restores that copy.
+pub(super) async fn snapshot(network: &Network, step: &Snapshot) -> Result<(), StepFailure> {
+    let Snapshot { id, nodes, restore, .. } = step;
+    for node in nodes {
+        let copied = if *restore {
+            restore_snapshot(network, node, id, !step.resets_signing_state).await
+        } else {
+            save_snapshot(network, node, id).await
+        };
+        let expected = format!("the snapshot {id} of the data of {node} is saved or restored");
+        copied.map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
     }
+    Ok(())
+}
 
-    /// Saves a snapshot of a node's data, replacing any older one of the same name.
-    pub(super) async fn save_snapshot(&self, node: &str, name: &str) -> Result<(), InfraError> {
-        let name = name.to_owned();
-        self.ops.volumes()?.copy(node, &SnapshotOp::Save { name }).await
-    }
+/// Saves a snapshot of a node's data, replacing any older one of the same name.
+pub(super) async fn save_snapshot(network: &Network, node: &str, name: &str) -> Result<(), InfraError> {
+    let name = name.to_owned();
+    network.ops.volumes()?.copy(node, &SnapshotOp::Save { name }).await
+}
 
-    /// Restores a snapshot of a node's data. With `keep_signing_state`, verifies that the signing state is unchanged.
-    pub(super) async fn restore_snapshot(
-        &self,
-        node: &str,
-        name: &str,
-        keep_signing_state: bool,
-    ) -> Result<(), InfraError> {
-        let (volumes, name) = (self.ops.volumes()?, name.to_owned());
-        let mut files = self.chain.definition(&self.plan.network).signing_state;
-        files.retain(|_| keep_signing_state);
-        // A path is either a file or a directory.
-        let patterns: Vec<String> = files
-            .iter()
-            .flat_map(|path| [path.clone(), format!("{path}/*")])
-            .collect();
-        let read_digests = || try_join_all(patterns.iter().map(|pattern| volumes.digests(node, pattern)));
-        let signed = files.clone();
-        let before = read_digests().await?.concat();
-        volumes.copy(node, &SnapshotOp::Restore { name, signed }).await?;
-        if !before.is_empty() && before != read_digests().await?.concat() {
-            let message = format!(
-                "restoring the snapshot changed the signing state in {}",
-                files.join(", ")
-            );
-            return Err(InfraError::new(InfraCode::FaultFailed, message));
-        }
-        self.engine.record_node(node, NodeEvent::Wiped);
-        Ok(())
+/// Restores a snapshot of a node's data. With `keep_signing_state`, verifies that the signing state is unchanged.
+pub(super) async fn restore_snapshot(
+    network: &Network,
+    node: &str,
+    name: &str,
+    keep_signing_state: bool,
+) -> Result<(), InfraError> {
+    let (volumes, name) = (network.ops.volumes()?, name.to_owned());
+    let mut files = network.chain.definition(&network.plan.network).signing_state;
+    files.retain(|_| keep_signing_state);
+    // A path is either a file or a directory.
+    let patterns: Vec<String> = files
+        .iter()
+        .flat_map(|path| [path.clone(), format!("{path}/*")])
+        .collect();
+    let read_digests = || try_join_all(patterns.iter().map(|pattern| volumes.digests(node, pattern)));
+    let signed = files.clone();
+    let before = read_digests().await?.concat();
+    volumes.copy(node, &SnapshotOp::Restore { name, signed }).await?;
+    if !before.is_empty() && before != read_digests().await?.concat() {
+        let message = format!(
+            "restoring the snapshot changed the signing state in {}",
+            files.join(", ")
+        );
+        return Err(InfraError::new(InfraCode::FaultFailed, message));
     }
+    network.engine.record_node(node, NodeEvent::Wiped);
+    Ok(())
 }

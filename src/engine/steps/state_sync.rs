@@ -25,52 +25,50 @@ pub(super) enum TrustError {
     NoMajority(u64),
 }
 
-impl Network {
-    /// Returns the specs of those `starting` nodes that use state sync, with a currently trusted block.
-    ///
-    /// # Errors
-    /// The other nodes do not agree on a block.
-    pub(super) async fn state_sync_specs(&self, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
-        let chain = self.chain;
-        let (Some(settings), Some(inputs)) = (chain.capabilities().state_sync, &self.prepared.inputs) else {
-            return Ok(Vec::new());
-        };
-        // A node that has run before keeps its own state.
-        let present = self.faults.started_nodes();
-        let syncs = |node: &&mut Node| {
-            node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
-        };
-        let mut plan = (*self.plan).clone();
-        let mut joining: Vec<_> = plan.network.nodes.iter_mut().filter(syncs).collect();
-        if joining.is_empty() {
-            return Ok(Vec::new());
-        }
-        let others = || self.rpc.iter().filter(|(node, _)| present.contains(*node));
-        let (height, hash, nodes) = poll_until(self.plan.timeouts.start, || majority_block(others().collect()))
-            .await
-            .context(InfraCode::Rpc, "cannot find a trusted block for state sync")
-            .map_err(|error| error.on_node(&joining[0].name))?;
-        let addresses = inputs.addresses();
-        let server = |node: &NodeName| {
-            let reserved = addresses.nodes.get(node)?;
-            Some(format!("{}:{}", reserved.host, reserved.ports.get(RPC)?))
-        };
-        // If only one server is available, it is listed twice.
-        let trusted = TrustOptions {
-            height,
-            hash,
-            servers: nodes.iter().filter_map(server).cycle().take(SERVERS).collect(),
-        };
-        for node in &mut joining {
-            for (key, value) in settings(&trusted) {
-                node.config.entry(key).or_insert(value);
-            }
-        }
-        let names: Vec<NodeName> = joining.iter().map(|node| node.name.clone()).collect();
-        let rendered = inputs.render(&plan, chain)?.nodes;
-        let joining = rendered.into_iter().filter(|spec| names.contains(&spec.name));
-        Ok(joining.map(|spec| NodeSpec { started: true, ..spec }).collect())
+/// Returns the specs of those `starting` nodes that use state sync, with a currently trusted block.
+///
+/// # Errors
+/// The other nodes do not agree on a block.
+pub(super) async fn state_sync_specs(network: &Network, starting: &[NodeName]) -> Result<Vec<NodeSpec>, InfraError> {
+    let chain = network.chain;
+    let (Some(settings), Some(inputs)) = (chain.capabilities().state_sync, &network.prepared.inputs) else {
+        return Ok(Vec::new());
+    };
+    // A node that has run before keeps its own state.
+    let present = network.faults.started_nodes();
+    let syncs = |node: &&mut Node| {
+        node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
+    };
+    let mut plan = (*network.plan).clone();
+    let mut joining: Vec<_> = plan.network.nodes.iter_mut().filter(syncs).collect();
+    if joining.is_empty() {
+        return Ok(Vec::new());
     }
+    let others = || network.rpc.iter().filter(|(node, _)| present.contains(*node));
+    let (height, hash, nodes) = poll_until(network.plan.timeouts.start, || majority_block(others().collect()))
+        .await
+        .context(InfraCode::Rpc, "cannot find a trusted block for state sync")
+        .map_err(|error| error.on_node(&joining[0].name))?;
+    let addresses = inputs.addresses();
+    let server = |node: &NodeName| {
+        let reserved = addresses.nodes.get(node)?;
+        Some(format!("{}:{}", reserved.host, reserved.ports.get(RPC)?))
+    };
+    // If only one server is available, it is listed twice.
+    let trusted = TrustOptions {
+        height,
+        hash,
+        servers: nodes.iter().filter_map(server).cycle().take(SERVERS).collect(),
+    };
+    for node in &mut joining {
+        for (key, value) in settings(&trusted) {
+            node.config.entry(key).or_insert(value);
+        }
+    }
+    let names: Vec<NodeName> = joining.iter().map(|node| node.name.clone()).collect();
+    let rendered = inputs.render(&plan, chain)?.nodes;
+    let joining = rendered.into_iter().filter(|spec| names.contains(&spec.name));
+    Ok(joining.map(|spec| NodeSpec { started: true, ..spec }).collect())
 }
 
 /// Returns the latest height that a majority of the responding nodes has reached, the block hash that most of them

@@ -2,46 +2,30 @@
 
 mod replace;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use trialnet_chain::validator_key;
 use trialnet_judge::{GateStatus, HaltStatus, Judge, View};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
-use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Upgrade};
+use trialnet_model::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::{Fault, Ms, NodeName};
 
-use super::StepFailure;
+use self::replace::restart_batch;
+use super::failure::StepFailure;
+use super::governance::pass_proposal;
+use super::membership::ValidatorSet;
+use super::revisions::{Revision, Revisions};
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultError;
 use crate::network::Network;
-use crate::prepare::INITIAL;
 use crate::probe::poll_until;
 
 /// How long to wait for a node's exit record, with its last log lines, after a probe has found that the node exited.
 const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
-
-/// The versions that the nodes run, and ran before their upgrades.
-#[derive(Default)]
-pub(crate) struct Revisions {
-    /// The current version of each node that an upgrade has restarted, with the ID of that upgrade.
-    current: BTreeMap<NodeName, Revision>,
-    /// A node's version before an upgrade, by upgrade ID and node. An automatic rollback removes the entry.
-    previous: BTreeMap<(String, NodeName), Revision>,
-}
-
-/// The version of a node, and the upgrade that installed it.
-#[derive(Clone, Debug, Default)]
-struct Revision {
-    version: String,
-    /// The ID of the upgrade that installed the version; [`INITIAL`] for the node's original version.
-    upgrade: String,
-}
 
 /// The version change of one node.
 #[derive(Clone, Debug)]
@@ -109,13 +93,23 @@ pub(super) struct FailedCheck {
     observed: String,
 }
 
-impl Network {
+/// Runs upgrades, rollbacks and key moves.
+pub(super) struct Upgrades {
+    revisions: Arc<Revisions>,
+    validators: Arc<ValidatorSet>,
+}
+
+impl Upgrades {
+    pub(super) fn new(revisions: Arc<Revisions>, validators: Arc<ValidatorSet>) -> Self {
+        Self { revisions, validators }
+    }
+
     /// Upgrades the nodes, and rolls back on failure if the scenario requests it.
-    pub(super) async fn upgrade(self: &Arc<Self>, upgrade: &Upgrade) -> Result<(), StepFailure> {
+    pub(super) async fn upgrade(&self, network: &Arc<Network>, upgrade: &Upgrade) -> Result<(), StepFailure> {
         let halt = match &upgrade.proposal {
             Some(proposal) => {
                 let nodes = Vec::from_iter(upgrade.nodes());
-                Some(self.pass_proposal(&upgrade.id, proposal, &nodes).await?)
+                Some(pass_proposal(network, &upgrade.id, proposal, &nodes).await?)
             }
             None => upgrade.halt,
         };
@@ -128,14 +122,16 @@ impl Network {
                 tokio::time::sleep(upgrade.pause.duration()).await;
             }
             done.push(batch);
-            match Box::pin(self.run_batch(upgrade, batch, halt, false)).await {
-                Ok(()) => upgrade.keys.iter().for_each(|keys| self.swap_known_keys(keys)),
+            match Box::pin(self.run_batch(network, upgrade, batch, halt, false)).await {
+                Ok(()) => upgrade
+                    .keys
+                    .iter()
+                    .for_each(|keys| self.validators.swap_known_keys(network, keys)),
                 Err(failure) if !failure.is_infra() && upgrade.on_failure != OnFailure::Stop => {
                     // Stop at the first failed rollback, because taking more nodes down could cost the quorum.
                     for batch in done.iter().rev() {
-                        Box::pin(self.run_batch(upgrade, batch, None, true)).await?;
-                        let previous = &mut lock(&self.revisions).previous;
-                        previous.retain(|(id, node), _| *id != upgrade.id || !batch.nodes().contains(node));
+                        Box::pin(self.run_batch(network, upgrade, batch, None, true)).await?;
+                        self.revisions.finish_rollback(&upgrade.id, batch.nodes());
                     }
                     return Err(failure);
                 }
@@ -145,60 +141,20 @@ impl Network {
         Ok(())
     }
 
-    /// Returns the version that a node runs now.
-    pub(super) fn version_of(&self, node: &str) -> String {
-        self.revision_of(node).version
-    }
-
-    fn revision_of(&self, name: &str) -> Revision {
-        let upgraded = lock(&self.revisions).current.get(name).cloned();
-        let planned = self.plan.network.nodes.iter().find(|node| node.name == name);
-        upgraded.unwrap_or_else(|| Revision {
-            version: planned.map(|node| node.version.clone()).unwrap_or_default(),
-            upgrade: INITIAL.to_owned(),
-        })
-    }
-
     /// Returns whether a `rollback` step can skip a batch, because its nodes were never upgraded or are already rolled
     /// back. Restarting them needlessly could cost the quorum.
     fn is_rolled_back(&self, upgrade: &Upgrade, batch: &Batch) -> bool {
-        let previous = &lock(&self.revisions).previous;
-        let moved = |of: &String| (batch.nodes().iter()).any(|node| previous.contains_key(&(of.clone(), node.clone())));
-        upgrade.undoes.as_ref().is_some_and(|of| !moved(of))
-    }
-
-    /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
-    fn swap_known_keys(&self, KeyMove { from, to, .. }: &KeyMove) {
-        let mut keys = lock(&self.keys);
-        let of = |node| validator_key(&self.plan, &keys, node);
-        if let (Some(old), Some(new)) = (of(from), of(to)) {
-            keys.insert(to.clone(), old);
-            keys.insert(from.clone(), new);
-        }
-        let mut pending = lock(&self.pending_powers);
-        let powers = [(to, pending.remove(from)), (from, pending.remove(to))];
-        for (node, power) in powers {
-            pending.extend(power.map(|power| (node.clone(), power)));
-        }
-    }
-
-    /// Returns the expectation that nodes halt at `height`; `configured` is `false` for an upgrade plan. The timeout
-    /// is three times the block time for each remaining block, plus `timeouts.start`.
-    pub(super) async fn expect_halt(&self, height: u64, configured: bool) -> ExpectedHalt {
-        let blocks = height.saturating_sub(self.quorum_height().await);
-        let within =
-            Ms(self.plan.network.block_time.0.saturating_mul(blocks).saturating_mul(3)) + self.plan.timeouts.start;
-        ExpectedHalt {
-            height,
-            within,
-            configured,
+        match &upgrade.undoes {
+            Some(undone) => !self.revisions.is_any_upgraded(undone, batch.nodes()),
+            None => false,
         }
     }
 
     /// Upgrades a batch or rolls it back, and records the result for each node. With `halt`, the nodes must first halt
     /// at that height.
     async fn run_batch(
-        self: &Arc<Self>,
+        &self,
+        network: &Arc<Network>,
         upgrade: &Upgrade,
         batch: &Batch,
         halt: Option<u64>,
@@ -211,15 +167,15 @@ impl Network {
             };
             StepFailure::infra(InfraCode::FaultFailed, expected, error)
         };
-        let plan_node = |node| self.plan_node(upgrade, node, rollback);
+        let plan_node = |node| self.plan_node(network, upgrade, node, rollback);
         let nodes: Result<Vec<_>, _> = batch.nodes().iter().map(plan_node).collect();
         let nodes = nodes.map_err(|error| infra(error.into()))?;
         let halt = match halt {
-            Some(height) => Some(self.expect_halt(height, upgrade.halt.is_some()).await),
+            Some(height) => Some(expect_halt(network, height, upgrade.halt.is_some()).await),
             None => None,
         };
         let fault = if rollback { &batch.rollback } else { &batch.forward };
-        let mut failures = match self.replace_batch(fault, &nodes, halt, upgrade.gate).await {
+        let mut failures = match replace_batch(network, fault, &nodes, halt, upgrade.gate).await {
             Ok(()) => return Ok(()),
             Err(BatchError::Infrastructure(error)) => return Err(infra(error)),
             Err(BatchError::Failed(failures)) => failures,
@@ -236,7 +192,8 @@ impl Network {
                 if exited {
                     // Wait for the supervisor's exit record, which includes the last log lines.
                     let name = node.node.clone();
-                    self.engine
+                    network
+                        .engine
                         .wait_until(EXIT_RECORD_TIMEOUT, move |judge| judge.view().has_exited(&name))
                         .await;
                 }
@@ -245,7 +202,7 @@ impl Network {
                     expected: failure.expected.clone(),
                     observed: failure.observed.clone(),
                 };
-                node.record(&self.engine, state);
+                node.record(&network.engine, state);
             }
         }
         Err(batch_failure(failures))
@@ -253,24 +210,28 @@ impl Network {
 
     /// Determines the version and spec to which a node is upgraded or rolled back, and stores the version in
     /// [`Revisions`].
-    fn plan_node(&self, upgrade: &Upgrade, node: &NodeName, rollback: bool) -> Result<NodeUpgrade, InfraError> {
-        let from = self.revision_of(node);
-        let (mut revisions, key) = (lock(&self.revisions), (upgrade.id.clone(), node.clone()));
+    fn plan_node(
+        &self,
+        network: &Network,
+        upgrade: &Upgrade,
+        node: &NodeName,
+        rollback: bool,
+    ) -> Result<NodeUpgrade, InfraError> {
+        let from = self.revisions.revision_of(&network.plan, node);
         let (to, expected_version) = if rollback {
-            let to = revisions.previous.get(&key).cloned().unwrap_or_default();
-            let version = self.plan.versions.get(&to.version);
+            let to = self.revisions.roll_back(&upgrade.id, node);
+            let version = network.plan.versions.get(&to.version);
             (to, version.and_then(|version| version.reported_version.clone()))
         } else {
-            revisions.previous.insert(key, from.clone());
             let to = Revision {
                 version: upgrade.to.clone(),
                 upgrade: upgrade.id.clone(),
             };
+            self.revisions.upgrade(node, from.clone(), to.clone());
             (to, Some(upgrade.expect_version.clone()))
         };
-        revisions.current.insert(node.clone(), to.clone());
-        let specs = Arc::clone(&lock(&self.prepared.upgrade_specs));
-        let reports = self.chain.capabilities().genesis_reports;
+        let specs = Arc::clone(&lock(&network.prepared.upgrade_specs));
+        let reports = network.chain.capabilities().genesis_reports;
         let spec_of = |revision: &Revision| specs.get(&(node.clone(), revision.upgrade.clone()));
         let genesis_of = |revision: &Revision| reports?.configured_genesis(spec_of(revision)?);
         let Some(spec) = spec_of(&to).cloned() else {
@@ -284,7 +245,7 @@ impl Network {
             expected_version,
             genesis: genesis_of(&to).filter(|genesis| Some(genesis) != genesis_of(&from).as_ref()),
             spec,
-            key_files: self
+            key_files: network
                 .chain
                 .info()
                 .files_moved_with_key
@@ -294,82 +255,101 @@ impl Network {
             to: to.version,
         })
     }
+}
 
-    /// Restarts a batch of nodes with their new specs, and waits until the batch passes the upgrade's health check.
-    async fn replace_batch(
-        self: &Arc<Self>,
-        fault: &Fault,
-        nodes: &[NodeUpgrade],
-        halt: Option<ExpectedHalt>,
-        gate: Gate,
-    ) -> Result<(), BatchError> {
-        // Wait for nodes that concurrent faults keep down.
-        let (names, timeout) = (fault.targets.nodes().to_vec(), self.plan.timeouts.start);
-        let unaffected = names.clone();
-        let are_free = move |judge: &Judge| judge.view().are_free(&unaffected);
-        if !self.engine.wait_until(timeout, are_free).await {
-            let message = format!("{} did not recover from other faults in time", names.join(", "));
-            return Err(InfraError::new(InfraCode::FaultFailed, message).into());
+/// Returns the expectation that nodes halt at `height`; `configured` is `false` for an upgrade plan. The timeout
+/// is three times the block time for each remaining block, plus `timeouts.start`.
+pub(super) async fn expect_halt(network: &Network, height: u64, configured: bool) -> ExpectedHalt {
+    let blocks = height.saturating_sub(network.quorum_height().await);
+    let within = Ms(network
+        .plan
+        .network
+        .block_time
+        .0
+        .saturating_mul(blocks)
+        .saturating_mul(3))
+        + network.plan.timeouts.start;
+    ExpectedHalt {
+        height,
+        within,
+        configured,
+    }
+}
+
+/// Restarts a batch of nodes with their new specs, and waits until the batch passes the upgrade's health check.
+async fn replace_batch(
+    network: &Arc<Network>,
+    fault: &Fault,
+    nodes: &[NodeUpgrade],
+    halt: Option<ExpectedHalt>,
+    gate: Gate,
+) -> Result<(), BatchError> {
+    // Wait for nodes that concurrent faults keep down.
+    let (names, timeout) = (fault.targets.nodes().to_vec(), network.plan.timeouts.start);
+    let unaffected = names.clone();
+    let are_free = move |judge: &Judge| judge.view().are_free(&unaffected);
+    if !network.engine.wait_until(timeout, are_free).await {
+        let message = format!("{} did not recover from other faults in time", names.join(", "));
+        return Err(InfraError::new(InfraCode::FaultFailed, message).into());
+    }
+    let restart = restart_batch(Arc::clone(network), fault.clone(), nodes.to_vec(), halt);
+    network.faults.spawn_restart("upgrade", names, restart)?.await??;
+    // Check the gate first, because it best explains why a node does not respond.
+    let height = wait_for_gate(network, fault, gate).await?;
+    let checked = join_all(nodes.iter().map(|node| check_genesis(network, node))).await;
+    require_none(checked.into_iter().flatten())?;
+    for node in nodes {
+        node.record(&network.engine, UpgradeState::Gated { height });
+    }
+    Ok(())
+}
+
+/// Checks that a node whose genesis was changed reports the new one.
+async fn check_genesis(network: &Network, node: &NodeUpgrade) -> Option<FailedCheck> {
+    let (configured, rpc) = (node.genesis.as_ref()?, network.rpc.get(&node.node)?);
+    let reports = network.chain.capabilities().genesis_reports?;
+    let observed = match poll_until(network.plan.timeouts.start, || reports.reported_genesis(rpc)).await {
+        Ok(reported_genesis) if reported_genesis == *configured => {
+            node.record(&network.engine, UpgradeState::Genesis { reported_genesis });
+            return None;
         }
-        let restart = Arc::clone(self).restart_batch(fault.clone(), nodes.to_vec(), halt);
-        self.faults.spawn_restart("upgrade", names, restart)?.await??;
-        // Check the gate first, because it best explains why a node does not respond.
-        let height = self.wait_for_gate(fault, gate).await?;
-        let checked = join_all(nodes.iter().map(|node| self.check_genesis(node))).await;
-        require_none(checked.into_iter().flatten())?;
-        for node in nodes {
-            node.record(&self.engine, UpgradeState::Gated { height });
-        }
-        Ok(())
-    }
+        Ok(reported) => format!("the node reports this genesis: {reported}"),
+        Err(error) => format!("the node does not report its genesis: {error}"),
+    };
+    let expected = format!("runs with the new genesis: {configured}");
+    Some(node.failure(FindingCode::UpgradeGenesis, expected, observed))
+}
 
-    /// Checks that a node whose genesis was changed reports the new one.
-    async fn check_genesis(&self, node: &NodeUpgrade) -> Option<FailedCheck> {
-        let (configured, rpc) = (node.genesis.as_ref()?, self.rpc.get(&node.node)?);
-        let reports = self.chain.capabilities().genesis_reports?;
-        let observed = match poll_until(self.plan.timeouts.start, || reports.reported_genesis(rpc)).await {
-            Ok(reported_genesis) if reported_genesis == *configured => {
-                node.record(&self.engine, UpgradeState::Genesis { reported_genesis });
-                return None;
-            }
-            Ok(reported) => format!("the node reports this genesis: {reported}"),
-            Err(error) => format!("the node does not report its genesis: {error}"),
-        };
-        let expected = format!("runs with the new genesis: {configured}");
-        Some(node.failure(FindingCode::UpgradeGenesis, expected, observed))
-    }
-
-    /// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
-    /// blocks. Returns the height that a quorum of validators has then reached.
-    async fn wait_for_gate(&self, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
-        let (id, from) = (fault.id.clone(), self.quorum_height().await);
-        let status = move |judge: &Judge| judge.view().gate_status(&id, from.saturating_add(blocks));
-        let current = status.clone();
-        let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
-        let decided = move |judge: &Judge| Some(status(judge)).filter(is_final);
-        let status = match self.engine.wait_within(within, decided).await {
-            Some(status) => status,
-            None => self.engine.query(current).await,
-        };
-        let (code, node, observed) = match status {
-            GateStatus::Passed(height) => return Ok(height),
-            GateStatus::Exited(node) => (
-                FindingCode::UpgradeExited,
-                Some(node),
-                "the node's process exited".to_owned(),
-            ),
-            GateStatus::Waiting(node, observed) => (FindingCode::UpgradeGate, node, observed),
-        };
-        let nodes = fault.targets.nodes().join(", ");
-        let expected =
-            format!("{nodes} caught up and the network committed {blocks} blocks from height {from}, within {within}");
-        Err(BatchError::Failed(vec![FailedCheck {
-            code,
-            node,
-            expected,
-            observed,
-        }]))
-    }
+/// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
+/// blocks. Returns the height that a quorum of validators has then reached.
+async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
+    let (id, from) = (fault.id.clone(), network.quorum_height().await);
+    let status = move |judge: &Judge| judge.view().gate_status(&id, from.saturating_add(blocks));
+    let current = status.clone();
+    let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
+    let decided = move |judge: &Judge| Some(status(judge)).filter(is_final);
+    let status = match network.engine.wait_within(within, decided).await {
+        Some(status) => status,
+        None => network.engine.query(current).await,
+    };
+    let (code, node, observed) = match status {
+        GateStatus::Passed(height) => return Ok(height),
+        GateStatus::Exited(node) => (
+            FindingCode::UpgradeExited,
+            Some(node),
+            "the node's process exited".to_owned(),
+        ),
+        GateStatus::Waiting(node, observed) => (FindingCode::UpgradeGate, node, observed),
+    };
+    let nodes = fault.targets.nodes().join(", ");
+    let expected =
+        format!("{nodes} caught up and the network committed {blocks} blocks from height {from}, within {within}");
+    Err(BatchError::Failed(vec![FailedCheck {
+        code,
+        node,
+        expected,
+        observed,
+    }]))
 }
 
 impl NodeUpgrade {

@@ -1,7 +1,7 @@
 //! Counts the commits of a load's transactions by reading every block.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,6 @@ use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::SENDERS;
 use trialnet_chain::rpc::{BlockTxs, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
 use trialnet_model::load::{BlockResults, Latencies};
@@ -19,7 +18,7 @@ use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
 use crate::network::{Network, RPC_TIMEOUT};
-use crate::steps::txs::POLL_INTERVAL;
+use crate::steps::tx_results::POLL_INTERVAL;
 
 /// How long an accepted transaction is remembered, because nodes may drop it silently.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -117,70 +116,73 @@ fn digest(hash: &str) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(hash.trim_start_matches("0x").to_ascii_uppercase())
 }
 
-impl Network {
-    /// Starts recording, for each new block, the transactions that the load `id` adds to the returned set.
-    pub(super) async fn start_counting_commits(self: &Arc<Self>, id: &str) -> Arc<Uncommitted> {
-        let uncommitted = Arc::new(Uncommitted {
-            due: Some(HashMap::new()).into(),
-            requests: (0..SENDERS).map(|_| tokio::sync::Mutex::default()).collect(),
-            is_closed: false.into(),
-            first_inclusion: CancellationToken::new(),
-        });
-        // The times are taken apart from the reading, so that a slow request does not add to the latencies.
-        let (sender, heights) = mpsc::unbounded_channel();
-        let mut queue = HeightQueue {
-            last: self.quorum_height().await,
-            sender,
-        };
-        self.spawn(self.engine.wait_for(move |judge: &Judge| {
-            queue.extend_to(judge.view().quorum_height());
-            queue.sender.is_closed().then_some(())
-        }));
-        self.spawn(Arc::clone(self).count_commits(id.to_owned(), Arc::clone(&uncommitted), heights));
-        uncommitted
-    }
+/// Starts recording, for each new block, the transactions that the load `id` adds to the returned set.
+pub(super) async fn start_counting_commits(network: &Arc<Network>, id: &str) -> Arc<Uncommitted> {
+    let uncommitted = Arc::new(Uncommitted {
+        due: Some(HashMap::new()).into(),
+        requests: (0..SENDERS).map(|_| tokio::sync::Mutex::default()).collect(),
+        is_closed: false.into(),
+        first_inclusion: CancellationToken::new(),
+    });
+    // The times are taken apart from the reading, so that a slow request does not add to the latencies.
+    let (sender, heights) = mpsc::unbounded_channel();
+    let mut queue = HeightQueue {
+        last: network.quorum_height().await,
+        sender,
+    };
+    network.spawn(network.engine.wait_for(move |judge: &Judge| {
+        queue.extend_to(judge.view().quorum_height());
+        queue.sender.is_closed().then_some(())
+    }));
+    network.spawn(count_commits(
+        Arc::clone(network),
+        id.to_owned(),
+        Arc::clone(&uncommitted),
+        heights,
+    ));
+    uncommitted
+}
 
-    async fn count_commits(
-        self: Arc<Self>,
-        id: String,
-        uncommitted: Arc<Uncommitted>,
-        mut heights: mpsc::UnboundedReceiver<(RangeInclusive<u64>, Instant)>,
-    ) {
-        let nodes = self.clients_without_twins().map(|(_, rpc)| rpc.clone()).collect();
-        let mut reader = BlockReader {
-            nodes,
-            hashes: BTreeMap::new(),
-            had_results: true,
-        };
-        let mut results = BlockResults::default();
-        'reading: while let Some((range, committed)) = heights.recv().await {
-            for height in range.clone() {
-                if uncommitted.is_drained() {
-                    break 'reading;
-                }
-                let Some(txs) = reader.read_new_txs(height).await else {
-                    break 'reading;
-                };
-                let latencies = uncommitted.remove(&txs, committed, &mut results).await;
-                let has_own_txs = latencies.count() + results.failed > 0;
-                if has_own_txs || height == *range.end() {
-                    self.engine.record(Record::LoadBlock {
-                        id: id.clone(),
-                        height,
-                        age: committed.elapsed().into(),
-                        latencies,
-                        waiting: uncommitted.measure_waiting(committed),
-                        results: std::mem::take(&mut results),
-                    });
-                }
-                if has_own_txs {
-                    uncommitted.first_inclusion.cancel();
-                }
+async fn count_commits(
+    network: Arc<Network>,
+    id: String,
+    uncommitted: Arc<Uncommitted>,
+    mut heights: mpsc::UnboundedReceiver<(RangeInclusive<u64>, Instant)>,
+) {
+    let nodes = network.clients_without_twins().map(|(_, rpc)| rpc.clone()).collect();
+    let mut reader = BlockReader {
+        nodes,
+        hashes: BTreeMap::new(),
+        had_results: true,
+    };
+    let mut results = BlockResults::default();
+    'reading: while let Some((range, committed)) = heights.recv().await {
+        for height in range.clone() {
+            if uncommitted.is_drained() {
+                break 'reading;
+            }
+            let Some(txs) = reader.read_new_txs(height).await else {
+                break 'reading;
+            };
+            let latencies = uncommitted.remove(&txs, committed, &mut results).await;
+            let has_own_txs = latencies.count() + results.failed > 0;
+            if has_own_txs || height == *range.end() {
+                network.engine.record(Record::LoadBlock {
+                    id: id.clone(),
+                    height,
+                    age: committed.elapsed().into(),
+                    latencies,
+                    waiting: uncommitted.measure_waiting(committed),
+                    results: std::mem::take(&mut results),
+                });
+            }
+            if has_own_txs {
+                uncommitted.first_inclusion.cancel();
             }
         }
-        uncommitted.first_inclusion.cancel();
-        *lock(&uncommitted.due) = None;
     }
+    uncommitted.first_inclusion.cancel();
+    *lock(&uncommitted.due) = None;
 }
 
 /// Queues the heights to read, with the time at which they were committed.

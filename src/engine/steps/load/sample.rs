@@ -10,16 +10,14 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Queries;
-use trialnet_chain::history::find_pruning_boundary;
 use trialnet_judge::Judge;
 use trialnet_model::load::{FINALITY_BLOCKS, SAMPLE_RATE};
-use trialnet_model::record::{Query, Record};
+use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
 
 use crate::network::Network;
-use crate::probe::poll_until;
-use crate::steps::txs::{LOOKUP_TIMEOUT, POLL_INTERVAL};
+use crate::steps::tx_results::{POLL_INTERVAL, is_final, record_tx_failure};
 
 /// How many of a load's transactions are polled at once.
 const MAX_TRACKED: u16 = 256;
@@ -37,7 +35,7 @@ type Commits = BTreeMap<NodeName, Vec<(String, u64)>>;
 
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
-pub(crate) struct LoadTracker {
+pub(super) struct LoadTracker {
     load: Arc<Load>,
     sampler: Arc<Mutex<Sampler>>,
     /// Limits how many transactions are polled for their commit at once; each holds one permit.
@@ -70,144 +68,115 @@ impl LoadTracker {
             commits: Arc::default(),
         }
     }
-}
 
-impl Network {
+    /// Returns the load's ID, with the hashes and heights of its transactions that `node` has reported as committed.
+    pub(super) fn commits_of(&self, node: &str) -> Option<(String, Vec<(String, u64)>)> {
+        let commits = lock(&self.commits).get(node)?.clone();
+        Some((self.load.id.clone(), commits))
+    }
+
+    /// Waits until one of the load's transactions is seen committed, or none is looked for any more.
+    pub(super) async fn wait_for_first_commit(&self) {
+        let none_tracked = self.slots.acquire_many(MAX_TRACKED.into());
+        let finished = join(none_tracked, self.first_inclusion.cancelled());
+        drop(self.first_commit.run_until_cancelled(finished).await);
+    }
+
     /// Starts polling for a transaction that was `due` at this time, if it belongs to the sample. `target` is the index
     /// in [`Load::nodes`] of the node that has accepted it.
-    pub(super) fn track_if_sampled(self: &Arc<Self>, tracker: &LoadTracker, target: usize, hash: String, due: Instant) {
-        if lock(&tracker.sampler).select(target)
-            && self.plan.network.queries().is_none_or(Queries::can_find_tx)
-            && let Ok(slot) = Arc::clone(&tracker.slots).try_acquire_owned()
+    pub(super) fn track_if_sampled(&self, network: &Arc<Network>, target: usize, hash: String, due: Instant) {
+        if lock(&self.sampler).select(target)
+            && network.plan.network.queries().is_none_or(Queries::can_find_tx)
+            && let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned()
         {
-            let (network, tracker) = (Arc::clone(self), tracker.clone());
-            self.spawn(async move {
-                network
-                    .track_load_tx(&tracker, &hash, &tracker.load.nodes[target], due)
-                    .await;
-                drop(slot);
-            });
+            let tracking = {
+                let tracker = self.clone();
+                let network = Arc::clone(network);
+                async move {
+                    let node = &tracker.load.nodes[target];
+                    tracker.track_load_tx(&network, &hash, node, due).await;
+                    drop(slot);
+                }
+            };
+            network.spawn(tracking);
         }
     }
 
     /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
-    async fn track_load_tx(&self, tracker: &LoadTracker, hash: &str, node: &NodeName, begun: Instant) {
-        let (id, mut counted) = (tracker.load.id.clone(), false);
-        let blocks = if self.plan.network.reports_finalized() {
+    async fn track_load_tx(&self, network: &Network, hash: &str, node: &NodeName, begun: Instant) {
+        let (id, mut counted) = (self.load.id.clone(), false);
+        let blocks = if network.plan.network.reports_finalized() {
             FINALITY_BLOCKS
         } else {
             0
         };
-        let timeout = TRACK_TIMEOUT + Ms(blocks * self.plan.network.block_time.0);
+        let timeout = TRACK_TIMEOUT + Ms(blocks * network.plan.network.block_time.0);
         // The highest block that is known not to include the transaction.
-        let mut excluded = self.quorum_height().await;
+        let mut excluded = network.quorum_height().await;
         let mut has_result = false;
         // A load may be sent into a halt of any length.
-        while begun.elapsed() < timeout.duration() || counted && !tracker.first_commit.is_cancelled() {
-            let response = self.rpc[node].tx(hash).await;
+        while begun.elapsed() < timeout.duration() || counted && !self.first_commit.is_cancelled() {
+            let response = network.rpc[node].tx(hash).await;
             // Tracking is impossible on a node without a transaction index.
             if response.is_ok() && !counted {
                 counted = true;
-                self.engine.record(Record::Followed { id: id.clone() });
+                network.engine.record(Record::Followed { id: id.clone() });
             }
             if let Ok(Some(tx)) = &response
                 && !has_result
             {
                 has_result = true;
-                self.engine.record(Record::LoadTxResult {
+                network.engine.record(Record::LoadTxResult {
                     id: id.clone(),
                     height: tx.height,
                     succeeded: tx.code == 0,
                 });
             }
             if let Ok(Some(tx)) = response
-                && self.is_final(&tx)
+                && is_final(network, &tx)
             {
                 // A transaction that failed in execution does not count.
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
-                    self.engine.record(Record::Committed { id, after });
-                    lock(&tracker.commits)
+                    network.engine.record(Record::Committed { id, after });
+                    lock(&self.commits)
                         .entry(node.clone())
                         .or_default()
                         .push((hash.to_owned(), tx.height));
-                    tracker.first_commit.cancel();
-                    tracker.failures.store(0, Ordering::Relaxed);
+                    self.first_commit.cancel();
+                    self.failures.store(0, Ordering::Relaxed);
                     return;
                 }
-                let has_commits = tracker.first_commit.is_cancelled();
+                let has_commits = self.first_commit.is_cancelled();
                 let limit = if has_commits { FAILURES_IN_A_ROW } else { 1 };
-                if tracker.failures.fetch_add(1, Ordering::Relaxed) + 1 == limit {
-                    self.record_tx_failure(&id, &tx);
+                if self.failures.fetch_add(1, Ordering::Relaxed) + 1 == limit {
+                    record_tx_failure(network, &id, &tx);
                 }
                 return;
             }
-            if self.plan.network.reports_finalized() && counted {
+            if network.plan.network.reports_finalized() && counted {
                 // Hundreds of transactions wait for finality at once, and polling for each would overload the nodes.
-                excluded = self.wait_for_finalized_above(node, excluded).await.unwrap_or(excluded);
+                excluded = wait_for_finalized_above(network, node, excluded)
+                    .await
+                    .unwrap_or(excluded);
             } else {
                 // Back off: 10 % precision is enough, and a halted chain is not flooded with queries.
                 tokio::time::sleep(POLL_INTERVAL.duration().max(begun.elapsed() / 10)).await;
             }
         }
     }
+}
 
-    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as
-    /// committed.
-    pub(crate) fn load_commits_of(&self, node: &str) -> Vec<(String, Vec<(String, u64)>)> {
-        let of_load =
-            |tracker: &LoadTracker| Some((tracker.load.id.clone(), lock(&tracker.commits).get(node)?.clone()));
-        lock(&self.loads).iter().filter_map(of_load).collect()
-    }
-
-    /// Asks `node` again for these transactions of the step `id`, except pruned ones, and records the result.
-    pub(crate) async fn recheck_commits(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
-        let (rpc, mut unanswered) = (&self.rpc[&node], txs.len() as u64);
-        let (mut confirmed, mut lost) = (0, Vec::new());
-        for (hash, height) in txs {
-            match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
-                Ok(Some(tx)) if tx.height == height => confirmed += 1,
-                Ok(None) if find_pruning_boundary(rpc, Query::Headers, height).await.is_some() => {}
-                Ok(None) if !self.is_lost(rpc, &hash, height).await => continue,
-                Ok(_) => lost.push((hash, height)),
-                Err(_) => break,
-            }
-            unanswered -= 1;
-        }
-        let id = id.to_owned();
-        self.engine.record(Record::CommitsRechecked {
-            id,
-            node,
-            confirmed,
-            lost,
-            unanswered,
-        });
-    }
-
-    /// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
-    async fn wait_for_finalized_above(&self, node: &NodeName, height: u64) -> Option<u64> {
-        let node = node.clone();
-        let above = move |judge: &Judge| {
-            judge
-                .view()
-                .finalized_height(&node)
-                .filter(|finalized| *finalized > height)
-        };
-        self.engine.wait_within(TRACK_TIMEOUT, above).await
-    }
-
-    /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped looking.
-    pub(crate) async fn wait_for_loads(&self, timeout: Ms) {
-        let loads = lock(&self.loads).clone();
-        let known = async {
-            for tracker in loads {
-                let none_tracked = tracker.slots.acquire_many(MAX_TRACKED.into());
-                let finished = join(none_tracked, tracker.first_inclusion.cancelled());
-                drop(tracker.first_commit.run_until_cancelled(finished).await);
-            }
-        };
-        let _known = tokio::time::timeout(timeout.duration(), known).await;
-    }
+/// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
+async fn wait_for_finalized_above(network: &Network, node: &NodeName, height: u64) -> Option<u64> {
+    let node = node.clone();
+    let above = move |judge: &Judge| {
+        judge
+            .view()
+            .finalized_height(&node)
+            .filter(|finalized| *finalized > height)
+    };
+    network.engine.wait_within(TRACK_TIMEOUT, above).await
 }
 
 /// Selects transactions that are evenly spaced on each node, regardless of the chain's progress.

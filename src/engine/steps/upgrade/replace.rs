@@ -15,115 +15,114 @@ use super::{BatchError, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
 use crate::faults::FaultController;
 use crate::network::Network;
 use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
+use crate::steps::snapshots::{restore_snapshot, save_snapshot};
 
-impl Network {
-    /// Stops a batch's nodes, starts them with their new specs, and waits until they respond and report their new
-    /// version. With `halt`, first waits until they halt. The restart is recorded as the fault `fault`; if that names a
-    /// component, the other components keep running.
-    pub(super) async fn restart_batch(
-        self: Arc<Self>,
-        fault: Fault,
-        nodes: Vec<NodeUpgrade>,
-        halt: Option<ExpectedHalt>,
-    ) -> Result<(), BatchError> {
-        let (id, engine, faults) = (&fault.id, &self.engine, &self.faults);
-        let component = fault.component.as_deref();
-        let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
-        let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
-        // Until the nodes halt, the chain is judged as usual.
-        let not_halted = match halt {
-            Some(halt) => halt.check(engine, &names).await,
-            None => Vec::new(),
-        };
-        let change = match nodes.first() {
-            Some(node) if node.key_files.is_none() => format!("to {}", node.to),
-            _ => "swap consensus keys".to_owned(),
-        };
-        engine.record_fault(id, FaultState::Planned, &names, change);
-        record_all(UpgradeState::Begun);
-        require_none(not_halted)?;
+/// Stops a batch's nodes, starts them with their new specs, and waits until they respond and report their new
+/// version. With `halt`, first waits until they halt. The restart is recorded as the fault `fault`; if that names a
+/// component, the other components keep running.
+pub(super) async fn restart_batch(
+    network: Arc<Network>,
+    fault: Fault,
+    nodes: Vec<NodeUpgrade>,
+    halt: Option<ExpectedHalt>,
+) -> Result<(), BatchError> {
+    let (id, engine, faults) = (&fault.id, &network.engine, &network.faults);
+    let component = fault.component.as_deref();
+    let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
+    let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
+    // Until the nodes halt, the chain is judged as usual.
+    let not_halted = match halt {
+        Some(halt) => halt.check(engine, &names).await,
+        None => Vec::new(),
+    };
+    let change = match nodes.first() {
+        Some(node) if node.key_files.is_none() => format!("to {}", node.to),
+        _ => "swap consensus keys".to_owned(),
+    };
+    engine.record_fault(id, FaultState::Planned, &names, change);
+    record_all(UpgradeState::Begun);
+    require_none(not_halted)?;
 
-        let before = faults.prober.states(&names).await?;
-        let gone = faults.stop_targets(&fault, &names).await??;
-        engine.record_evidence(id, FaultState::Verified, &names, gone);
+    let before = faults.prober.states(&names).await?;
+    let gone = faults.stop_targets(&fault, &names).await??;
+    engine.record_evidence(id, FaultState::Verified, &names, gone);
 
-        for node in nodes.iter().filter(|node| node.snapshot) {
-            if node.rollback {
-                self.restore_snapshot(&node.node, &node.id, true).await?;
-            } else {
-                self.save_snapshot(&node.node, &node.id).await?;
-            }
+    for node in nodes.iter().filter(|node| node.snapshot) {
+        if node.rollback {
+            restore_snapshot(&network, &node.node, &node.id, true).await?;
+        } else {
+            save_snapshot(&network, &node.node, &node.id).await?;
         }
-        let started = match &nodes[..] {
-            [from, to] if from.key_files.is_some() => swap_keys(faults, from, to).await,
-            _ => try_join_all(nodes.iter().map(|node| faults.replace(&node.spec, component)))
-                .await
-                .map(drop),
-        };
-        started.map_err(|error| faults.report(error))?;
-        engine.record_fault(id, FaultState::Reverted, &names, "");
-        record_all(UpgradeState::Replaced);
-
-        // Wait for every node even if one has failed, so that the state of the whole batch is known.
-        let restarted = nodes.iter().zip(&before);
-        let verify = |(node, before)| self.verify_upgraded(node, component, before, halt);
-        let verified = join_all(restarted.map(verify)).await;
-        require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
-        let evidence = verified.into_iter().flatten().flatten().collect();
-        engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
-        Ok(())
     }
+    let started = match &nodes[..] {
+        [from, to] if from.key_files.is_some() => swap_keys(faults, from, to).await,
+        _ => try_join_all(nodes.iter().map(|node| faults.injector.replace(&node.spec, component)))
+            .await
+            .map(drop),
+    };
+    started.map_err(|error| faults.report(error))?;
+    engine.record_fault(id, FaultState::Reverted, &names, "");
+    record_all(UpgradeState::Replaced);
 
-    /// Waits until a node has restarted, and checks the version that it reports. If an upgrade plan caused the
-    /// `halt`, also waits for the node's state migration.
-    async fn verify_upgraded(
-        &self,
-        node: &NodeUpgrade,
-        component: Option<&str>,
-        before: &NodeState,
-        halt: Option<ExpectedHalt>,
-    ) -> Result<Vec<Evidence>, FailedCheck> {
-        let timeout = self.plan.timeouts.start;
-        let prober = &self.faults.prober;
-        let restarted = prober.wait_for_restart(&node.node, component, before, timeout).await;
-        let (evidence, reported_version) = restarted.map_err(|failure| {
-            let code = match failure {
-                StartFailure::Exited { .. } => FindingCode::UpgradeExited,
-                StartFailure::Unreachable(_) => FindingCode::UpgradeUnreachable,
-            };
-            let expected = format!("runs version {} and responds within {timeout}", node.to);
-            node.failure(code, expected, failure.to_string())
-        })?;
-        if let Some(version) = &node.expected_version
-            && !trialnet_model::Version::matches(&reported_version, version)
-        {
-            let expected = format!("reports {version}, as expected of version {}", node.to);
-            return Err(node.failure(
-                FindingCode::UpgradeVersion,
-                expected,
-                format!("the node reports {reported_version}"),
-            ));
-        }
-        node.record(&self.engine, UpgradeState::Verified { reported_version });
-        if let Some(halt) = halt.filter(|halt| !halt.configured && node.from != node.to) {
-            self.record_migration(node, halt.height).await;
-        }
-        Ok(evidence)
-    }
+    // Wait for every node even if one has failed, so that the state of the whole batch is known.
+    let restarted = nodes.iter().zip(&before);
+    let verify = |(node, before)| verify_upgraded(&network, node, component, before, halt);
+    let verified = join_all(restarted.map(verify)).await;
+    require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
+    let evidence = verified.into_iter().flatten().flatten().collect();
+    engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
+    Ok(())
+}
 
-    /// Records when a node has executed the block at `height`. If it exits or times out, the health check reports that.
-    async fn record_migration(&self, node: &NodeUpgrade, height: u64) {
-        let has_migrated = || async {
-            let name = node.node.clone();
-            match self.rpc[&node.node].latest_app_state().await {
-                Ok(state) if state.as_ref().is_none_or(|state| state.height >= height) => Ok(state.is_some()),
-                _ if self.engine.query(move |judge| judge.view().has_exited(&name)).await => Ok(false),
-                _ => Err(ProbeFailure::mismatch(format!("block {height} is not executed"))),
-            }
+/// Waits until a node has restarted, and checks the version that it reports. If an upgrade plan caused the
+/// `halt`, also waits for the node's state migration.
+async fn verify_upgraded(
+    network: &Network,
+    node: &NodeUpgrade,
+    component: Option<&str>,
+    before: &NodeState,
+    halt: Option<ExpectedHalt>,
+) -> Result<Vec<Evidence>, FailedCheck> {
+    let timeout = network.plan.timeouts.start;
+    let prober = &network.faults.prober;
+    let restarted = prober.wait_for_restart(&node.node, component, before, timeout).await;
+    let (evidence, reported_version) = restarted.map_err(|failure| {
+        let code = match failure {
+            StartFailure::Exited { .. } => FindingCode::UpgradeExited,
+            StartFailure::Unreachable(_) => FindingCode::UpgradeUnreachable,
         };
-        if matches!(poll_until(self.plan.timeouts.start, has_migrated).await, Ok(true)) {
-            node.record(&self.engine, UpgradeState::Migrated);
+        let expected = format!("runs version {} and responds within {timeout}", node.to);
+        node.failure(code, expected, failure.to_string())
+    })?;
+    if let Some(version) = &node.expected_version
+        && !trialnet_model::Version::matches(&reported_version, version)
+    {
+        let expected = format!("reports {version}, as expected of version {}", node.to);
+        return Err(node.failure(
+            FindingCode::UpgradeVersion,
+            expected,
+            format!("the node reports {reported_version}"),
+        ));
+    }
+    node.record(&network.engine, UpgradeState::Verified { reported_version });
+    if let Some(halt) = halt.filter(|halt| !halt.configured && node.from != node.to) {
+        record_migration(network, node, halt.height).await;
+    }
+    Ok(evidence)
+}
+
+/// Records when a node has executed the block at `height`. If it exits or times out, the health check reports that.
+async fn record_migration(network: &Network, node: &NodeUpgrade, height: u64) {
+    let has_migrated = || async {
+        let name = node.node.clone();
+        match network.rpc[&node.node].latest_app_state().await {
+            Ok(state) if state.as_ref().is_none_or(|state| state.height >= height) => Ok(state.is_some()),
+            _ if network.engine.query(move |judge| judge.view().has_exited(&name)).await => Ok(false),
+            _ => Err(ProbeFailure::mismatch(format!("block {height} is not executed"))),
         }
+    };
+    if matches!(poll_until(network.plan.timeouts.start, has_migrated).await, Ok(true)) {
+        node.record(&network.engine, UpgradeState::Migrated);
     }
 }
 
@@ -156,7 +155,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
             return Err(refused(format!("{file} differs on {}", to.node)));
         }
     }
-    faults.replace(&from.spec, None).await?;
+    faults.injector.replace(&from.spec, None).await?;
     let starts = poll_until(VERIFY_TIMEOUT, || async {
         match prober.generation(&from.node).await?.saturating_sub(before) {
             0 => Err(ProbeFailure::mismatch(format!("{} has not started", from.node))),
@@ -164,7 +163,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
         }
     });
     match starts.await.map_err(|error| refused(error.to_string()))? {
-        1 => faults.replace(&to.spec, None).await,
+        1 => faults.injector.replace(&to.spec, None).await,
         starts => Err(refused(format!(
             "the key's old owner started {starts} times instead of once, so it may have signed with that key again"
         ))),

@@ -1,0 +1,151 @@
+//! Describes all networks of a scenario to templates and commands, as template and environment variables.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::json;
+use trialnet_chain::template::Variables;
+use trialnet_chain::{RPC, chain_id};
+use trialnet_model::command::{ExecOutput, Place, Run};
+use trialnet_model::record::RpcFailure;
+use trialnet_model::spec::Addresses;
+
+use crate::coordinator::{Coordinator, PublishedNetwork};
+use crate::network::Network;
+use crate::outputs::StepOutputs;
+
+/// Provides the variables of one network's steps and services.
+pub(crate) struct Environment {
+    /// The connection to the other networks of the scenario.
+    coordinator: Coordinator,
+    /// Additional environment variables for the commands that run on the host.
+    host_env: BTreeMap<String, String>,
+    outputs: Arc<StepOutputs>,
+}
+
+impl Environment {
+    pub(crate) fn new(coordinator: Coordinator, host_env: BTreeMap<String, String>) -> Self {
+        Self {
+            coordinator,
+            host_env,
+            outputs: Arc::default(),
+        }
+    }
+
+    /// Makes the started network and the output of its steps available to the other networks.
+    pub(crate) fn publish(&self, network: &Arc<Network>) {
+        self.coordinator.publish(network, &self.outputs);
+    }
+
+    /// Makes the output of the `run` step `id` available to later templates.
+    pub(crate) fn save_output(&self, id: &str, output: &ExecOutput) {
+        self.outputs.insert(id, output);
+    }
+
+    /// Returns the network's template variables, with the addresses that nodes use, and the output of finished `run`
+    /// steps as `steps`.
+    pub(crate) fn variables(&self, network: &Network) -> Variables {
+        self.add_networks(network.variables_at(&network.addresses(), None), false)
+    }
+
+    /// Returns `variables` with `networks`, and with the output of all networks' `run` steps as `steps`.
+    pub(crate) fn add_networks(&self, variables: Variables, on_host: bool) -> Variables {
+        let mut outputs = self.outputs.to_map();
+        let mut networks = Vec::new();
+        for published in self.coordinator.networks() {
+            outputs.extend(published.outputs.to_map());
+            let addresses = external_addresses(&published.network, on_host);
+            networks.push((published.name, published.network.variables_at(&addresses, None)));
+        }
+        variables.with("steps", &json!(outputs)).with_networks(networks)
+    }
+
+    /// Returns the environment variables that describe all networks to a command on the host or in a node.
+    pub(crate) fn command_env(&self, network: &Network, on_host: bool, rpc_node: &str) -> BTreeMap<String, String> {
+        let mut env = BTreeMap::new();
+        if on_host {
+            env.clone_from(&self.host_env);
+            export_network(network, &mut env, "", &network.host_addresses(), rpc_node);
+        } else {
+            export_network(network, &mut env, "", &network.addresses(), rpc_node);
+        }
+        for PublishedNetwork { name, network, .. } in self.coordinator.networks() {
+            let addresses = external_addresses(&network, on_host);
+            export_network(
+                &network,
+                &mut env,
+                &format!("{name}-"),
+                &addresses,
+                network.first_node(),
+            );
+        }
+        env
+    }
+
+    /// Returns the error of a port-forward that is down, if the command of `run` may have needed it.
+    pub(crate) fn find_needed_port_forward(&self, network: &Network, run: &Run) -> Option<String> {
+        if !matches!(run.place, Place::Host { .. }) {
+            return None;
+        }
+        let published = self.coordinator.networks();
+        let others = published.iter().map(|other| &*other.network);
+        std::iter::once(network).chain(others).find_map(find_lost_port_forward)
+    }
+}
+
+/// Returns the addresses of a network that work on the host or, without `on_host`, in the nodes and services of any
+/// network.
+fn external_addresses(network: &Network, on_host: bool) -> Addresses {
+    if on_host {
+        return network.host_addresses();
+    }
+    let mut addresses = network.addresses();
+    if let Some(domain) = network.ops.nodes.domain() {
+        for node in addresses.nodes.values_mut() {
+            node.host = format!("{}.{domain}", node.host);
+        }
+    }
+    addresses
+}
+
+/// Adds a network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`.
+fn export_network(
+    network: &Network,
+    env: &mut BTreeMap<String, String>,
+    prefix: &str,
+    addresses: &Addresses,
+    rpc_node: &str,
+) {
+    let mut set = |name: &str, value| {
+        env.insert(
+            format!("TRIALNET_{prefix}{name}").to_uppercase().replace('-', "_"),
+            value,
+        )
+    };
+    set("chain-id", chain_id(&network.plan));
+    let accounts = trialnet_chain::describe_accounts(&network.plan);
+    for account in accounts.as_array().into_iter().flatten() {
+        let text = |field: &str| account[field].as_str().unwrap_or_default().to_owned();
+        for field in ["address", "private_key"] {
+            set(&format!("account-{}-{field}", text("name")), text(field));
+        }
+    }
+    for (name, node) in &addresses.nodes {
+        let Some(port) = node.ports.get(RPC) else { continue };
+        let url = format!("http://{}:{port}", node.host);
+        if name == rpc_node {
+            set(RPC, url.clone());
+        }
+        set(&format!("{RPC}-{name}"), url);
+    }
+}
+
+/// Returns the error of a port-forward to any port of a network, if one is down.
+fn find_lost_port_forward(network: &Network) -> Option<String> {
+    let addresses = network.host_addresses();
+    let ports = (addresses.nodes.iter()).flat_map(|(name, node)| node.ports.keys().map(move |port| (name, port)));
+    let endpoints = ports.filter_map(|(name, port)| network.ops.nodes.endpoint(name, port).ok());
+    let mut failures = endpoints.filter_map(|endpoint| endpoint.port_forward?.last_failure());
+    let lost = failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening));
+    lost.map(|(_, error)| error)
+}
