@@ -157,5 +157,5 @@ pub mod chain {
     pub use trialnet_model::record::{Header, RpcFailure};
     pub use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::upgrade::Proposal;
-    pub use trialnet_model::{Load, Ms, Network, Node, Role, Version};
+    pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
 }

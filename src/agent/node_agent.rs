@@ -30,6 +30,7 @@ mod server;
 mod stressors;
 #[cfg(target_os = "linux")]
 mod tc;
+pub mod token;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

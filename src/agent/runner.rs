@@ -4,17 +4,17 @@
 //! input closes, so no command outlives the process that started the runner, even after SIGKILL.
 
 mod job;
+mod pod;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use trialnet_model::Ms;
 use trialnet_model::command::{Exec, ExecOutput, Exit, format_command};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
+pub use self::pod::{JobRequest, JobSpec};
 use crate::process_group::{self, Signals};
 use crate::wire::{Connection, Helper};
 use crate::{RUN_VARIABLE, launch, process_table};
@@ -38,9 +39,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Arguments of the subcommand [`SUBCOMMAND`].
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunnerArgs {
-    /// A JSON file with the task, whose result is then printed; by default, the task is a request on standard input
+    /// The JSON file that describes the job of this pod; by default, the task is a request on standard input
     #[arg(long)]
-    pub task: Option<PathBuf>,
+    pub job: Option<PathBuf>,
 }
 
 /// Commands to run in order until one fails.
@@ -126,24 +127,16 @@ pub async fn run_on_host(exe: &Path, run: &str, mut task: Task) -> Result<TaskOu
     Runner::start(&[exe])?.run(task).await
 }
 
-/// Runs the runner until its task ends.
+/// Runs the runner until its task ends or, in a job's pod, until SIGTERM.
 #[must_use]
 pub fn run(args: &RunnerArgs) -> ExitCode {
     #[cfg(target_os = "linux")]
     if nix::sys::prctl::set_child_subreaper(true).is_err() {
         return ExitCode::FAILURE;
     }
-    let Some(path) = &args.task else {
-        return process_group::run(serve());
-    };
-    let read = fs_err::read(path).and_then(|json| Ok(serde_json::from_slice::<Task>(&json)?));
-    let located = read.map_err(|error| error.to_string()).and_then(|task| {
-        let binary = launch::find_binary(&task.binary, &task.env, &task.table)?;
-        Ok(Task { binary, ..task })
-    });
-    match located {
-        Ok(task) => process_group::run(async { writeln!(io::stdout(), "{}", json!(run_task(&task).await)) }),
-        Err(reason) => launch::report_not_found(reason).into(),
+    match &args.job {
+        Some(path) => pod::run(path),
+        None => process_group::run(serve()),
     }
 }
 

@@ -1,11 +1,14 @@
-//! The funded accounts that a scenario declares. Their secp256k1 keys derive from the run's seed.
+//! The funded accounts that a scenario declares. Their secp256k1 keys derive from [`Plan::key_seed`].
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_model::Plan;
 
 use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
-use crate::{chain_by_name, ethereum};
+use crate::template::Variables;
+use crate::{ChainError, chain_by_name, ethereum};
 
 /// Returns the name from which the key of the scenario's account `name` is derived. No step can have it as its ID.
 pub(crate) fn key_name(name: &str) -> String {
@@ -13,7 +16,7 @@ pub(crate) fn key_name(name: &str) -> String {
 }
 
 pub(crate) fn account_key(plan: &Plan, name: &str) -> Key {
-    Key::derive(plan.seed, Purpose::Account, &key_name(name))
+    Key::derive(plan.key_seed(), Purpose::Account, &key_name(name))
 }
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,
@@ -33,4 +36,19 @@ pub fn describe_accounts(plan: &Plan) -> Value {
         })
     };
     plan.network.overrides.accounts.iter().map(describe).collect()
+}
+
+/// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must
+/// include the keys that the chain has detected, such as the address prefix.
+///
+/// # Errors
+/// If a template cannot be rendered.
+pub fn render_config_templates(plan: &Plan) -> Result<BTreeMap<String, Value>, ChainError> {
+    let variables = Variables::default().with("accounts", &describe_accounts(plan));
+    let mut config = BTreeMap::new();
+    for (key, template) in &plan.network.overrides.config_templates {
+        let value = variables.render_json(template).map_err(|error| error.of(key))?;
+        config.insert(key.clone(), value);
+    }
+    Ok(config)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use trialnet_model::command::Exec;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
-use trialnet_model::{Load, Ms, Network, Plan};
+use trialnet_model::{KeySeed, Load, Ms, Network, Plan};
 
 use crate::rpc::BatchFuture;
 use crate::rpc::Rpc;
@@ -16,7 +16,7 @@ use crate::{ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey}
 #[derive(Clone, Copy, Default)]
 pub struct ChainCapabilities {
     /// Derives a node's consensus key from the seed and the node name.
-    pub derive_key: Option<fn(u64, &str) -> ValidatorKey>,
+    pub derive_key: Option<fn(KeySeed, &str) -> ValidatorKey>,
     /// Builds the transactions of `tx` and `load` steps.
     pub transactions: Option<&'static dyn Transactions>,
     /// Builds the transactions that deploy and call contracts.

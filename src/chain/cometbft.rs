@@ -239,7 +239,7 @@ fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<Valid
     let output = output.ok_or_else(|| failed("the setup job that generates the key has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     if text == PLACEHOLDER {
-        return Ok(ed25519(plan.seed, &node.name));
+        return Ok(ed25519(plan.key_seed(), &node.name));
     }
     let shown: Value = serde_json::from_str(text.trim()).unwrap_or_default();
     let public = match (shown["type"].as_str(), shown["value"].as_str()) {
@@ -348,7 +348,7 @@ pub(super) fn core_variables(
 fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let own = || ed25519(plan.seed, &node.name);
+            let own = || ed25519(plan.key_seed(), &node.name);
             let key = keys.get(&node.name).cloned().unwrap_or_else(own);
             json!({
                 "address": key.address,

@@ -317,11 +317,11 @@ fn is_sdk_key(key: &str) -> bool {
     CosmosSdk.is_shared(key) || key.starts_with(APP)
 }
 
-/// Derives an account from the plan's seed and a `name` that is used only within trialnet, such as a step ID.
+/// Derives an account from the key seed and a `name` that is used only within trialnet, such as a step ID.
 fn account(plan: &Plan, name: &str) -> Account {
     let name = &funded_name(plan, name);
     let prefix = plan.network.config.get(BECH32_PREFIX).and_then(Value::as_str);
-    Account::derive(plan.seed, name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
+    Account::derive(plan.key_seed(), name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
 }
 
 /// Returns the denomination of the staking token. Until it has been detected, that is the SDK's default.
@@ -468,7 +468,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
         Some(before) => restake(&account, before, *power),
         None => Candidate {
             moniker: owner,
-            key: &ed25519(plan.seed, owner).public,
+            key: &ed25519(plan.key_seed(), owner).public,
             power: *power,
         }
         .message(&account),
@@ -702,7 +702,7 @@ mod tests {
         };
         plan.steps[0].action = membership(&all[0], ChangeMethod::Jail, 0);
         plan.steps[1].action = membership(&all[1], ChangeMethod::Unjail, 10);
-        let operator = Account::derive(plan.seed, &operator("validator-1"), "cosmos").operator();
+        let operator = Account::derive(plan.key_seed(), &operator("validator-1"), "cosmos").operator();
         let out = text_of(&plan, &all[1]);
         assert!(out.contains("MsgUnjail") && out.contains(&operator), "{out}");
         let more = text_of(&plan, &all[2]);
@@ -725,7 +725,7 @@ mod tests {
         let all = [moved, power("more", "full-0", 12), power("new", "validator-0", 7)];
         set_tx_steps(&mut plan, &all);
         plan.steps[0].action = Action::Upgrade(key_move("validator-0", "full-0"));
-        let account = |node: &str| Account::derive(plan.seed, &operator(node), "cosmos").operator();
+        let account = |node: &str| Account::derive(plan.key_seed(), &operator(node), "cosmos").operator();
         let (more, new) = (text_of(&plan, &all[1]), text_of(&plan, &all[2]));
         assert!(more.contains("MsgDelegate") && more.contains("2000000"), "{more}");
         assert!(more.contains(&account("validator-0")), "{more}");

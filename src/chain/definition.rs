@@ -187,7 +187,7 @@ pub fn render_network(
         }
         for (name, port) in definition.ports() {
             let payload = match &port.handshake {
-                Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.seed, &node.name),
+                Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.key_seed(), &node.name),
                 Some(Handshake::Bytes(bytes)) if !bytes.is_empty() => bytes.clone(),
                 _ => continue,
             };

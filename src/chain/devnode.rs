@@ -172,7 +172,7 @@ fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
     let version = plan.versions.get(&node.version);
     let reported = version.and_then(|version| version.reported_version.as_ref());
     Ok(json!({
-        "key_seed": Key::derive(plan.seed, Purpose::Validator, &node.name).seed_base64(),
+        "key_seed": Key::derive(plan.key_seed(), Purpose::Validator, &node.name).seed_base64(),
         "reported_version": reported.unwrap_or(&node.version),
         "settings": settings,
     }))
@@ -181,7 +181,7 @@ fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
 fn genesis(plan: &Plan) -> Value {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let key = ed25519(plan.seed, &node.name);
+            let key = ed25519(plan.key_seed(), &node.name);
             json!({ "name": node.name, "public_key": key.public, "power": node.power })
         })
         .collect();

@@ -15,7 +15,7 @@ pub use pos::ProofOfStake;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{Call, Load, Plan};
+use trialnet_model::{Call, KeySeed, Load, Plan};
 use tx::Transaction;
 
 use crate::accounts::account_key;
@@ -75,7 +75,7 @@ impl Contracts for Signer {
 }
 
 /// Returns a node's P2P identity in hex: the private key as in a `nodekey` file, and the ID used in an `enode` URL.
-pub(super) fn node_key(seed: u64, node: &str) -> (String, String) {
+pub(super) fn node_key(seed: KeySeed, node: &str) -> (String, String) {
     let key = Key::derive(seed, Purpose::Node, node);
     (key.private(), key.public())
 }
@@ -109,7 +109,7 @@ pub(crate) fn genesis_alloc(plan: &Plan) -> Value {
 
 /// Returns the key of the account that is derived from `name`, such as the ID of a `tx` step.
 fn account(plan: &Plan, name: &str) -> Key {
-    Key::derive(plan.seed, Purpose::Account, &funded_name(plan, name))
+    Key::derive(plan.key_seed(), Purpose::Account, &funded_name(plan, name))
 }
 
 /// Returns the addresses that the `tx` and `load` steps send from.

@@ -1,11 +1,11 @@
-//! Ed25519 node keys derived from the run's seed, in the formats that CometBFT and the devnode share. Ethereum's
-//! secp256k1 keys also derive from [`secret`].
+//! Ed25519 node keys derived from [`Plan::key_seed`], in the formats that CometBFT and the devnode share.
+//! Ethereum's secp256k1 keys also derive from [`secret`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
-use trialnet_model::Plan;
+use trialnet_model::{KeySeed, Plan};
 
 use super::{ExternalKeys, chain_by_name};
 
@@ -21,18 +21,18 @@ pub struct ValidatorKey {
 
 /// Returns a node's public consensus key, even if the node is not a validator yet.
 ///
-/// A key in `external`, which the node generated itself, takes precedence over one derived from the plan's seed.
+/// A key in `external`, which the node generated itself, takes precedence over a derived one.
 /// Returns `None` if the plan has no such node or the chain cannot derive keys.
 #[must_use]
 pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
     plan.node_index(node)?;
     let derive_key = || chain_by_name(&plan.network.chain).capabilities().derive_key;
-    let own = || Some(derive_key()?(plan.seed, node));
+    let own = || Some(derive_key()?(plan.key_seed(), node));
     external.get(node).cloned().or_else(own)
 }
 
 /// Derives a node's ed25519 consensus key from the seed.
-pub(super) fn ed25519(seed: u64, node: &str) -> ValidatorKey {
+pub(super) fn ed25519(seed: KeySeed, node: &str) -> ValidatorKey {
     Key::derive(seed, Purpose::Validator, node).validator()
 }
 
@@ -62,14 +62,14 @@ pub(crate) enum Purpose {
     Account,
 }
 
-/// Derives 32 secret bytes from the run's seed. Each combination of seed, purpose and owner `name` gives other bytes.
-pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
+/// Derives 32 secret bytes from the key seed. Each combination of seed, purpose and owner `name` gives other bytes.
+pub(crate) fn secret(seed: KeySeed, purpose: Purpose, name: &str) -> [u8; 32] {
     let purpose: &[u8] = match purpose {
         Purpose::Validator => b"validator",
         Purpose::Node => b"node",
         Purpose::Account => b"account",
     };
-    let parts: [&[u8]; 5] = [b"trialnet key 1\0", &seed.to_be_bytes(), purpose, &[0], name.as_bytes()];
+    let parts: [&[u8]; 5] = [b"trialnet key 1\0", &seed.to_bytes(), purpose, &[0], name.as_bytes()];
     Sha256::digest(parts.concat()).into()
 }
 
@@ -78,8 +78,8 @@ pub(crate) fn secret(seed: u64, purpose: Purpose, name: &str) -> [u8; 32] {
 pub(crate) struct Key(SigningKey);
 
 impl Key {
-    /// Derives a node's key from the run's seed.
-    pub(crate) fn derive(seed: u64, purpose: Purpose, node: &str) -> Self {
+    /// Derives a node's key from the key seed.
+    pub(crate) fn derive(seed: KeySeed, purpose: Purpose, node: &str) -> Self {
         Self(SigningKey::from_bytes(&secret(seed, purpose, node)))
     }
 
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn keys_depend_on_seed_purpose_and_name() {
-        let id = |seed, purpose, node| Key::derive(seed, purpose, node).id();
+        let id = |seed, purpose, node| Key::derive(KeySeed::Public(seed), purpose, node).id();
         let one = id(1, Purpose::Validator, "validator-0");
         assert_eq!(one, id(1, Purpose::Validator, "validator-0"));
         assert_ne!(one, id(2, Purpose::Validator, "validator-0"));

@@ -32,7 +32,7 @@ mod tx;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use accounts::describe_accounts;
+pub use accounts::{describe_accounts, render_config_templates};
 pub use capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance,
     Jailing, Messages, ProposalStatus, StateSync, Transactions, TrustOptions,
@@ -96,7 +96,7 @@ pub trait Chain: Send + Sync {
     }
 
     /// Computes further variables for the templates of the definition's components and files, after its jobs have run.
-    /// Equal arguments must give equal values, so derive keys from the plan's seed. If no job was run, as in
+    /// Equal arguments must give equal values, so derive keys from [`Plan::key_seed`]. If no job was run, as in
     /// `trialnet render`, each output is [`template::PLACEHOLDER`].
     ///
     /// # Errors

@@ -75,8 +75,11 @@ pub(crate) fn edit_genesis(genesis: &mut File, plan: &Plan, variables: &Variable
     }
     let document = genesis::parse(genesis.content.inline_bytes());
     let mut document: Value = document.map_err(|reason| failed(format!("{}: {reason}", genesis.path.display())))?;
-    for (at, value) in &overrides.genesis_fields {
-        genesis::set_field(&mut document, at, value).map_err(|error| failed(error.to_string()))?;
+    for (at, template) in &overrides.genesis_fields {
+        let value = variables
+            .render_json(template)
+            .map_err(|error| error.of("the genesis"))?;
+        genesis::set_field(&mut document, at, &value).map_err(|error| failed(error.to_string()))?;
     }
     genesis.content = json_file(&document).into();
     Ok(())

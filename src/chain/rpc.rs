@@ -12,6 +12,7 @@ mod grpc;
 mod json;
 mod query;
 mod request;
+mod tls;
 
 use std::fmt;
 use std::ops::Deref;
@@ -23,6 +24,7 @@ pub use eth::EthClient;
 pub use grpc::select_descriptors;
 pub(crate) use query::QueryClient;
 pub use request::{RESPONSE, RenderedRequest};
+pub use tls::is_dns_name;
 use trialnet_model::Ms;
 use trialnet_model::query::{BuiltinClient, Queries};
 use trialnet_model::record::{Header, RpcFailure};

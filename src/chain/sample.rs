@@ -61,6 +61,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         scenario: "a-test".into(),
         description: None,
         seed: 0x00c0_ffee,
+        key_secret: None,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

@@ -17,7 +17,7 @@ use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::spec::Capabilities;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
-use trialnet_model::{BackendKind, Ms, Plan, env};
+use trialnet_model::{BackendKind, KeySecret, Ms, Plan, env};
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
@@ -167,7 +167,11 @@ struct NetworkLaunch {
 impl Launch {
     /// Creates the run directories and the backends.
     pub(crate) fn prepare(loaded: LoadedScenario, options: RunOptions, mode: Mode) -> Result<Self, RunDirError> {
-        let plan = loaded.plan.clone();
+        let mut plan = loaded.plan.clone();
+        plan.key_secret = Some(KeySecret(rand::random()));
+        for network in &mut plan.networks {
+            network.key_secret = plan.key_secret;
+        }
         let run = run_id();
         let path = choose_run_dir(&options, &plan, &run)?;
         let mut outer = Some(RunDir::create(&path, &plan, &loaded.text)?);

@@ -9,7 +9,8 @@ use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::service::service_layout;
 use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{
-    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_network, validator_key,
+    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_config_templates,
+    render_network, validator_key,
 };
 use trialnet_model::command::CommandLine;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -84,7 +85,7 @@ pub(crate) struct RenderInputs {
     addresses: Addresses,
     /// The output of each of the chain's setup jobs, by job name.
     pub(crate) outputs: BTreeMap<String, JobOutput>,
-    /// The configuration keys that the chain detected from `outputs`.
+    /// The configuration keys that the chain detected from `outputs`, and those that contain an account's address.
     detected: BTreeMap<String, serde_json::Value>,
 }
 
@@ -119,11 +120,15 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
-    let inputs = RenderInputs {
+    let mut inputs = RenderInputs {
         addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
         outputs,
     };
+    let with_addresses = render_config_templates(&inputs.complete_plan(plan));
+    inputs
+        .detected
+        .extend(with_addresses.context(InfraCode::Render, RENDER_FAILED)?);
     let plan = &inputs.complete_plan(plan);
     let render = |plan: &Plan| render_network(chain, plan, &addresses, &inputs.outputs);
     let rendered = run_blocking(|| render(plan)).context(InfraCode::Render, RENDER_FAILED)?;

@@ -112,6 +112,7 @@ fn plan(nodes: usize) -> Plan {
         scenario: "test".to_owned(),
         description: None,
         seed: 7,
+        key_secret: None,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

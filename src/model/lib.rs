@@ -45,6 +45,7 @@ pub mod volume;
 
 mod expect;
 mod fault;
+mod keys;
 mod keyword;
 mod kubernetes;
 mod network;
@@ -54,6 +55,7 @@ mod step;
 pub use duration::Ms;
 pub use expect::*;
 pub use fault::*;
+pub use keys::{KeySecret, KeySeed};
 pub use kubernetes::*;
 pub use network::*;
 pub use plan::*;

@@ -72,7 +72,7 @@ pub struct Network {
     /// The out-of-process application; `None` if it is built into the chain's binary.
     #[serde(default)]
     pub app: Option<App>,
-    /// The source of the validator keys.
+    /// The source of the private keys.
     #[serde(default)]
     pub keys: Keys,
     /// The existing pods to use as nodes, if any. Their peers are unknown, so `links` then lists all pairs of nodes.
@@ -233,11 +233,14 @@ impl App {
 }
 
 crate::keywords! {
-    /// The source of the validator keys.
+    /// The source of the private keys.
     #[derive(Default)]
     pub enum Keys {
-        /// Trialnet derives the validator keys from the run's seed.
+        /// Trialnet generates new keys for the nodes and accounts of each run.
         #[default]
+        Random = "random",
+        /// Trialnet derives all keys from the run's seed, so the same seed gives the same addresses. The keys are not
+        /// secret: any peer or RPC client of a node can compute them.
         Seed = "seed",
         /// The chain's binary generates each node's keys once, on that node's own storage. The keys survive every
         /// `kill` fault and are never copied elsewhere.

@@ -26,8 +26,12 @@ pub struct Overrides {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_account_number: Option<u64>,
     /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
-    /// them as configuration keys.
+    /// them as configuration keys. Their strings are templates.
     pub genesis_fields: BTreeMap<String, Value>,
+    /// The templates of the genesis fields that the chain takes as configuration keys, by key. The network's `config`
+    /// has only examples of their values, because the accounts' addresses are not known before the run.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub config_templates: BTreeMap<String, Value>,
     /// The initial balance of each funded account, in the chain's own notation, by account name.
     pub accounts: IndexMap<String, String>,
     /// The settings of all nodes.

@@ -27,8 +27,12 @@ pub struct Plan {
     pub scenario: String,
     /// A one-sentence description of the scenario.
     pub description: Option<String>,
-    /// The seed of all random choices; the same seed gives the same targets.
+    /// The seed of all random choices; the same seed gives the same targets. It is not secret.
     pub seed: u64,
+    /// The secret behind [`Self::key_seed`], which is set when the run is launched; `None` before that, and in a plan
+    /// that was read from a file. All networks of a run have the same one.
+    #[serde(skip)]
+    pub key_secret: Option<crate::KeySecret>,
     /// Where the network runs.
     pub backend: BackendKind,
     /// Settings of the Kubernetes backend; command-line options take precedence.

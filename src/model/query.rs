@@ -15,9 +15,9 @@ pub struct Request {
     pub operation: Operation,
     /// The name of the node's port that receives the request. A command ignores it.
     pub port: String,
-    /// Whether the connection uses TLS. The node's certificate is not verified.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub tls: bool,
+    /// The TLS settings of the connection; `None` for plain text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Box<Tls>>,
     /// The HTTP headers or gRPC metadata, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
@@ -28,6 +28,17 @@ pub struct Request {
     /// The template of a text that replaces the response, which it reads as the variable `response`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transform: Option<String>,
+}
+
+/// How a [`Request`] verifies the node's certificate. The strings are templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Tls {
+    /// The trusted certificates in PEM format; `None` for the host's trust store.
+    pub ca: Option<String>,
+    /// The DNS name that the certificate must be valid for; `None` for the IP address that trialnet connects to.
+    pub server_name: Option<String>,
+    /// Whether any certificate is accepted.
+    pub insecure_skip_verify: bool,
 }
 
 /// The protocol and the content of a [`Request`].
@@ -75,7 +86,7 @@ impl Request {
         Self {
             operation,
             port: port.to_owned(),
-            tls: false,
+            tls: None,
             headers: BTreeMap::new(),
             with: BTreeMap::new(),
             transform: None,

@@ -719,7 +719,8 @@ pub enum RpcFailure {
     PortForward,
     /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
     Opening,
-    /// Trialnet could not build the request, or could not start its command inside the node; the node may be healthy.
+    /// Trialnet could not build the request, verify the node's certificate, or start its command inside the node; the
+    /// node may be healthy.
     NotSent,
 }
 

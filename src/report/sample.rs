@@ -48,6 +48,7 @@ pub fn plan() -> Plan {
             "One of four validators is killed for five seconds; the others continue, and it catches up.".into(),
         ),
         seed: 42,
+        key_secret: None,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

@@ -65,6 +65,7 @@ fn is_path(key: &str, value: &str) -> bool {
         _ if is_user_data => false,
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),
+        [.., "tls", "ca", "from"] => true,
         [.., "from"] => parts.contains(&"files") || parts.contains(&"genesis"),
         [.., "proto" | "descriptor_set"] => !parts.contains(&"files") && !parts.contains(&"labels"),
         ["commands", "directory"] => true,

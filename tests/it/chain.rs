@@ -211,6 +211,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         scenario: "real-programs".into(),
         description: None,
         seed: 7,
+        key_secret: None,
         backend: BackendKind::Local,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

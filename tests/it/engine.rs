@@ -73,6 +73,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         scenario: "double".to_owned(),
         description: None,
         seed: 7,
+        key_secret: None,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

@@ -18,6 +18,7 @@ mod engine;
 mod facade;
 mod host;
 mod hostile;
+mod keys;
 mod killed;
 mod kubernetes;
 mod large_genesis;

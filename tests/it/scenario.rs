@@ -462,7 +462,7 @@ fn summary(plan: &Plan) -> String {
             .definition
             .as_ref()
             .map(|definition| format!("{:?}, {definition:?}", network.consensus)),
-        (network.keys != Keys::Seed).then(|| format!("keys {:?}", network.keys)),
+        (network.keys != Keys::default()).then(|| format!("keys {:?}", network.keys)),
         network.attach.as_ref().map(|attach| format!("{attach:?}")),
         (plan.kubernetes != Kubernetes::default()).then(|| format!("{:?}", plan.kubernetes)),
     ];

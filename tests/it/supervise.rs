@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests may panic")]
 
+mod job;
 mod lease;
 mod setup;
 mod stress;

@@ -5,12 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use trialnet_model::disk::CacheFlush;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::dns::DnsFault;
 use trialnet_model::{Ms, PacketAnomaly};
 
+use super::token::Token;
 use crate::udp_probe::UdpProbe;
 
 /// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
@@ -20,14 +20,11 @@ pub const PORT: u16 = 20_900;
 /// A request to the node agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AgentRequest {
-    /// Authenticates the client. Must be sent first, and again when the run's pods change. Returns [`AgentInfo`].
+    /// Authenticates the client. Must be sent first, again when the run's pods change, and again before the token
+    /// expires. Returns [`AgentInfo`].
     Hello {
-        /// The ID of the run that the client acts for.
-        run: String,
-        /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
-        pods: BTreeSet<String>,
-        /// The [`token`] that authorizes this run to act on these pods.
-        token: String,
+        /// The token that authorizes the run to act on its pods.
+        token: Token,
     },
     /// Applies each pod's rules (packet loss, delay, rate limits, pauses and CPU stress) until `lease` has passed.
     /// Returns the UIDs of the pods that were skipped because they have no running process.
@@ -315,28 +312,4 @@ pub struct ConnectionReport {
     pub loopback: Option<Ms>,
     /// The pod's established connections; `None` if the kernel does not list them.
     pub open: Option<Vec<OpenConnection>>,
-}
-
-/// Returns the token that authorizes `run` to act on the pods with these UIDs. `key` is the node agents' shared secret.
-#[must_use]
-pub fn token(key: &[u8], run: &str, pods: &BTreeSet<String>) -> String {
-    // JSON keeps the fields apart, and the second hash prevents length extension.
-    let scope = serde_json::json!([run, pods]).to_string();
-    let inner = Sha256::new().chain_update(key).chain_update(scope).finalize();
-    hex::encode(Sha256::new().chain_update(key).chain_update(inner).finalize())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn token_depends_on_key_run_and_pods() {
-        let (one, two) = (["p".to_owned()].into(), ["p".to_owned(), "q".to_owned()].into());
-        let own = token(b"key", "a", &one);
-        assert_eq!(own, token(b"key", "a", &one));
-        assert_ne!(own, token(b"key", "b", &one));
-        assert_ne!(own, token(b"other", "a", &one));
-        assert_ne!(own, token(b"key", "a", &two));
-    }
 }

@@ -5,12 +5,11 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::Ms;
@@ -18,8 +17,9 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 
 use super::delays::{self, Delays};
 use super::pause::{self, Pauses};
-use super::protocol::{self, AgentInfo, AgentRequest, Feature, PORT, PodRules};
+use super::protocol::{AgentInfo, AgentRequest, Feature, PORT, PodRules};
 use super::stressors::{self, Stressors};
+use super::token::Claims;
 use super::{AgentArgs, mounts, nft, pods, probes, tc};
 use crate::process_table::ProcessId;
 use crate::udp_probe::ProbeListeners;
@@ -113,7 +113,7 @@ fn refusal(reason: impl Into<String>) -> InfraError {
 
 #[derive(Default)]
 struct Agent {
-    /// The secret shared by the cluster's node agents, from which each client's token is derived.
+    /// The secret shared by the cluster's node agents, with which each client's token is signed.
     key: Vec<u8>,
     info: AgentInfo,
     delays: Delays,
@@ -128,10 +128,10 @@ impl Agent {
     async fn serve_client(self: Arc<Self>, mut connection: Connection, peer: SocketAddr) {
         let log_refusal = |error: &InfraError| log(format_args!("refused {peer}: {error}"));
         let hello = connection.authenticate(InfraCode::AgentRefused, |hello| self.authenticate(hello));
-        if let Ok((mut allowed, responder)) = hello.await.inspect_err(log_refusal) {
+        if let Ok((mut claims, responder)) = hello.await.inspect_err(log_refusal) {
             responder.respond(Ok(&self.info));
             while let Some((request, responder)) = connection.next_request().await {
-                let response = self.handle(request, &mut allowed).await;
+                let response = self.handle(request, &mut claims).await;
                 responder
                     .respond(response.inspect_err(|error| log(format_args!("a request of {peer} failed: {error}"))));
             }
@@ -139,26 +139,24 @@ impl Agent {
         connection.close().await;
     }
 
-    /// Checks the token of a `Hello` request, and returns the UIDs of the pods that the client may act on.
-    fn authenticate(&self, hello: AgentRequest) -> Result<AllowedPods, InfraError> {
-        let AgentRequest::Hello { run, pods, token } = hello else {
+    /// Checks the token of a `Hello` request, and returns its claims.
+    fn authenticate(&self, hello: AgentRequest) -> Result<Claims, InfraError> {
+        let AgentRequest::Hello { token } = hello else {
             return Err(refusal("the client did not send a token in its first request"));
         };
-        // Compare digests, so that timing does not leak the token.
-        match Sha256::digest(token) == Sha256::digest(protocol::token(&self.key, &run, &pods)) {
-            true => Ok(pods),
-            false => Err(refusal(format!(
-                "the token is not valid for run {run:?} and the pods in the request"
-            ))),
-        }
+        token.verify(&self.key, SystemTime::now())
     }
 
-    async fn handle(self: &Arc<Self>, request: AgentRequest, allowed: &mut AllowedPods) -> Response {
+    async fn handle(self: &Arc<Self>, request: AgentRequest, claims: &mut Claims) -> Response {
         const PROBE: &str = "cannot probe from inside a pod";
-        authorize(&request, allowed).await?;
+        // An idle connection may outlive its token, and can then only present a new one.
+        if !matches!(request, AgentRequest::Hello { .. }) {
+            claims.check_expiry(SystemTime::now())?;
+        }
+        authorize(&request, &claims.pods).await?;
         match request {
             hello @ AgentRequest::Hello { .. } => {
-                *allowed = self.authenticate(hello)?;
+                *claims = self.authenticate(hello)?;
                 encode(&self.info)
             }
             AgentRequest::Apply { lease, pods } => {
@@ -302,6 +300,7 @@ mod tests {
     use trialnet_testutil::freeze_clock;
 
     use super::*;
+    use crate::node_agent::protocol;
     use crate::wire::{Message, VERSION};
 
     /// Sends these lines on a new connection and returns the last response.
@@ -330,11 +329,26 @@ mod tests {
 
     /// Builds a hello for run `cafe` that claims pod `mine`, with the token of `run` for `pod`.
     fn hello(version: u32, run: &str, pod: &str) -> String {
-        let token = protocol::token(b"key", run, &[pod.to_owned()].into());
-        line(
-            version,
-            &json!({ "Hello": { "run": "cafe", "pods": ["mine"], "token": token } }),
-        )
+        let mut token = json!(Claims::new(run, [pod.to_owned()].into(), SystemTime::now()).sign(b"key"));
+        token["claims"]["run"] = json!("cafe");
+        token["claims"]["pods"] = json!(["mine"]);
+        line(version, &json!({ "Hello": { "token": token } }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_open_connection_must_replace_its_expired_token() {
+        let _frozen = freeze_clock();
+        let agent = Arc::new(Agent::default());
+        let issue = |time| Claims::new("cafe", ["mine".to_owned()].into(), time);
+        let kill: AgentRequest =
+            serde_json::from_value(json!({ "Kill": { "pod": "mine", "containers": [] } })).unwrap();
+        let mut claims = issue(SystemTime::UNIX_EPOCH);
+        let error = agent.handle(kill.clone(), &mut claims).await.unwrap_err();
+        assert!(error.to_string().starts_with("the token has expired"), "{error}");
+
+        let token = issue(SystemTime::now()).sign(&agent.key);
+        agent.handle(AgentRequest::Hello { token }, &mut claims).await.unwrap();
+        agent.handle(kill, &mut claims).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -19,8 +19,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use futures::stream;
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::crash::ExitLog;
@@ -30,7 +28,7 @@ use trialnet_model::link::{LinkId, LinkProbeOptions};
 use self::platform::Container;
 use super::node::{Exit, Node};
 use super::probe::ProberRequest;
-use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, token_digest};
+use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, check_token};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
 use crate::cpu_wait::CpuWaitMeter;
 use crate::link_probe::LinkProbe;
@@ -154,24 +152,16 @@ async fn serve(spec: Spec, proxies: Handle) -> io::Result<u8> {
 
 /// Listens on the control port for clients that have the run's token.
 async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
-    let listener = TcpListener::bind(("127.0.0.1", spec.control)).await;
-    let failed = |error| io::Error::other(format!("cannot listen on 127.0.0.1:{}: {error}", spec.control));
-    let listener = listener.map_err(failed)?;
-    let accepted = stream::poll_fn(move |cx| {
-        let accepted = listener.poll_accept(cx).map_ok(|(stream, _)| stream);
-        accepted.map(|stream| Some(stream.inspect(|stream| drop(stream.set_nodelay(true)))))
-    });
-    let (server, digest) = (Server::default(), spec.token_digest.clone());
-    server.listen(accepted, move |request| {
-        let reason = match &request {
-            // Comparing digests does not leak the token through timing.
-            SupervisorRequest::Hello { token, .. } if token_digest(token) == digest => return Ok(request),
-            SupervisorRequest::Hello { .. } => "the client's token is not the token of this run",
-            _ => "the client did not send a token in its first request",
+    let digest = spec.token_digest.clone();
+    let check = move |request| {
+        let SupervisorRequest::Hello { token, .. } = &request else {
+            let reason = "the client did not send a token in its first request";
+            return Err(InfraError::new(InfraCode::SupervisorRefused, reason));
         };
-        Err(InfraError::new(InfraCode::SupervisorRefused, reason))
-    });
-    Ok(server)
+        check_token(token, &digest)?;
+        Ok(request)
+    };
+    Server::on_loopback(spec.control, check).await
 }
 
 /// The exit code that the supervisor uses once the node's process has exited.

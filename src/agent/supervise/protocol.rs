@@ -13,7 +13,7 @@ use sha2::Sha256;
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::Exec;
 use trialnet_model::disk::DiskOperation;
-use trialnet_model::error::InfraError;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
 use trialnet_model::process::RunState;
 use trialnet_model::record::NodeEvent;
@@ -29,6 +29,16 @@ use crate::wire::Outbox;
 #[must_use]
 pub fn token_digest(token: &str) -> String {
     hex::encode(<Sha256 as sha2::Digest>::digest(token))
+}
+
+/// Checks that a client's `token` has the [`token_digest`] of the run's token.
+pub(crate) fn check_token(token: &str, digest: &str) -> Result<(), InfraError> {
+    // Comparing digests does not leak the token through timing.
+    if token_digest(token) == digest {
+        return Ok(());
+    }
+    let reason = "the client's token is not the token of this run";
+    Err(InfraError::new(InfraCode::SupervisorRefused, reason))
 }
 
 /// The bytes that a supervisor appends to a partial line of output when the node stops writing, because the container

@@ -3,10 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::codec::LinesCodec;
 use tokio_util::sync::CancellationToken;
@@ -150,6 +151,27 @@ impl<Q> Default for Server<Q> {
 }
 
 impl<Q: DeserializeOwned + Send + 'static> Server<Q> {
+    /// Creates a server that listens on `port` of 127.0.0.1; see [`Self::listen`].
+    pub(crate) async fn on_loopback(
+        port: u16,
+        check: impl Fn(Q) -> Result<Q, InfraError> + Clone + Send + 'static,
+    ) -> io::Result<Self> {
+        let listener = TcpListener::bind(("127.0.0.1", port))
+            .await
+            .map_err(|error| io::Error::other(format!("cannot listen on 127.0.0.1:{port}: {error}")))?;
+        let accepted = stream::poll_fn(move |cx| {
+            let accepted = listener.poll_accept(cx).map_ok(|(stream, _)| {
+                // A failure only makes responses slower.
+                drop(stream.set_nodelay(true));
+                stream
+            });
+            accepted.map(Some)
+        });
+        let server = Self::default();
+        server.listen(accepted, check);
+        Ok(server)
+    }
+
     /// Serves each connection that the stream `accepted` yields, unless its first request fails `check`.
     pub fn listen<S: AsyncRead + AsyncWrite + Send + 'static>(
         &self,

@@ -1,3 +1,4 @@
+use trialnet_model::KeySeed;
 use trialnet_model::definition::Executable;
 use trialnet_model::spec::{File, JobOutput, NodeSpec, Program, SOCKETS, WritePolicy};
 
@@ -58,7 +59,7 @@ fn renders_node_files() {
     assert_eq!(config["rpc"]["laddr"].as_str(), Some("tcp://127.99.0.2:26657"));
     let peers: Vec<&str> = config["p2p"]["persistent_peers"].as_str().unwrap().split(',').collect();
     assert_eq!(peers.len(), 4);
-    let id = Key::derive(plan.seed, Purpose::Node, "validator-0").id();
+    let id = Key::derive(plan.key_seed(), Purpose::Node, "validator-0").id();
     assert!(peers.contains(&format!("{id}@127.99.0.1:26656").as_str()), "{peers:?}");
     let genesis = parsed(spec, "config/genesis.json");
     assert_eq!(genesis["validators"].as_array().unwrap().len(), 4);
@@ -180,7 +181,12 @@ fn peer_exchange_uses_advertised_addresses_and_seeds_replace_persistent_peers() 
     plan.network.discovery.links = [(0, 1), (1, 0)].into();
     let rendered = render(&plan).unwrap();
     let p2p = |node: usize, key: &str| config(&rendered.nodes[node])["p2p"][key].clone();
-    let entry = |name| format!("{}@127.77.0.1:36656", Key::derive(plan.seed, Purpose::Node, name).id());
+    let entry = |name| {
+        format!(
+            "{}@127.77.0.1:36656",
+            Key::derive(plan.key_seed(), Purpose::Node, name).id()
+        )
+    };
     assert_eq!(
         [0, 1, 2].map(|node| p2p(node, "pex")),
         [true, false, true].map(toml::Value::from)
@@ -218,7 +224,7 @@ fn validators_generate_their_keys_with_the_core_binary_next_to_an_external_appli
         ["cometbft", "show-validator", "--home", "homes/validator-0/home"]
     );
 
-    let key = ed25519(1, "another");
+    let key = ed25519(KeySeed::Public(1), "another");
     let output = JobOutput {
         stdout: json!({ "type": "tendermint/PubKeyEd25519", "value": key.public })
             .to_string()

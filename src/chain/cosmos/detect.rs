@@ -8,8 +8,7 @@ use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
 use super::fee::GasPrices;
-use super::{APP, GENESIS, account, genesis};
-use crate::accounts::key_name;
+use super::{APP, GENESIS, genesis};
 use crate::{ChainError, ConfigProblem, PathError, path};
 
 /// The configuration key for the prefix of account addresses, such as `cosmos`.
@@ -28,7 +27,7 @@ pub(super) const MINIMUM_GAS_PRICES: &str = "app.minimum-gas-prices";
 /// The configuration key that sets the staking token in the genesis, which has the same effect as [`DENOM`].
 pub(super) const BOND_DENOM: &str = "genesis.app_state.staking.params.bond_denom";
 
-/// Returns the value of each of [`KEYS`], and of the `genesis.*` keys that depend on them.
+/// Returns the value of each of [`KEYS`].
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
     let (network, defaults) = (&plan.network, genesis::default_document(job)?);
     check_keys(plan, &defaults, job)?;
@@ -44,10 +43,8 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     let gov_version = given(GOV_VERSION).unwrap_or_else(|| if is_v1 { "v1" } else { "v1beta1" }.to_owned());
     let gas_price = given(GAS_PRICE).unwrap_or_else(|| required_gas_price(plan, &defaults, &denom));
 
-    let mut config = readdress_genesis_keys(plan, &prefix);
     let values = [prefix, denom, gov_version, gas_price].map(Value::from);
-    config.extend(KEYS.map(str::to_owned).into_iter().zip(values));
-    Ok(config)
+    Ok(KEYS.map(str::to_owned).into_iter().zip(values).collect())
 }
 
 /// Returns the prefix of the first Bech32 address that the job printed.
@@ -93,21 +90,6 @@ fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> String {
         return format!("0{denom}");
     }
     prices.to_string()
-}
-
-/// Returns the `genesis.*` keys that contain the address of one of the scenario's accounts, with the address under
-/// `prefix`. Validation renders their templates before the prefix is known.
-fn readdress_genesis_keys(plan: &Plan, prefix: &str) -> BTreeMap<String, Value> {
-    let accounts = plan.network.overrides.accounts.keys();
-    let accounts = Vec::from_iter(accounts.map(|name| account(plan, &key_name(name))));
-    let readdress = |(key, value): (&String, &Value)| {
-        let text = (accounts.iter()).fold(value.to_string(), |text, account| {
-            text.replace(&account.address(), &account.bech32(prefix))
-        });
-        let changed = serde_json::from_str::<Value>(&text).ok().filter(|new| new != value);
-        Some((key.clone(), changed?))
-    };
-    plan.network.config.iter().filter_map(readdress).collect()
 }
 
 /// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.

@@ -192,7 +192,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
     let gen_txs = genesis_validators(plan).map(|node| {
-        let key = ed25519(plan.seed, &node.name);
+        let key = ed25519(plan.key_seed(), &node.name);
         let candidate = Candidate {
             moniker: &node.name,
             key: &key.public,

@@ -7,6 +7,7 @@ use prost::Message as _;
 use ripemd::Ripemd160;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use trialnet_model::KeySeed;
 
 use super::fee::GasPrices;
 use super::proto::{self, Any, Coin, any};
@@ -32,8 +33,8 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// Derives the account `name` from the run's seed. `prefix` is the chain's address prefix, such as `cosmos`.
-    pub(super) fn derive(seed: u64, name: &str, prefix: &str) -> Self {
+    /// Derives the account `name` from the key seed. `prefix` is the chain's address prefix, such as `cosmos`.
+    pub(super) fn derive(seed: KeySeed, name: &str, prefix: &str) -> Self {
         Self {
             key: Key::derive(seed, Purpose::Account, name),
             prefix: prefix.to_owned(),
@@ -252,7 +253,7 @@ pub(super) mod tests {
     use super::*;
 
     pub(in crate::cosmos) fn account() -> Account {
-        Account::derive(7, "operator", "cosmos")
+        Account::derive(KeySeed::Public(7), "operator", "cosmos")
     }
 
     fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
@@ -272,7 +273,7 @@ pub(super) mod tests {
 
     #[test]
     fn transaction_bytes_are_stable() {
-        let (account, receiver) = (account(), Account::derive(7, "receiver", "cosmos"));
+        let (account, receiver) = (account(), Account::derive(KeySeed::Public(7), "receiver", "cosmos"));
         let candidate = Candidate {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
@@ -320,7 +321,7 @@ pub(super) mod tests {
 
     #[test]
     fn json_and_protobuf_forms_have_the_same_signature() {
-        let account = Account::derive(7, "operator", "cosmos");
+        let account = Account::derive(KeySeed::Public(7), "operator", "cosmos");
         let candidate = Candidate {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",

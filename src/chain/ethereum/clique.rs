@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use trialnet_model::definition::Definition;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, NodeSpec};
-use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
+use trialnet_model::{KeySeed, Ms, Network, Node, Plan, Role, Version};
 
 use super::keys::{self, Key};
 use super::{BALANCE, Signer, account_balances, receiver, sender_addresses};
@@ -257,7 +257,7 @@ async fn call(rpc: &Rpc, method: &str, params: Value) -> Result<Value, RpcError>
 }
 
 /// Returns the account with which a node signs blocks while it is a validator (Clique sealer).
-fn sealer(seed: u64, node: &str) -> ValidatorKey {
+fn sealer(seed: KeySeed, node: &str) -> ValidatorKey {
     let address = Key::derive(seed, Purpose::Validator, node).address().to_uppercase();
     ValidatorKey {
         public: address.clone(),
@@ -274,7 +274,7 @@ async fn balances(plan: &Plan, rpc: &Rpc, height: u64) -> Result<Balances, RpcEr
     let given = BALANCE * funded.len() as u128;
     let receivers = senders(plan).into_iter().map(|from| receiver(plan, &from).address());
     let nodes = plan.network.nodes.iter();
-    let sealers = nodes.map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).address());
+    let sealers = nodes.map(|node| Key::derive(plan.key_seed(), Purpose::Validator, &node.name).address());
     let holders: BTreeSet<String> = receivers.chain(sealers).chain(funded).collect();
     let holders: Vec<String> = holders.into_iter().collect();
     let client = EthClient::new(rpc.connection());
@@ -294,7 +294,7 @@ fn funded(plan: &Plan) -> BTreeSet<String> {
 /// Returns the genesis sealers in turn order, which is the order of their addresses.
 fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
     let mut sealers: Vec<[u8; 20]> = genesis_validators(plan)
-        .map(|node| Key::derive(plan.seed, Purpose::Validator, &node.name).account())
+        .map(|node| Key::derive(plan.key_seed(), Purpose::Validator, &node.name).account())
         .collect();
     sealers.sort_unstable();
     sealers
@@ -308,7 +308,7 @@ fn node_variables(plan: &Plan, node: &Node, sealers: &[[u8; 20]]) -> Result<Valu
     })?;
     let forks = forks::keys(&plan.network.config, &node.config);
     settings.extend(forks.iter().map(|(key, height)| (key.as_str(), height.clone())));
-    let key = Key::derive(plan.seed, Purpose::Validator, node.key_owner());
+    let key = Key::derive(plan.key_seed(), Purpose::Validator, node.key_owner());
     let seals_first_block = sealers.get(1) == Some(&key.account());
     // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
     let keystore =

@@ -2,6 +2,7 @@
 
 use pbkdf2::hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
+use trialnet_model::KeySeed;
 
 use super::keys::{Key, apply_aes_ctr, keccak};
 use super::rlp::{bytes, list, number};
@@ -16,7 +17,7 @@ const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 
 /// Builds the first message of an RLPx handshake with `node`, so that a connectivity probe gets a response from the
 /// node's P2P port. The message is signed with a key that no node has.
-pub(crate) fn auth(seed: u64, node: &str) -> Vec<u8> {
+pub(crate) fn auth(seed: KeySeed, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
     let (initiator, session, ephemeral) = (own("initiator"), own("session"), own("cover"));
@@ -83,10 +84,10 @@ mod tests {
 
     #[test]
     fn auth_message_is_encrypted_for_the_node() {
-        let message = auth(7, "sealer-0");
-        assert_eq!(message, auth(7, "sealer-0"));
-        assert_ne!(message, auth(7, "sealer-1"));
-        let opened = decrypt(&Key::derive(7, Purpose::Node, "sealer-0"), &message);
+        let message = auth(KeySeed::Public(7), "sealer-0");
+        assert_eq!(message, auth(KeySeed::Public(7), "sealer-0"));
+        assert_ne!(message, auth(KeySeed::Public(7), "sealer-1"));
+        let opened = decrypt(&Key::derive(KeySeed::Public(7), Purpose::Node, "sealer-0"), &message);
         // A list of 65, 64 and 32 bytes and a number, and the padding.
         assert_eq!(opened[..4], [0xf8, 2 + 65 + 2 + 64 + 1 + 32 + 1, 0xb8, 65]);
         assert_eq!(opened.len(), 2 + 167 + PADDING);

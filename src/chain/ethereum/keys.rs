@@ -7,6 +7,7 @@ use k256::ecdsa::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
+use trialnet_model::KeySeed;
 
 use crate::keys::{Purpose, secret};
 
@@ -37,7 +38,7 @@ const SLOW_DERIVED_KEY: [u8; 32] = [
 pub(crate) struct Key(SigningKey);
 
 impl Key {
-    pub(crate) fn derive(seed: u64, purpose: Purpose, name: &str) -> Self {
+    pub(crate) fn derive(seed: KeySeed, purpose: Purpose, name: &str) -> Self {
         let mut bytes = secret(seed, purpose, name);
         loop {
             match SigningKey::from_slice(&bytes) {
@@ -215,15 +216,15 @@ mod tests {
 
     #[test]
     fn keystore_file_is_deterministic_and_holds_the_key() {
-        let key = Key::derive(7, Purpose::Validator, "sealer-0");
+        let key = Key::derive(KeySeed::Public(7), Purpose::Validator, "sealer-0");
         let file = key.keystore_file(false);
         assert_eq!(
             file,
-            Key::derive(7, Purpose::Validator, "sealer-0").keystore_file(false)
+            Key::derive(KeySeed::Public(7), Purpose::Validator, "sealer-0").keystore_file(false)
         );
         assert_ne!(
             file,
-            Key::derive(7, Purpose::Validator, "sealer-1").keystore_file(false)
+            Key::derive(KeySeed::Public(7), Purpose::Validator, "sealer-1").keystore_file(false)
         );
         let crypto = &file["crypto"];
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
@@ -241,7 +242,7 @@ mod tests {
 
     #[test]
     fn no_two_purposes_share_a_key() {
-        let address = |seed, purpose, name| Key::derive(seed, purpose, name).address();
+        let address = |seed, purpose, name| Key::derive(KeySeed::Public(seed), purpose, name).address();
         let one = address(1, Purpose::Validator, "sealer-0");
         assert_ne!(one, address(2, Purpose::Validator, "sealer-0"));
         assert_ne!(one, address(1, Purpose::Account, "sealer-0"));

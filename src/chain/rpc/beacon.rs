@@ -30,7 +30,7 @@ impl BeaconClient {
 
     /// Returns the `data` of the Beacon API's response for a path below `/eth/v1`.
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
-        let beacon = self.connection.to_port(BEACON, false)?;
+        let beacon = self.connection.to_port(BEACON, None)?;
         match beacon.get_json::<Response<T>>(&format!("/eth/v1/{path}")).await {
             Ok(response) => Ok(response.data),
             Err(error) => {

@@ -14,12 +14,15 @@ use reqwest::{ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trialnet_model::Ms;
-use trialnet_model::query::Request;
+use trialnet_model::error::with_causes;
+use trialnet_model::query::{Request, Tls};
 use trialnet_model::record::RpcFailure;
+use trialnet_model::sync::lock;
 
 use super::grpc::Channel;
 use super::json::{from_json, quote, truncate};
 use super::json::{parse_responses, request};
+use super::tls::{self, TlsPeer};
 use super::{ClientFactory, Rpc, RpcError};
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
@@ -30,6 +33,8 @@ pub struct Client {
     pooled: reqwest::Client,
     /// The HTTP client that opens a new connection for each request.
     unpooled: reqwest::Client,
+    /// The HTTPS clients, by their peer and by whether they keep connections open.
+    with_tls: Arc<Mutex<HashMap<(TlsPeer, bool), reqwest::Client>>>,
     /// The number of transactions that `send_tx` queries have submitted.
     pub(super) transactions: Arc<AtomicU64>,
 }
@@ -39,7 +44,7 @@ pub struct Client {
 /// # Errors
 /// If the client cannot be initialized.
 pub fn unix_http_client(socket: &std::path::Path) -> Result<reqwest::Client, RpcError> {
-    http_client(reqwest::Client::builder().unix_socket(socket))
+    http_client(reqwest::Client::builder().unix_socket(socket), None)
 }
 
 impl Client {
@@ -48,13 +53,10 @@ impl Client {
     /// # Errors
     /// If the HTTP client cannot be initialized.
     pub fn new() -> Result<Self, RpcError> {
-        let build = |idle_connections| {
-            let builder = reqwest::Client::builder().http1_only();
-            http_client(builder.pool_max_idle_per_host(idle_connections))
-        };
         Ok(Self {
-            pooled: build(usize::MAX)?,
-            unpooled: build(0)?,
+            pooled: http1_client(true, None)?,
+            unpooled: http1_client(false, None)?,
+            with_tls: Arc::default(),
             transactions: Arc::default(),
         })
     }
@@ -73,25 +75,39 @@ impl Client {
         Connection {
             client: self.clone(),
             address: endpoint.address,
-            base: base_url(endpoint.address, false),
+            base: base_url(endpoint.address),
+            http: self.pooled.clone(),
+            is_pooled: true,
+            tls: None,
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
             node: endpoint.node,
             channels: Arc::default(),
         }
     }
+
+    /// Returns the HTTPS client for `peer`, which is created on first use.
+    fn https(&self, peer: &TlsPeer, is_pooled: bool) -> Result<reqwest::Client, RpcError> {
+        let key = (peer.clone(), is_pooled);
+        if let Some(client) = lock(&self.with_tls).get(&key) {
+            return Ok(client.clone());
+        }
+        let client = http1_client(is_pooled, Some(peer))?;
+        lock(&self.with_tls).insert(key, client.clone());
+        Ok(client)
+    }
 }
 
-/// Builds an HTTP client with the settings that all requests to nodes share.
-pub(super) fn http_client(builder: ClientBuilder) -> Result<reqwest::Client, RpcError> {
-    #[cfg(feature = "tls")]
-    let builder = {
-        // This fails if the process already has a provider, which is then used.
-        drop(rustls::crypto::ring::default_provider().install_default());
-        // Test networks have self-signed certificates, and no certificate names the address of a port-forward.
-        builder.tls_danger_accept_invalid_certs(true)
-    };
-    builder
+/// Builds an HTTP/1 client that keeps connections open for reuse if `is_pooled`.
+fn http1_client(is_pooled: bool, tls: Option<&TlsPeer>) -> Result<reqwest::Client, RpcError> {
+    let idle_connections = if is_pooled { usize::MAX } else { 0 };
+    let builder = reqwest::Client::builder().http1_only();
+    http_client(builder.pool_max_idle_per_host(idle_connections), tls)
+}
+
+/// Builds an HTTP client with the settings that all requests to nodes share. Without `tls`, it is for plain text only.
+pub(super) fn http_client(builder: ClientBuilder, tls: Option<&TlsPeer>) -> Result<reqwest::Client, RpcError> {
+    tls::configure(builder, tls)?
         // Nodes are reached on local addresses, so ignore any proxy in the environment.
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
@@ -99,11 +115,11 @@ pub(super) fn http_client(builder: ClientBuilder) -> Result<reqwest::Client, Rpc
         // CometBFT closes idle connections after ten seconds. Closing them first avoids a race.
         .pool_idle_timeout(Duration::from_secs(8))
         .build()
-        .map_err(|error| RpcError::not_sent(format!("cannot create an HTTP client: {error}")))
+        .map_err(|error| RpcError::not_sent(format!("cannot create an HTTP client: {}", with_causes(&error))))
 }
 
-fn base_url(address: SocketAddr, tls: bool) -> Url {
-    let url = format!("{}://{address}/", if tls { "https" } else { "http" }).parse();
+fn base_url(address: SocketAddr) -> Url {
+    let url = format!("http://{address}/").parse();
     url.expect("a socket address is a valid URL host")
 }
 
@@ -139,6 +155,11 @@ pub struct Connection {
     pub(super) client: Client,
     address: SocketAddr,
     pub(super) base: Url,
+    http: reqwest::Client,
+    /// Whether `http` keeps connections open for reuse.
+    is_pooled: bool,
+    /// How the node's certificate is verified; `None` for plain text.
+    pub(super) tls: Option<Arc<TlsPeer>>,
     pub(super) timeout: Duration,
     /// The port-forward to the node, if the node does not run on the host.
     port_forward: Option<PortForwardStatus>,
@@ -198,17 +219,27 @@ impl Connection {
     }
 
     pub(super) const fn http(&self) -> &reqwest::Client {
-        &self.client.pooled
+        &self.http
     }
 
-    /// Returns a copy of this transport that connects to the node's port with this name.
-    pub(super) fn to_port(&self, port: &str, tls: bool) -> Result<Self, RpcError> {
+    /// Returns a copy of this transport that connects to the node's port with this name. The templates in `tls` must be
+    /// rendered.
+    pub(super) fn to_port(&self, port: &str, tls: Option<Tls>) -> Result<Self, RpcError> {
         let mut copy = self.clone();
         if let Some(node) = &self.node {
             let endpoint = node.endpoint(port).map_err(RpcError::not_sent)?;
             (copy.address, copy.port_forward) = (endpoint.address, endpoint.port_forward);
         }
-        copy.base = base_url(copy.address, tls);
+        copy.base = base_url(copy.address);
+        if let Some(settings) = tls {
+            let peer = TlsPeer {
+                address: copy.address,
+                settings,
+            };
+            copy.base = peer.base_url()?;
+            copy.http = self.client.https(&peer, self.is_pooled)?;
+            copy.tls = Some(Arc::new(peer));
+        }
         Ok(copy)
     }
 
@@ -216,7 +247,8 @@ impl Connection {
     /// timeout.
     pub(super) fn unpooled(&self, timeout: Ms) -> Self {
         let mut copy = self.clone();
-        copy.client.pooled = self.client.unpooled.clone();
+        copy.http = self.client.unpooled.clone();
+        copy.is_pooled = false;
         copy.channels = Arc::default();
         copy.timeout = timeout.duration();
         copy
@@ -302,6 +334,10 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, Rpc
 }
 
 fn transport_error(error: &reqwest::Error) -> RpcError {
+    #[cfg(feature = "tls")]
+    if let Some(rejected) = tls::find_certificate_error(error) {
+        return rejected;
+    }
     let sources = || std::iter::successors(error.source(), |&source| source.source());
     let io_error = sources().filter_map(|source| source.downcast_ref::<io::Error>()).last();
     let cause = match io_error.map(io::Error::kind) {

@@ -14,6 +14,7 @@ use trialnet_model::sync::lock;
 
 use super::connection::{Received, http_client};
 use super::json::quote;
+use super::tls::TlsPeer;
 use super::{Connection, MAX_BODY, RpcError};
 
 /// The gRPC status code for a method that the server does not have.
@@ -101,7 +102,7 @@ impl Connection {
         body: &Value,
     ) -> Result<Value, RpcError> {
         let known = lock(&self.channels).get(request).cloned();
-        let channel = known.map_or_else(|| open_channel(descriptors), Ok)?;
+        let channel = known.map_or_else(|| open_channel(descriptors, self.tls.as_deref()), Ok)?;
         let mut call = Call {
             connection: self,
             channel,
@@ -118,11 +119,11 @@ impl Connection {
     }
 }
 
-fn open_channel(descriptors: Option<&str>) -> Result<Channel, RpcError> {
+fn open_channel(descriptors: Option<&str>, tls: Option<&TlsPeer>) -> Result<Channel, RpcError> {
     let set = BASE64.decode(descriptors.unwrap_or_default());
     let types = DescriptorPool::decode(set.map_err(RpcError::not_sent)?.as_slice());
     Ok(Channel {
-        http: http_client(reqwest::Client::builder().http2_prior_knowledge())?,
+        http: http_client(reqwest::Client::builder().http2_prior_knowledge(), tls)?,
         types: types.map_err(RpcError::not_sent)?,
     })
 }

@@ -3,7 +3,7 @@
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
 use serde_json::Value;
 use trialnet_model::command::{Exec, Exit};
-use trialnet_model::query::{Operation, Request};
+use trialnet_model::query::{Operation, Request, Tls};
 use trialnet_model::record::RpcFailure;
 
 use super::connection::Received;
@@ -25,6 +25,8 @@ pub struct RenderedRequest {
     pub args: Vec<String>,
     /// The header values, by name.
     pub headers: Vec<(String, String)>,
+    /// The TLS settings; `None` for plain text.
+    pub tls: Option<Tls>,
 }
 
 impl RenderedRequest {
@@ -60,6 +62,11 @@ impl RenderedRequest {
             body,
             args,
             headers: headers?,
+            tls: request
+                .tls
+                .as_deref()
+                .map(|tls| render_tls(tls, variables))
+                .transpose()?,
         })
     }
 
@@ -76,6 +83,15 @@ impl RenderedRequest {
         }
         Ok(map)
     }
+}
+
+fn render_tls(tls: &Tls, variables: &Variables) -> Result<Tls, TemplateError> {
+    let render = |template: Option<&str>| template.map(|template| variables.render(template)).transpose();
+    Ok(Tls {
+        ca: render(tls.ca.as_deref())?,
+        server_name: render(tls.server_name.as_deref())?,
+        insecure_skip_verify: tls.insecure_skip_verify,
+    })
 }
 
 impl Connection {
@@ -130,7 +146,7 @@ impl Connection {
             return self.run_command(component, rendered.args).await;
         }
         let mut headers = (rendered.header_map()).map_err(|name| not_sent(format!("invalid header `{name}`")))?;
-        let port = self.to_port(&request.port, request.tls)?;
+        let port = self.to_port(&request.port, rendered.tls)?;
         if let Operation::Grpc {
             method, descriptors, ..
         } = &request.operation

@@ -3,12 +3,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
+use trialnet_model::KeySeed;
 
 use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
 
 /// Returns a node's secp256k1 key as libp2p's protobuf messages in base64 (`private`, `public`), and its peer `id`.
-pub(super) fn describe_identity(seed: u64, node: &str) -> Value {
+pub(super) fn describe_identity(seed: KeySeed, node: &str) -> Value {
     let key = Key::derive(seed, Purpose::Node, node);
     // Field 1 is the key type, of which 2 is secp256k1. Field 2 is the key, after its length.
     let private = [vec![0x08, 2, 0x12, 32], hex::decode(key.private()).unwrap_or_default()].concat();

@@ -11,7 +11,7 @@ use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
 use super::{List, PLACEHOLDER, Table, TemplateError, Variables, from_json, libp2p, tls};
-use crate::keys::{Key, Purpose};
+use crate::keys::{Key, Purpose, secret};
 use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
 
 /// The template variables of a network and of each of its nodes.
@@ -56,16 +56,18 @@ impl<'a> NetworkVariables<'a> {
             add_addresses(&mut table, addresses.nodes.get(name));
             (name, table)
         });
+        let private_seed = secret(plan.key_seed(), Purpose::Account, "variable private_seed");
         let mut shared = Variables::default()
             .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
             .with(ethereum::NETWORK_ID, &ethereum::network_id(plan).into())
             .with("accounts", &crate::describe_accounts(plan))
             .with("seed", &plan.seed.into())
+            .with("private_seed", &hex::encode(private_seed).into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &describe_config(plan, &BTreeMap::new()))
-            .with("tls", &tls::describe_certificate(plan.seed, addresses))
+            .with("tls", &tls::describe_certificate(plan.key_seed(), addresses))
             .with("jobs", &jobs_of(""));
         // Only on demand, because a load has many senders whose keys must be derived.
         if definition.mentions(ethereum::GENESIS_ALLOC) {
@@ -152,9 +154,9 @@ fn describe_config(plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
 }
 
 fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
-    let (private, public) = ethereum::node_key(plan.seed, &node.name);
+    let (private, public) = ethereum::node_key(plan.key_seed(), &node.name);
     let ed25519 = |purpose, owner| {
-        let key = Key::derive(plan.seed, purpose, owner);
+        let key = Key::derive(plan.key_seed(), purpose, owner);
         json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
     };
     let mut table = json!({
@@ -167,7 +169,7 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
             "consensus": ed25519(Purpose::Validator, node.key_owner()),
             "ed25519": ed25519(Purpose::Node, &node.name),
             "secp256k1": { "private": private, "public": public },
-            "libp2p": libp2p::describe_identity(plan.seed, &node.name),
+            "libp2p": libp2p::describe_identity(plan.key_seed(), &node.name),
         },
     });
     add_addresses(&mut table, reserved);

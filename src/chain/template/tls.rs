@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_dalek::{Signer as _, SigningKey};
 use serde_json::{Value, json};
+use trialnet_model::KeySeed;
 use trialnet_model::spec::Addresses;
 
 use crate::keys::{Purpose, secret};
@@ -43,7 +44,7 @@ const SUBJECT: &str = "trialnet node";
 
 /// Returns `ca`, `certificate` and `private_key` in PEM format. The certificate is valid for `localhost`, and for each
 /// host name and IP address in `addresses`.
-pub(super) fn describe_certificate(seed: u64, addresses: &Addresses) -> Value {
+pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Value {
     let nodes = || addresses.nodes.values();
     let proxies = (addresses.links.values()).chain(nodes().flat_map(|node| node.advertised.values()));
     let ips = proxies
@@ -129,7 +130,7 @@ mod tests {
     #[test]
     fn the_certificate_is_valid_for_the_addresses_of_the_network_only() {
         let addresses = addresses(&plan("devnode", 12, 0));
-        let tls = describe_certificate(1, &addresses);
+        let tls = describe_certificate(KeySeed::Public(1), &addresses);
         let pem = |name: &str| tls[name].as_str().unwrap().as_bytes();
         let certificate = CertificateDer::from_pem_slice(pem("certificate")).unwrap();
         let mut roots = rustls::RootCertStore::empty();

@@ -148,8 +148,10 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         rows.extend(components.map(|component| ("component", format!("{}: {}", component.name, component.args))));
         rows.push(("jobs", definition.jobs.iter().map(|job| &job.name).join(", ")));
     }
-    if network.keys == Keys::InPlace {
-        rows.push(("keys", "each node generates its own key".to_owned()));
+    match network.keys {
+        Keys::Random => {}
+        Keys::Seed => rows.push(("keys", "derived from the seed, and not secret".to_owned())),
+        Keys::InPlace => rows.push(("keys", "each node generates its own key".to_owned())),
     }
     let overrides = &network.overrides;
     rows.push(("chain ID", overrides.chain_id.clone().unwrap_or_default()));

@@ -29,7 +29,7 @@ pub(crate) struct RenderArgs {
     #[command(flatten)]
     load: LoadArgs,
 
-    /// Seed for all random choices, including the nodes' keys.
+    /// Seed for all random choices, and for the printed keys, which are not secret. A run generates its own.
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 

@@ -100,7 +100,7 @@ pub const RUN_PERMISSIONS: &[Permission] = &[
         "watching pods, pod deletion faults, jobs",
     ),
     allow("pods/log", &["get"], "collecting logs"),
-    allow("pods/portforward", CONNECT, "connecting to nodes and supervisors"),
+    allow("pods/portforward", CONNECT, "connecting to nodes, supervisors and jobs"),
     allow("pods/eviction", &["create"], "eviction faults"),
     allow("events", WATCH, "diagnosing pods that do not start"),
     allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),

@@ -6,15 +6,15 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::json;
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_agent::runner::{self, Task};
+use trialnet_agent::runner::{self, JobSpec, Task};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::spec::{Job, NodeSpec};
 
 use super::files::MAX_OBJECT_BYTES;
 use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
 
-/// The key of the task in a job's Secret.
-const TASK: &str = "task.json";
+/// The key of the [`JobSpec`] in a job's Secret.
+const SPEC_FILE: &str = "job.json";
 /// The volume that is the working directory of a job without a node.
 const SCRATCH: &str = "scratch";
 
@@ -23,6 +23,9 @@ pub const JOB: &str = "trialnet.dev/job";
 
 /// The name of the container in a job's pod.
 pub const CONTAINER: &str = "job";
+
+/// The port on which a job's pod serves its result, on its 127.0.0.1.
+pub const PORT: u16 = super::CONTROL_PORT_BASE;
 
 /// Returns the name of a job's pod, which is also the value of the pod's [`JOB`] label.
 #[must_use]
@@ -64,7 +67,7 @@ pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// Builds the Secret that holds the job's commands and files, as a [`Task`].
+/// Builds the Secret that holds the job's commands and files, as a [`JobSpec`].
 ///
 /// # Errors
 /// If they do not fit into a Secret.
@@ -74,19 +77,24 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
         env: pod::environment(&home, &job.env),
         ..Task::from_job(job, Path::new(image.program.as_deref().unwrap_or(AGENT_PATH)), &home)
     };
-    let task = serde_json::to_vec(&task).expect("a task has only string keys");
-    if task.len() > MAX_OBJECT_BYTES {
-        let (name, size) = (&job.name, task.len());
+    let spec = JobSpec {
+        task,
+        port: PORT,
+        token_digest: options.token_digest.clone(),
+    };
+    let json = serde_json::to_vec(&spec).expect("a task has only string keys");
+    if json.len() > MAX_OBJECT_BYTES {
+        let (name, size) = (&job.name, json.len());
         let message =
             format!("job {name} and its files take {size} bytes, but a Secret holds at most {MAX_OBJECT_BYTES}");
         let help = "give the job fewer `inputs`, or include the files in its image";
         return Err(InfraError::new(InfraCode::ObjectTooLarge, message).with_help(help));
     }
-    let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": { TASK: ByteString(task) } });
+    let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": { SPEC_FILE: ByteString(json) } });
     Ok(Manifest::new::<Secret>(secret))
 }
 
-/// Builds a pod that runs the task in the job's [`secret`] and prints its result; see [`trialnet_agent::runner`].
+/// Builds a pod that runs the task in the job's [`secret`] and serves its result; see [`trialnet_agent::runner`].
 #[must_use]
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
@@ -106,7 +114,7 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
         mounts.extend(pod::foreign_mounts());
         volumes.extend(pod::foreign_volumes());
     }
-    let command = pod::agent_command(&[runner::SUBCOMMAND, "--task", &format!("{}/{TASK}", pod::SPEC)]);
+    let command = pod::agent_command(&[runner::SUBCOMMAND, "--job", &format!("{}/{SPEC_FILE}", pod::SPEC)]);
     let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": mounts });
     let container = pod::restricted_container(image, job.user, fields);
     let mut object = json!({
@@ -172,8 +180,18 @@ mod tests {
         let container = &spec["containers"][0];
         let secret = secret(&job, &image, &options).unwrap();
         assert_eq!(spec["volumes"][1]["secret"]["secretName"], secret.name());
-        let ByteString(task) = serde_json::from_value(secret.value["data"][TASK].clone()).unwrap();
-        let task: Task = serde_json::from_slice(&task).unwrap();
+        let ByteString(json) = serde_json::from_value(secret.value["data"][SPEC_FILE].clone()).unwrap();
+        let JobSpec {
+            task,
+            port,
+            token_digest,
+        } = serde_json::from_slice(&json).unwrap();
+        assert_eq!(port, PORT);
+        assert_eq!(token_digest, options.token_digest);
+        assert_eq!(
+            container["command"],
+            json!([AGENT_PATH, "run-task", "--job", "/trialnet/spec/job.json"])
+        );
         assert_eq!(task.unset_env, ["CHAIN_"]);
         assert_eq!(task.binary, Path::new("/bin/chaind"));
         assert_eq!(task.directory, Path::new("/trialnet/data/home"));

@@ -115,7 +115,8 @@ infra_codes! {
     Rpc = "infra/rpc", "a request to a node failed",
         "A step's request got no valid response, although the node responds to other requests. If the node of a `tx` \
          step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \
-         error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet.";
+         error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet. If \
+         the node's TLS certificate cannot be verified, set `ca` and `server_name` in the request's `tls` table.";
     InvalidTx = "infra/invalid-tx", "trialnet could not build a valid transaction",
         "The chain's binary cannot encode the `message` of a `tx` step, or a node rejected a transaction because of its \
          fee, gas limit, sequence number, signature or encoding. An upgrade proposal or a vote that the chain refuses \
@@ -225,7 +226,8 @@ infra_codes! {
         "Node agents (trialnet's privileged DaemonSet) serve only runs that present a valid token through a \
          port-forward, and act only on the pods that the token names. A different version of trialnet started the \
          agents, or their Secret in trialnet-system was changed. Wait for the runs that share them to finish, or run \
-         `trialnet gc`.";
+         `trialnet gc`. If the token has expired or is not valid yet, the clocks of the host and the cluster node \
+         differ by more than 55 minutes; synchronize them.";
     AgentFailed = "infra/agent-failed", "a node agent could not apply a fault",
         "The cluster node's kernel rejected the rules, or the agent could not enter the pod's network namespace. The \
          finding has the kernel's error, and the agent's log is in the trialnet-system namespace.";

@@ -246,7 +246,7 @@ codes! {
     KEYS_LOST = "scenario/keys-lost", "keys generated in place need a persistent volume",
         "With `keys = \"in-place\"`, a Job generates each validator's key in the node's volume, which holds the only \
          copy. With `persistence = \"ephemeral\"` or \"memory\", that volume is deleted with the Job's pod, before the \
-         node starts. Use `persistence = \"volume\"` or `keys = \"seed\"`.";
+         node starts. Use `persistence = \"volume\"` or `keys = \"random\"`.";
     TWIN = "scenario/twin", "a twin cannot be started or selected here",
         "`twin` starts a second instance of a validator, named `VALIDATOR-twin`, and requires `unsafe_double_sign = \
          true`. A validator has one twin at a time, which runs the version that the validator started with. Link \

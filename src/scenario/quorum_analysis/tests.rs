@@ -34,6 +34,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         scenario: "test".into(),
         description: None,
         seed: 1,
+        key_secret: None,
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {

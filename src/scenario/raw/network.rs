@@ -27,12 +27,12 @@ tables! {
         /// Genesis fields to set, and a genesis file to start from.
         genesis: Genesis,
         /// Accounts to fund in the genesis: the balance of each by name, such as { alice = "1000stake" } or
-        /// { alice = "5ether" }. Their keys derive from the seed; templates see them as `accounts`.
+        /// { alice = "5ether" }. Templates see their keys and addresses as `accounts`.
         accounts: Named<String>,
         /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
         /// Unix socket. CometBFT only.
         app: App,
-        /// How validator keys are generated. Default: "seed".
+        /// How private keys are generated. Default: "random".
         keys: Keys,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,

@@ -5,7 +5,7 @@ use toml::de::DeValue;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
 
-use super::{At, Definitions, Input, Named, Read, keywords, tables};
+use super::{At, Definitions, FileContent, Input, Named, Read, keywords, tables};
 use crate::diag::Problem;
 
 tables! {
@@ -15,14 +15,26 @@ tables! {
         port: String,
         /// HTTP path to which JSON-RPC calls are posted. Default: "/".
         path: String,
-        /// Whether to connect with TLS. The node's certificate is not verified. Default: false.
-        tls: bool,
+        /// Whether to connect with TLS and verify the node's certificate, or a table of TLS settings. Default: false.
+        tls: Tls,
         /// HTTP headers or gRPC metadata, for example { Authorization = "Basic …" }. The values are templates.
         headers: Named<String>,
         /// Path of a `.proto` file that defines the gRPC method. Default: the node is asked by server reflection.
         proto: String,
         /// Path of a file that defines the gRPC method, from `protoc --include_imports --descriptor_set_out`.
         descriptor_set: String,
+    }
+
+    /// How the node's TLS certificate is verified.
+    TlsKeys "`tls`" {
+        /// The trusted certificates in PEM format: a template such as "{{ tls.ca }}", or { from = "./ca.pem" }.
+        /// Default: the host's trust store.
+        ca: FileContent,
+        /// Template of the DNS name that the certificate must be valid for. It is sent to the node, but not resolved.
+        /// Default: the IP address that trialnet connects to, which is 127.0.0.1 on Kubernetes.
+        server_name: String,
+        /// Whether to accept any certificate. Default: false.
+        insecure_skip_verify: bool,
     }
 
     /// A request to a node: one of `request`, `grpc` and `command`.
@@ -154,5 +166,22 @@ impl Read for Query {
 
     fn schema(definitions: &mut Definitions) -> Value {
         json!({ "anyOf": [{ "type": "string" }, QueryKeys::schema(definitions)] })
+    }
+}
+
+/// The value of `tls`: a table, `true` for an empty table, or `false` for `None`.
+pub(crate) struct Tls(pub(crate) Option<Box<TlsKeys>>);
+
+impl Read for Tls {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        let keys = match from.value {
+            DeValue::Table(_) => Some(TlsKeys::read(from, out)?),
+            _ => bool::read(from, out)?.then(TlsKeys::default),
+        };
+        Some(Self(keys.map(Box::new)))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [bool::schema(definitions), TlsKeys::schema(definitions)] })
     }
 }

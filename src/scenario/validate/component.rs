@@ -34,7 +34,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns the template of a file, with its span in the file that holds the text.
-    fn file_template(&mut self, content: &At<FileContent>) -> Option<At<String>> {
+    pub(crate) fn file_template(&mut self, content: &At<FileContent>) -> Option<At<String>> {
         match &content.value {
             FileContent::Text(text) => Some(content.with(text.clone())),
             FileContent::From(path) => {

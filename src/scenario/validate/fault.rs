@@ -238,7 +238,7 @@ impl Checker<'_> {
         if self.plan.network.keys == Keys::InPlace {
             let message = "with `keys = \"in-place\"`, this fault cannot work: the volumes are bound before \
                            trialnet can place each target on its own cluster node";
-            let help = "use `keys = \"seed\"`, or target the pods instead (`kill` with `method`)";
+            let help = "use `keys = \"random\"`, or target the pods instead (`kill` with `method`)";
             self.report_kube_nodes(step.span(), message, help);
         }
         // Reverting one fault on a cluster node would also revert the others.
@@ -336,7 +336,7 @@ impl Checker<'_> {
             ),
             Some(_) if network.keys == Keys::InPlace && !validators.is_empty() => (
                 format!("`wipe` would delete the only copy of a validator key: {voting}"),
-                "exclude validators, or use `keys = \"seed\"`",
+                "exclude validators, or use `keys = \"random\"`",
             ),
             Some(_) if !validators.is_empty() && !allowed && keep.is_empty() => (
                 format!("a wiped validator loses its signing state and may double-sign: {voting}"),

@@ -95,7 +95,7 @@ impl Checker<'_> {
         }
         if self.plan.network.keys == Keys::InPlace {
             let message = "cannot move a key with `keys = \"in-place\"`: the only copy is on its node's volume";
-            let help = "use `keys = \"seed\"`";
+            let help = "use `keys = \"random\"`";
             return self.reject(code::VALIDATORS, at, message, "cannot be moved", help);
         }
         Some(())

@@ -164,7 +164,7 @@ impl Checker<'_> {
             let kept = self.plan.network.persistence.as_str();
             let message = format!("`keys = \"in-place\"` requires persistent volumes, but `persistence` is \"{kept}\"");
             let label = "the keys would be lost when the job that generates them exits";
-            let help = "use `persistence = \"volume\"`, or remove `keys` to derive the keys from the seed";
+            let help = "use `persistence = \"volume\"`, or remove `keys` to let trialnet generate the keys";
             return self.reject(code::KEYS_LOST, &keys.at, message, label, help);
         }
         Some(())

@@ -96,11 +96,14 @@ impl Checker<'_> {
             };
             let key = chain.configuration().genesis_key(path);
             if is_generic {
-                (self.plan.network.overrides.genesis_fields).insert(path.value.clone(), rendered);
+                (self.plan.network.overrides.genesis_fields).insert(path.value.clone(), value.value.clone());
             } else if self.plan.network.config.contains_key(&key) {
                 let message = format!("`config` also sets this field, as `{key}`");
                 self.report(code::GENESIS, &path.at, message, "set twice", "remove one of them");
             } else {
+                if rendered != value.value {
+                    (self.plan.network.overrides.config_templates).insert(key.clone(), value.value.clone());
+                }
                 keys.push((path.with(key), value.with(rendered)));
             }
         }

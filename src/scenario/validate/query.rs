@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use trialnet_chain::rpc::{RESPONSE, RenderedRequest, select_descriptors};
+use trialnet_chain::rpc::{RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{BEACON, NodeLayout, RPC};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::query::{
-    BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, TxQuery, ValidatorsQuery,
+    BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery, ValidatorsQuery,
 };
 
 use super::Checker;
@@ -168,7 +168,7 @@ impl Checker<'_> {
             let reason = request.with.values().chain([request]).find_map(|request| {
                 match RenderedRequest::new(request, &variables) {
                     _ if request.is_command() => Some("is a command"),
-                    _ if request.tls => Some("uses TLS"),
+                    _ if request.tls.is_some() => Some("uses TLS"),
                     Ok(_) if transformed.is_ok() => None,
                     _ => Some("uses another template variable than `height`"),
                 }
@@ -247,7 +247,9 @@ impl Checker<'_> {
             let default = At::new(&given, RPC.to_owned());
             let port = scope.inherit(own, |keys| &keys.port).unwrap_or(&default);
             request.port = self.find_port(port, scope.layout)?;
-            request.tls = scope.inherit(own, |keys| &keys.tls).is_some_and(|tls| tls.value);
+            if let Some(tls) = scope.inherit(own, |keys| &keys.tls).and_then(|tls| tls.0.as_ref()) {
+                request.tls = Some(Box::new(self.tls(tls, scope.variables)?));
+            }
             request.headers = Named::to_map(scope.defaults.and_then(|keys| keys.headers.as_ref()));
             request.headers.extend(Named::to_map(own.headers.as_ref()));
         }
@@ -280,6 +282,37 @@ impl Checker<'_> {
             }
         }
         Some(request)
+    }
+
+    /// Validates the TLS settings of a request.
+    fn tls(&mut self, keys: &raw::TlsKeys, variables: &Variables) -> Option<Tls> {
+        let mut tls = Tls {
+            ca: None,
+            server_name: keys.server_name.value(),
+            insecure_skip_verify: keys.insecure_skip_verify.value().unwrap_or(false),
+        };
+        if let Some(ca) = &keys.ca {
+            if tls.insecure_skip_verify {
+                let message = "`ca` cannot be combined with `insecure_skip_verify`";
+                return self.reject(code::QUERY, &ca.key, message, "no effect", "remove one of them");
+            }
+            let template = self.file_template(ca)?;
+            let pem = self.check_template(&template.at, variables.render(&template))?;
+            if !pem.contains("-----BEGIN CERTIFICATE-----") && !pem.contains(PLACEHOLDER) {
+                let help = "give the certificate in PEM format; for a file, write `ca = { from = \"./ca.pem\" }`";
+                return self.reject(code::QUERY, &ca.at, "`ca` contains no certificate", "not PEM", help);
+            }
+            tls.ca = Some(template.value);
+        }
+        if let Some(template) = &keys.server_name {
+            let name = self.check_template(&template.at, variables.render(template))?;
+            if !is_dns_name(&name) && !name.contains(PLACEHOLDER) {
+                let message = format!("invalid server name \"{name}\"");
+                let help = "write a DNS name from the node's certificate, without a scheme or a port";
+                return self.reject(code::QUERY, &template.at, message, "not a DNS name", help);
+            }
+        }
+        Some(tls)
     }
 
     /// Returns the operation of a request, and the span of its path, method or command.

@@ -11,6 +11,7 @@ use kube::api::{DeleteParams, LogParams};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use trialnet_agent::node_agent::token::Claims;
 use trialnet_agent::wire::VERSION;
 use trialnet_kubernetes::api::{Api, Manifest};
 use trialnet_kubernetes::node_agents::{AGENTS, NAME, REGISTERED, SYSTEM};
@@ -311,7 +312,8 @@ async fn agents_reject_unauthorized_clients() {
 
     // Connect as a client that may port-forward but does not know the key.
     let call = |request: Value| json!({ "version": VERSION, "id": 0, "request": request }).to_string();
-    let hello = call(json!({ "Hello": { "run": "cafe", "pods": [], "token": "0".repeat(64) } }));
+    let token = Claims::new("cafe", [].into(), std::time::SystemTime::now()).sign(b"another key");
+    let hello = call(json!({ "Hello": { "token": token } }));
     let hold = call(json!({ "Apply": { "lease": 60_000, "pods": [] } }));
     for request in [hold.as_str(), &hello, "hello"] {
         let response = send_to_agent(&api, &name, &format!("{request}\n{hold}\n")).await;

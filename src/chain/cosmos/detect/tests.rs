@@ -70,11 +70,16 @@ fn the_genesis_uses_the_detected_values_everywhere() {
     let mut plan = plan_with(&[(BOND_DENOM, json!("uown")), (MINIMUM_GAS_PRICES, json!("1ufee"))]);
     plan.network.overrides.accounts.insert("alice".into(), "5uown".into());
     let address = crate::describe_accounts(&plan)[0]["address"].clone();
+    let admin = "genesis.app_state.wasm.params.admin";
+    plan.network.overrides.config_templates = [(admin.into(), json!("{{ accounts.alice.address }}"))].into();
     let config = &mut plan.network.config;
-    config.insert("genesis.app_state.wasm.params.admin".into(), address);
+    config.insert(admin.into(), address);
     config.insert("genesis.consensus.params.block.max_gas".into(), json!(7));
     let detected = detect(&plan, &job(false)).unwrap();
     plan.network.config.extend(detected);
+    plan.network
+        .config
+        .extend(crate::render_config_templates(&plan).unwrap());
 
     let document = genesis::document(&plan, &job(false)).unwrap();
     let text = document.to_string();

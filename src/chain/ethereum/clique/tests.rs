@@ -168,7 +168,7 @@ fn senders_are_funded_in_the_genesis() {
         .unwrap()
         .clone();
     assert_eq!(funded.len(), 1 + 64 + 3);
-    let account = Key::derive(plan.seed, Purpose::Account, "one").address();
+    let account = Key::derive(plan.key_seed(), Purpose::Account, "one").address();
     assert_eq!(
         funded[&format!("0x{account}")]["Balance"].as_str(),
         Some("0xd3c21bcecceda1000000")
@@ -239,8 +239,8 @@ async fn supply_is_genesis_allocation_minus_burned_fees() {
     };
     set_tx_steps(&mut plan, &[tx]);
     let mut holdings: BTreeMap<String, u128> = funded(&plan).into_iter().map(|account| (account, BALANCE)).collect();
-    let sender = Key::derive(plan.seed, Purpose::Account, "a").address();
-    let sealer = Key::derive(plan.seed, Purpose::Validator, "validator-0").address();
+    let sender = Key::derive(plan.key_seed(), Purpose::Account, "a").address();
+    let sealer = Key::derive(plan.key_seed(), Purpose::Validator, "validator-0").address();
     // Of the 10 wei paid per unit of gas, 7 are burned.
     *holdings.get_mut(&sender).unwrap() -= 1 + 21_000 * 10;
     *holdings.get_mut(&sealer).unwrap() += 21_000 * 3;

@@ -1,11 +1,12 @@
 //! Connections from trialnet to the node agents' pods, over port-forwards.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use trialnet_agent::node_agent::protocol::{AgentInfo, AgentRequest, PORT, token};
+use trialnet_agent::node_agent::protocol::{AgentInfo, AgentRequest, PORT};
+use trialnet_agent::node_agent::token::Claims;
 use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_agent::wire::{self, Connection};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -54,8 +55,8 @@ impl Deadlines {
 /// An open port-forward to a node agent, over which trialnet sends requests.
 pub(super) struct AgentConnection {
     connection: Connection,
-    /// The UIDs of the pods that this connection is authorized to act on; `None` before it has authenticated.
-    allowed: Option<BTreeSet<String>>,
+    /// The claims of this connection's latest token; `None` before it has authenticated.
+    claims: Option<Claims>,
     /// The node agent's description of itself, such as its unsupported features, from the last handshake.
     pub(super) info: AgentInfo,
 }
@@ -125,10 +126,15 @@ impl Inner {
         });
         // A pod may have been deleted since the request was built. The agent then reports it as absent.
         pods.extend(request.targets().0.into_iter().cloned());
-        if agent.allowed.replace(pods.clone()).as_ref() != Some(&pods) {
-            let (run, token) = (self.run.clone(), token(&self.key, &self.run, &pods));
-            let hello = AgentRequest::Hello { run, pods, token };
+        let now = SystemTime::now();
+        let is_current = |claims: &Claims| claims.pods == pods && !claims.needs_renewal(now);
+        if !agent.claims.as_ref().is_some_and(is_current) {
+            let claims = Claims::new(&self.run, pods, now);
+            let hello = AgentRequest::Hello {
+                token: claims.sign(&self.key),
+            };
             agent.info = wire::decode(agent.connection.call(&hello, CALL_TIMEOUT).await??)?;
+            agent.claims = Some(claims);
         }
         // Some requests take time by design.
         let duration = match request {
@@ -145,7 +151,7 @@ impl Inner {
         let stream = port_forward::connect(self.client.clone(), SYSTEM, &pod.ok_or(AttemptError::NoAgent)?, PORT).await;
         Ok(AgentConnection {
             connection: Connection::new(stream.map_err(|(cause, reason)| AttemptError::Connect(cause, reason))?),
-            allowed: None,
+            claims: None,
             info: AgentInfo::default(),
         })
     }

@@ -1,0 +1,165 @@
+//! The tokens with which a run authenticates to the node agents: claims that are signed with HMAC-SHA-256.
+
+use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use hmac::{Hmac, Mac as _};
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError};
+
+/// How far a token's time of issue may be from the node agent's clock, in either direction.
+const LIFETIME: Ms = Ms::secs(60 * 60);
+/// The age at which a client replaces its token. The rest of [`LIFETIME`] allows for a difference between the clocks.
+const RENEWAL_AGE: Ms = Ms::secs(5 * 60);
+
+/// The permission that a [`Token`] grants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claims {
+    /// The ID of the run that the client acts for.
+    pub run: String,
+    /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
+    pub pods: BTreeSet<String>,
+    /// The time of issue on the client's clock, in seconds since the Unix epoch.
+    issued_at: u64,
+}
+
+/// Signed [`Claims`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    claims: Claims,
+    /// The HMAC of the claims as JSON, in hex.
+    signature: String,
+}
+
+impl Claims {
+    /// Creates the claims of `run` on the pods with these UIDs, issued at `now`.
+    #[must_use]
+    pub fn new(run: &str, pods: BTreeSet<String>, now: SystemTime) -> Self {
+        Self {
+            run: run.to_owned(),
+            pods,
+            issued_at: unix_seconds(now),
+        }
+    }
+
+    /// Signs the claims with `key`, the node agents' shared secret.
+    #[must_use]
+    pub fn sign(&self, key: &[u8]) -> Token {
+        Token {
+            claims: self.clone(),
+            signature: hex::encode(self.mac(key).finalize().into_bytes()),
+        }
+    }
+
+    /// Returns whether the client must send a new token before its next request.
+    #[must_use]
+    pub fn needs_renewal(&self, now: SystemTime) -> bool {
+        self.distance_from(now) >= RENEWAL_AGE
+    }
+
+    /// Checks that the claims are valid at `now`, on the node agent's clock.
+    ///
+    /// # Errors
+    /// `infra/agent-refused` if they were issued more than an hour before or after `now`.
+    pub fn check_expiry(&self, now: SystemTime) -> Result<(), InfraError> {
+        let distance = self.distance_from(now);
+        if distance <= LIFETIME {
+            return Ok(());
+        }
+        let message = if self.issued_at < unix_seconds(now) {
+            format!("the token has expired: by the cluster node's clock, it was issued {distance} ago")
+        } else {
+            format!("the token is not valid yet: by the cluster node's clock, it was issued {distance} in the future")
+        };
+        let help = "synchronize the clocks of this host and the cluster nodes";
+        Err(InfraError::new(InfraCode::AgentRefused, message).with_help(help))
+    }
+
+    fn distance_from(&self, now: SystemTime) -> Ms {
+        Ms(self.issued_at.abs_diff(unix_seconds(now)).saturating_mul(1000))
+    }
+
+    fn mac(&self, key: &[u8]) -> Hmac<Sha256> {
+        let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts a key of any length");
+        mac.chain_update(serde_json::to_vec(self).expect("claims are only strings and numbers"))
+    }
+}
+
+impl Token {
+    /// Verifies the signature in constant time, and returns the claims.
+    ///
+    /// # Errors
+    /// `infra/agent-refused` if the token was not signed with `key`, or is not valid at `now`.
+    pub fn verify(self, key: &[u8], now: SystemTime) -> Result<Claims, InfraError> {
+        let signature = hex::decode(&self.signature).unwrap_or_default();
+        if self.claims.mac(key).verify_slice(&signature).is_err() {
+            let run = &self.claims.run;
+            let message = format!("the token is not valid for run {run:?} and the pods in the request");
+            return Err(InfraError::new(InfraCode::AgentRefused, message));
+        }
+        self.claims.check_expiry(now)?;
+        Ok(self.claims)
+    }
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn at(minute: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(60 * minute)
+    }
+
+    fn issue(minute: u64) -> Claims {
+        Claims::new("cafe", ["pod".to_owned()].into(), at(minute))
+    }
+
+    #[test]
+    fn the_signature_covers_every_claim() {
+        let token = issue(100).sign(b"key");
+        assert_eq!(token.clone().verify(b"key", at(100)).unwrap(), issue(100));
+        token.clone().verify(b"other", at(100)).unwrap_err();
+        let forgeries: [fn(&mut Token); 5] = [
+            |token| token.claims.run.push('0'),
+            |token| token.claims.pods.extend(["other".to_owned()]),
+            |token| token.claims.issued_at += 1,
+            |token| token.signature.truncate(32),
+            |token| token.signature = "not hex".to_owned(),
+        ];
+        for forge in forgeries {
+            let mut forged = token.clone();
+            forge(&mut forged);
+            forged.verify(b"key", at(100)).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn a_token_is_valid_within_an_hour_of_its_issue() {
+        let verify = |minute| issue(100).sign(b"key").verify(b"key", at(minute));
+        verify(40).unwrap();
+        verify(160).unwrap();
+        assert!(verify(39).unwrap_err().to_string().contains("not valid yet"));
+        assert!(verify(161).unwrap_err().to_string().contains("has expired"));
+    }
+
+    #[test]
+    fn renewal_keeps_a_run_authorized_for_days_although_the_clocks_differ() {
+        let mut claims = issue(100);
+        for minute in 100..3 * 24 * 60 {
+            if claims.needs_renewal(at(minute)) {
+                claims = issue(minute);
+            }
+            claims.check_expiry(at(minute - 55)).unwrap();
+            claims.check_expiry(at(minute + 55)).unwrap();
+        }
+        assert!(claims.needs_renewal(at(100)), "the host's clock was set back");
+    }
+}

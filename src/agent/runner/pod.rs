@@ -1,0 +1,88 @@
+//! The runner as PID 1 of a setup job's pod.
+//!
+//! A job's result may contain private keys, so the runner never writes it to the pod's log. It keeps the result in
+//! memory until the pod is deleted, and sends it to each client that presents the run's token.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Task, run_task};
+use crate::launch;
+use crate::process_group::{self, Signals};
+use crate::supervise::protocol::check_token;
+use crate::wire::Server;
+
+/// The configuration of the runner in a job's pod, which is mounted from a Secret.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct JobSpec {
+    /// The task, which the runner starts without waiting for a client.
+    pub task: Task,
+    /// The port on 127.0.0.1 at which the runner serves [`JobRequest`]s.
+    pub port: u16,
+    /// The [digest](crate::supervise::protocol::token_digest) of the token that clients must send.
+    pub token_digest: String,
+}
+
+/// A request to the runner in a job's pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobRequest {
+    /// Returns the [`TaskOutput`](super::TaskOutput) once the task has ended. Safe to repeat.
+    ReadResult {
+        /// The run's token. A wrong one returns `infra/supervisor-refused` and closes the connection.
+        token: String,
+    },
+}
+
+/// Runs the job whose [`JobSpec`] is in the file at `path`, and serves its result until SIGTERM.
+pub(super) fn run(path: &Path) -> ExitCode {
+    let mut spec = match read_spec(path) {
+        Ok(spec) => spec,
+        Err(error) => {
+            log_error(&error);
+            return ExitCode::FAILURE;
+        }
+    };
+    match launch::find_binary(&spec.task.binary, &spec.task.env, &spec.task.table) {
+        Ok(binary) => spec.task.binary = binary,
+        Err(reason) => return launch::report_not_found(reason).into(),
+    }
+    process_group::run(async {
+        let mut signals = Signals::install()?;
+        tokio::select! {
+            result = run_and_serve(spec) => result.inspect_err(log_error),
+            () = signals.terminated() => Ok(()),
+        }
+    })
+}
+
+fn read_spec(path: &Path) -> io::Result<JobSpec> {
+    Ok(serde_json::from_slice(&fs_err::read(path)?)?)
+}
+
+fn log_error(error: &io::Error) {
+    // There is nowhere to report a failure to log.
+    drop(writeln!(io::stderr(), "error: trialnet cannot run the job: {error}"));
+}
+
+async fn run_and_serve(spec: JobSpec) -> io::Result<()> {
+    // The commands run as the same user. They must neither read the token from this process's memory, nor receive it
+    // by taking the port first.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_dumpable(false)?;
+    let digest = spec.token_digest;
+    let check = move |request: JobRequest| {
+        let JobRequest::ReadResult { token } = &request;
+        check_token(token, &digest)?;
+        Ok(request)
+    };
+    let mut server = Server::on_loopback(spec.port, check).await?;
+
+    let result = run_task(&spec.task).await;
+    while let Some((JobRequest::ReadResult { .. }, responder)) = server.next_request().await {
+        responder.respond(result.as_ref().map_err(Clone::clone));
+    }
+    Ok(())
+}
