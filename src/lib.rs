@@ -93,24 +93,27 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 /// starts `mychaind`, which serves CometBFT's RPC:
 ///
 /// ```no_run
+/// use std::sync::LazyLock;
+///
 /// use trialnet::chain::*;
 ///
 /// struct MyChain;
 ///
-/// static INFO: ChainInfo = ChainInfo {
-///     consensus: ConsensusModel::Bft,
-///     ..ChainInfo::new("mychain", "My chain.", "1.0.0")
-/// };
+/// static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo::from_definition_file(DEFINITION));
 ///
 /// const DEFINITION: &str = r#"
-/// [[components]]
-/// name = "node"
-/// executable.program = "mychaind"
+/// format = 2
+/// name = "mychain"
+/// consensus = "bft"
+/// adapter.default_version = "1.0.0"
+///
+/// [components.node]
+/// program = "mychaind"
 /// args = """
 /// --home {{ node.home }} --p2p {{ node.ip }}:{{ node.ports.p2p }} --rpc {{ node.ip }}:{{ node.ports.rpc }}
 /// {% for peer in peers %} --peer {{ peer.dial.p2p }} {% endfor %}
 /// """
-/// ports = { p2p.number = 26656, rpc.number = 26657 }
+/// ports = { p2p = 26656, rpc = 26657 }
 /// "#;
 ///
 /// impl Chain for MyChain {
@@ -121,10 +124,6 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 ///     fn version(&self, name: &str) -> Option<Version> {
 ///         let binary = Some(format!("mychaind-{name}"));
 ///         Some(Version { binary, ..Version::default() })
-///     }
-///
-///     fn definition(&self, _network: &Network) -> Definition {
-///         parse_definition(DEFINITION)
 ///     }
 ///
 ///     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {

@@ -37,7 +37,12 @@ pub(crate) async fn serve(plan: &Plan) -> io::Result<()> {
             .iter()
             .filter(|node| node.power > 0)
             .filter_map(|node| {
-                let key = trialnet_chain::validator_key(plan, &BTreeMap::new(), &node.name)?;
+                let key = trialnet_chain::validator_key(
+                    trialnet_chain::chain_by_name(&plan.network.chain),
+                    plan,
+                    &BTreeMap::new(),
+                    &node.name,
+                )?;
                 Some(json!({ "address": key.address, "pub_key": { "value": key.public }, "voting_power": node.power }))
             }),
     );

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_model::Plan;
 
-use crate::ethereum::keys::Key;
+use crate::Chain;
+use crate::ChainError;
 use crate::keys::Purpose;
+use crate::keys::secp256k1::Key;
 use crate::template::Variables;
-use crate::{ChainError, chain_by_name, ethereum};
 
 /// Returns the name from which the key of the scenario's account `name` is derived. No step can have it as its ID.
 pub(crate) fn key_name(name: &str) -> String {
@@ -23,14 +24,18 @@ pub(crate) fn account_key(plan: &Plan, name: &str) -> Key {
 /// `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The address has Ethereum's format, unless the
 /// chain has its own.
 #[must_use]
-pub fn describe_accounts(plan: &Plan) -> Value {
-    let format = chain_by_name(&plan.network.chain).capabilities().accounts;
+pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
+    let format = chain.capabilities().accounts;
     let describe = |(name, balance): (&String, &String)| {
         let key = account_key(plan, name);
+        let address = match format {
+            Some(format) => format.address(plan, name),
+            None => format!("0x{}", key.address()),
+        };
         json!({
             "name": name,
             "balance": balance,
-            "address": format.unwrap_or(&ethereum::Signer).address(plan, name),
+            "address": address,
             "private_key": key.private(),
             "public_key": hex::encode(key.compressed_point()),
         })
@@ -43,8 +48,8 @@ pub fn describe_accounts(plan: &Plan) -> Value {
 ///
 /// # Errors
 /// If a template cannot be rendered.
-pub fn render_config_templates(plan: &Plan) -> Result<BTreeMap<String, Value>, ChainError> {
-    let variables = Variables::default().with("accounts", &describe_accounts(plan));
+pub fn render_config_templates(chain: &dyn Chain, plan: &Plan) -> Result<BTreeMap<String, Value>, ChainError> {
+    let variables = Variables::default().with("accounts", &describe_accounts(chain, plan));
     let mut config = BTreeMap::new();
     for (key, template) in &plan.network.overrides.config_templates {
         let value = variables.render_json(template).map_err(|error| error.of(key))?;

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use trialnet_model::command::Exec;
+use trialnet_model::membership::PowerChange;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{KeySeed, Load, Ms, Network, Plan};
 
 use crate::rpc::BatchFuture;
 use crate::rpc::Rpc;
-use crate::{ConfigProblem, MembershipMethod, PathError, RpcFuture, ValidatorKey};
+use crate::{ConfigProblem, PathError, RpcFuture, ValidatorKey};
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]
@@ -169,6 +170,32 @@ pub trait Contracts: Send + Sync {
     /// Encodes the transaction of the `tx` step `id`. If `of` is `None`, it deploys the hex code `data`. Otherwise it
     /// calls the contract that the step `of` deployed, with the hex input `data`.
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8>;
+}
+
+/// The way in which a chain's validator set is changed at runtime.
+#[derive(Clone, Copy)]
+pub enum MembershipMethod {
+    /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
+    Transaction(&'static dyn PowerTransactions),
+    /// More than half of the validators must vote for the change. Used by Ethereum's Clique (EIP-225).
+    Votes(&'static dyn ValidatorVotes),
+}
+
+/// Transactions that change a validator's voting power.
+pub trait PowerTransactions: Send + Sync {
+    /// Encodes the transaction with which the step `id` applies `change` to the validator that has `key`. `version` is
+    /// the version of the node that receives the transaction.
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8>;
+}
+
+/// Votes by which validators add and remove other validators. Accounts are in lower-case hex.
+pub trait ValidatorVotes: Send + Sync {
+    /// Makes a node vote on `account` in the blocks that it produces from now on: to add the account to the validators
+    /// if `authorize` is `true`, otherwise to remove it.
+    fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()>;
+
+    /// Makes a node stop voting on an account. Does nothing if it has no such vote.
+    fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()>;
 }
 
 /// Automatic removal (jailing) of validators that double-sign or miss too many blocks.

@@ -15,11 +15,12 @@ pub(crate) mod config;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use trialnet_model::definition::{Definition, Port};
 use trialnet_model::membership::PowerChange;
-use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::query::Operation;
 use trialnet_model::spec::Addresses;
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
@@ -33,15 +34,11 @@ use super::tx::Kvstore;
 use super::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, ExternalKeys,
     JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ValidatorKey, chain_id, genesis,
-    parse_definition,
 };
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Cometbft;
-
-/// The version to use if the scenario names none.
-const DEFAULT_VERSION: &str = "0.38.17";
 
 /// The CometBFT release series, which differ in file formats or RPC responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,46 +71,24 @@ pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
 }
 
 /// The key of `config.toml` that turns peer exchange on or off.
-pub(crate) const PEX: &str = "p2p.pex";
+const PEX: &str = "p2p.pex";
 /// The configuration key that turns on the Prometheus endpoint.
-pub(crate) const METRICS_KEY: &str = "instrumentation.prometheus";
+const METRICS_KEY: &str = "instrumentation.prometheus";
 /// The configuration key that makes a node wait for a remote signer on the port [`SIGNER`].
 const SIGNER_KEY: &str = "priv_validator_laddr";
 const SIGNER: &str = "signer";
+/// The configuration key that turns off the port [`PPROF`](crate::PPROF) if it is `false`.
+const PPROF_KEY: &str = "rpc.pprof_laddr";
+/// The setup job in which a validator generates its own key.
+const KEY_JOB: &str = "key";
 
-/// The file in which a validator records what it last signed.
-pub(crate) const SIGNING_STATE_FILE: &str = "data/priv_validator_state.json";
+/// The text of the definition file.
+pub(super) const DEFINITION: &str = include_str!("cometbft/definition.toml");
 
-static INFO: ChainInfo = ChainInfo {
-    consensus: ConsensusModel::Bft,
-    versions: &["0.37.*", "0.38.*", "1.*.*"],
-    install_hint: Some(
-        "`go install github.com/cometbft/cometbft/cmd/cometbft@v{version}` builds the binary \
-                        `cometbft`; put it on PATH as `{binary}`",
-    ),
-    fatal_log_patterns: &[
-        "panic: ",
-        "CONSENSUS FAILURE!!!",
-        "wrong Block.Header",
-        "failed to create node",
-    ],
-    metrics_key: Some(METRICS_KEY),
-    files_moved_with_key: Some(&[SIGNING_STATE_FILE]),
-    supports_external_app: true,
-    commits_evidence: true,
-    can_generate_keys: true,
-    peer_exchange_key: Some(PEX),
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("starter/cometbft.toml")),
-    node_cost: crate::NodeCost {
-        cpu_per_block: Ms(40),
-        memory_mb: 20,
-    },
-    ..ChainInfo::new(
-        "cometbft",
-        "CometBFT with its built-in key-value application.",
-        DEFAULT_VERSION,
-    )
-};
+    ..ChainInfo::from_definition_file(DEFINITION)
+});
 
 impl Chain for Cometbft {
     fn info(&self) -> &ChainInfo {
@@ -132,12 +107,15 @@ impl Chain for Cometbft {
     }
 
     fn definition(&self, network: &Network) -> Definition {
-        let mut definition = core_definition(network);
-        definition.jobs.retain(|_| network.keys == Keys::InPlace);
+        let mut definition = INFO.definition(network);
+        add_optional_ports(&mut definition, network);
+        if network.keys != Keys::InPlace {
+            definition.jobs.retain(|job| job.name != KEY_JOB);
+        } else if let Some(job) = definition.jobs.iter_mut().find(|job| job.name == KEY_JOB) {
+            job.role = Some(Role::Validator);
+        }
         if let Some(app) = &network.app {
-            definition.components[0].name = App::CORE.into();
-            definition.components.insert(0, app.component());
-            definition.jobs.iter_mut().for_each(|job| job.component = 1);
+            add_application(&mut definition, app);
         }
         definition
     }
@@ -169,7 +147,7 @@ impl Chain for Cometbft {
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
         let [propose, propose_delta, vote, vote_delta, ..] = consensus_timeouts(network).map(|(_, ms)| ms);
         // A round whose proposer is down takes the propose timeout plus the precommit timeout.
-        super::bft_invariants(network, |round| propose + vote + round * (propose_delta + vote_delta))
+        crate::adapter::bft_invariants(network, |round| propose + vote + round * (propose_delta + vote_delta))
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -235,7 +213,7 @@ fn has_own_key(plan: &Plan, node: &Node) -> bool {
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
 fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<ValidatorKey, ChainError> {
     let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
-    let output = outputs.get(&format!("key/{}", node.name));
+    let output = outputs.get(&format!("{KEY_JOB}/{}", node.name));
     let output = output.ok_or_else(|| failed("the setup job that generates the key has not run"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     if text == PLACEHOLDER {
@@ -280,23 +258,37 @@ fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Returns the definition of a CometBFT process, with the ports of the metrics and the signer if the network, a
-/// node or an upgrade sets their key.
-pub(super) fn core_definition(network: &Network) -> Definition {
-    let mut definition = parse_definition(include_str!("cometbft/definition.toml"));
+/// Adds an external application as the first component, and renames CometBFT's own to [`App::CORE`].
+fn add_application(definition: &mut Definition, app: &App) {
+    let former_name = std::mem::replace(&mut definition.components[0].name, App::CORE.into());
+    definition.components.insert(0, app.component());
+    for job in &mut definition.jobs {
+        job.component += 1;
+    }
+    for diagnostic in definition.diagnostics.values_mut() {
+        if let Operation::Command { component, .. } = &mut diagnostic.request.operation
+            && *component == former_name
+        {
+            App::CORE.clone_into(component);
+        }
+    }
+}
+
+/// Gives the first component the ports of the metrics and the signer, if the network, a node or an upgrade sets their
+/// key.
+pub(super) fn add_optional_ports(definition: &mut Definition, network: &Network) {
     for (key, name, number) in [(METRICS_KEY, METRICS, 26660), (SIGNER_KEY, SIGNER, 26659)] {
         if network.ever_configures(key) {
             let port = Port {
                 number,
                 ..Port::default()
             };
-            definition.components[0].ports.insert(name.to_owned(), port);
+            definition.components[0].ports.entry(name.to_owned()).or_insert(port);
         }
     }
-    definition
 }
 
-/// Returns the variables of [`core_definition`] for the node with this index, except for `genesis`. `is_foreign`
+/// Returns the variables of [`DEFINITION`] for the node with this index, except for `genesis`. `is_foreign`
 /// selects the configuration keys that do not belong in `config.toml`.
 pub(super) fn core_variables(
     plan: &Plan,
@@ -311,7 +303,11 @@ pub(super) fn core_variables(
         checked.transpose()
     })?;
     // The template sets these keys to addresses.
-    settings.retain(|key, _| *key != SIGNER_KEY && (*key != "proxy_app" || network.app.is_none()));
+    settings.remove(SIGNER_KEY);
+    settings.remove(PPROF_KEY);
+    if network.app.is_some() {
+        settings.remove("proxy_app");
+    }
     for (key, ms) in consensus_timeouts(network) {
         settings.entry(key).or_insert_with(|| format!("{ms}ms").into());
     }

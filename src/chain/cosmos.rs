@@ -8,6 +8,7 @@
 //! that sends transactions.
 
 mod bank;
+mod config;
 mod detect;
 mod fee;
 mod genesis;
@@ -21,18 +22,17 @@ mod tx;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::sync::LazyLock;
 
-use detect::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use config::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
-use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
-pub(crate) use tx::bech32_address;
 use tx::{Account, Candidate, STAKE, SignerData, build_tx, restake, send, unjail};
 
 use super::accounts::key_name;
@@ -56,9 +56,6 @@ use crate::rpc::BatchFuture;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CosmosSdk;
 
-/// The version to use if the scenario names none.
-const DEFAULT_VERSION: &str = "0.46.16";
-
 /// The prefix of `app.toml` keys in a scenario.
 const APP: &str = "app.";
 /// The snapshot interval in blocks, used if any node state-syncs.
@@ -77,38 +74,10 @@ const MALFORMED: [&str; 9] = [
     "memo too large",
 ];
 
-static INFO: ChainInfo = ChainInfo {
-    consensus: ConsensusModel::Bft,
-    install_hint: Some(
-        "build `simapp/simd` of github.com/cosmos/cosmos-sdk at v{version}, and put it on PATH as `{binary}`",
-    ),
-    fatal_log_patterns: &[
-        "panic: ",
-        "CONSENSUS FAILURE!!!",
-        "wrong Block.Header",
-        "NEEDED at height",
-        "halt per configuration",
-        "BINARY UPDATED BEFORE TRIGGER",
-        "failed to load latest version",
-    ],
-    peer_exchange_key: Some(cometbft::PEX),
-    detected_keys: &detect::KEYS,
-    halt_key: Some("app.halt-height"),
-    halt_messages: &["NEEDED at height: {height}:", "halt per configuration height {height} "],
-    metrics_key: Some(cometbft::METRICS_KEY),
-    commits_evidence: true,
-    files_moved_with_key: Some(&[cometbft::SIGNING_STATE_FILE]),
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("starter/cosmos-sdk.toml")),
-    node_cost: crate::NodeCost {
-        cpu_per_block: Ms(60),
-        memory_mb: 70,
-    },
-    ..ChainInfo::new(
-        "cosmos-sdk",
-        "The Cosmos SDK's `simd`, or any binary built with the SDK.",
-        DEFAULT_VERSION,
-    )
-};
+    ..ChainInfo::from_definition_file(include_str!("cosmos/definition.toml"))
+});
 
 impl Chain for CosmosSdk {
     fn info(&self) -> &ChainInfo {
@@ -127,10 +96,11 @@ impl Chain for CosmosSdk {
     }
 
     fn definition(&self, network: &Network) -> Definition {
-        let mut definition = parse_definition(include_str!("cosmos/definition.toml"));
-        let mut core = cometbft::core_definition(network);
-        definition.components[0].ports = core.components.remove(0).ports;
-        definition.files.extend(core.files);
+        let mut definition = INFO.definition(network);
+        cometbft::add_optional_ports(&mut definition, network);
+        for (path, template) in parse_definition(cometbft::DEFINITION).files {
+            definition.files.entry(path).or_insert(template);
+        }
         definition
     }
 
@@ -230,7 +200,7 @@ impl Configuration for CosmosSdk {
     }
 
     fn is_shared(&self, key: &str) -> bool {
-        detect::KEYS.contains(&key) || key.starts_with(GENESIS)
+        INFO.detected_keys.contains(&key) || key.starts_with(GENESIS)
     }
 
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
@@ -633,7 +603,7 @@ mod tests {
             plan,
             &ExternalKeys::new(),
             tx,
-            DEFAULT_VERSION,
+            INFO.default_version,
         )
         .unwrap();
         String::from_utf8_lossy(&bytes).into_owned()
@@ -739,7 +709,7 @@ mod tests {
     fn key_move(from: &str, to: &str) -> Upgrade {
         Upgrade {
             id: "moved".into(),
-            to: DEFAULT_VERSION.into(),
+            to: INFO.default_version.into(),
             settings: Settings::default(),
             undoes: None,
             keys: Some(KeyMove {
@@ -758,7 +728,7 @@ mod tests {
                 within: Ms::secs(1),
             },
             on_failure: OnFailure::Stop,
-            expect_version: DEFAULT_VERSION.into(),
+            expect_version: INFO.default_version.into(),
             max_unavailable: None,
         }
     }

@@ -2,103 +2,30 @@
 
 mod jobs;
 mod program;
-pub(crate) mod shipped;
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use trialnet_model::definition::{self, Definition, Handshake};
 use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
-use trialnet_model::{Load, Network, Node, Plan, Resources, Start, Version};
+use trialnet_model::{Network, Node, Plan, Resources, Start};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
 pub(crate) use self::program::to_program;
-use crate::rpc::BatchFuture;
-use crate::rpc::{Connection, NodeClient, QueryClient, Rpc};
 use crate::service::render_initial;
 use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
-use crate::tx::Kvstore;
-use crate::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ConfigProblem, Configuration, HOME, JobOutputs, NodeLayout,
-    Queries, Rendered, Transactions, ValidatorKey, ethereum, overrides,
-};
+use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey, overrides, rlpx};
 
-/// The [`Chain`] implementation for the definitions that scenarios supply.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Defined;
-
-static INFO: ChainInfo = ChainInfo {
-    template: Some(include_str!("starter/custom.toml")),
-    // A version may leave the binary to the definition.
-    needs_binary: false,
-    ..ChainInfo::new(
-        Definition::CHAIN,
-        "Any node binary, described by a chain definition.",
-        "",
-    )
-};
-
-impl Chain for Defined {
-    fn info(&self) -> &ChainInfo {
-        &INFO
-    }
-
-    fn version(&self, _name: &str) -> Option<Version> {
-        None
-    }
-
-    fn definition(&self, network: &Network) -> Definition {
-        network.definition.clone().unwrap_or_default()
-    }
-
-    fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {
-        Box::new(QueryClient::new(connection, queries.cloned().unwrap_or_default()))
-    }
-
-    fn configuration(&self) -> &dyn Configuration {
-        self
-    }
-
-    fn capabilities(&self) -> ChainCapabilities {
-        ChainCapabilities {
-            transactions: Some(&Self),
-            contracts: Some(&ethereum::Signer),
-            ..ChainCapabilities::default()
-        }
-    }
-}
-
-impl Defined {
-    /// Returns the transactions that suit the client of a definition.
-    fn transactions(plan: &Plan) -> &'static dyn Transactions {
-        if plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
-            &ethereum::Signer
-        } else {
-            &Kvstore
-        }
-    }
-}
-
-impl Transactions for Defined {
-    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
-        Self::transactions(plan).text_tx(plan, id, text)
-    }
-
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        Self::transactions(plan).send_load(plan, load, rpc, numbers)
-    }
-}
-
-impl Configuration for Defined {
-    /// Accepts every value. Validation compares the keys with the definition's own `config`.
-    fn check_config(&self, _version: &str, _key: &str, _value: &Value) -> Result<(), ConfigProblem> {
-        Ok(())
-    }
-
-    fn initial_height(&self, _network: &Network) -> Option<u64> {
-        None
-    }
+/// The output of [`render_network`]: everything that is needed to start and probe the nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rendered {
+    /// The command lines and files of each node in plan order, and then of each service.
+    pub nodes: Vec<NodeSpec>,
+    /// The public consensus keys that validators generated themselves (`keys = "in-place"`).
+    pub keys: ExternalKeys,
+    /// The bytes that a probe sends to each node's peer ports to get a response. Ports that send first have no entry.
+    pub handshakes: Handshakes,
 }
 
 impl dyn Chain + '_ {
@@ -116,16 +43,6 @@ impl dyn Chain + '_ {
     }
 }
 
-/// Parses the definition of a chain that is written in Rust. The keys of the TOML `text` are the fields of
-/// [`Definition`].
-///
-/// # Panics
-/// If `text` is not such a document.
-#[must_use]
-pub fn parse_definition(text: &str) -> Definition {
-    toml::from_str(text).unwrap_or_else(|error| panic!("invalid chain definition: {error}"))
-}
-
 /// Generates the command line and files of each node from the chain's definition, and applies the scenario's `env`,
 /// `args`, `files` and `genesis`. The specs of the services follow those of the nodes.
 ///
@@ -137,15 +54,13 @@ pub fn render_network(
     addresses: &Addresses,
     outputs: &JobOutputs,
 ) -> Result<Rendered, ChainError> {
-    let (definition, described) = (
-        chain.definition(&plan.network),
-        NetworkVariables::new(plan, addresses, outputs),
-    );
+    let definition = chain.definition(&plan.network);
+    let described = NetworkVariables::new(chain, plan, addresses, outputs);
     if let Some((name, error)) = described.invalid_vars.first_key_value() {
         return Err(error.of(&format!("vars.{name}")));
     }
     let computed = chain.variables(plan, addresses, outputs)?;
-    let described = described.with_all(&computed.network);
+    let described = described.with_computed(&computed);
     let socket = (definition.components.iter()).find_map(|component| component.socket.as_ref());
     // `trialnet render` runs no jobs, so it has no genesis to edit.
     let has_run = outputs.values().all(|output| output.stdout != PLACEHOLDER.as_bytes());
@@ -156,8 +71,7 @@ pub fn render_network(
     for (index, node) in plan.network.nodes.iter().enumerate() {
         let unreserved = || ChainError::new(&node.name, "the backend allocated no address for this node");
         let reserved = addresses.nodes.get(&node.name).ok_or_else(unreserved)?;
-        let mut variables =
-            (described.of_running_node(index)).with_all(computed.nodes.get(index).unwrap_or(&Value::Null));
+        let mut variables = described.of_running_node(index);
         if let Some((directory, name)) = reserved.volumes.get(SOCKETS).zip(socket) {
             variables = variables.with("socket", &json!(directory.join(name).to_string_lossy()));
         }
@@ -187,7 +101,7 @@ pub fn render_network(
         }
         for (name, port) in definition.ports() {
             let payload = match &port.handshake {
-                Some(Handshake::Rlpx) => ethereum::handshake_payload(plan.key_seed(), &node.name),
+                Some(Handshake::Rlpx) => rlpx::auth(plan.key_seed(), &node.name),
                 Some(Handshake::Bytes(bytes)) if !bytes.is_empty() => bytes.clone(),
                 _ => continue,
             };

@@ -3,13 +3,12 @@
 //! Each peer connection is opened from one side only: by the node that comes later in the plan's node list. That node
 //! reconnects within a second, so connecting from both sides would gain nothing.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use trialnet_model::definition::Definition;
 use trialnet_model::membership::PowerChange;
 use trialnet_model::misbehave::Spec;
-use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::Addresses;
 use trialnet_model::{Ms, Network, Node, Plan, Version};
 
@@ -22,7 +21,7 @@ use super::rpc::{CometClient, Connection, NodeClient};
 use super::tx::Kvstore;
 use super::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, JobOutputs,
-    MembershipMethod, PowerTransactions, Queries, ValidatorKey, chain_id, parse_definition, topology,
+    MembershipMethod, PowerTransactions, Queries, ValidatorKey, chain_id, topology,
 };
 
 /// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
@@ -30,8 +29,6 @@ use super::{
 pub struct Devnode;
 
 const MISBEHAVE: &str = "misbehave";
-/// The configuration key for the block height at which a node exits.
-const HALT: &str = "halt_height";
 
 const DURATION: &str = "a duration such as \"500ms\"";
 /// The type of a consensus timeout: a nonzero duration, because with zero the nodes would never agree.
@@ -43,7 +40,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("timeout_prevote", TIMEOUT),
     ("timeout_precommit", TIMEOUT),
     ("start_delay", Matching(DURATION, |text| duration(text).is_some())),
-    (HALT, AtLeast(1)),
+    ("halt_height", AtLeast(1)),
     (MISBEHAVE, Text),
     ("fsync", ValueKind::Flag),
     ("name", Managed(NODE_NAME)),
@@ -58,24 +55,11 @@ const KEYS: &[(&str, ValueKind)] = &[
     ),
 ];
 
-static INFO: ChainInfo = ChainInfo {
-    consensus: ConsensusModel::Bft,
-    versions: &["any name made of letters, digits, dots and dashes"],
-    default_block_time: Ms(200),
-    needs_binary: false,
-    halt_key: Some(HALT),
-    can_misbehave: true,
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
+    default_version: env!("CARGO_PKG_VERSION"),
     template: Some(include_str!("starter/devnode.toml")),
-    node_cost: crate::NodeCost {
-        cpu_per_block: Ms(3),
-        memory_mb: 3,
-    },
-    ..ChainInfo::new(
-        "devnode",
-        "Trialnet's built-in minimal BFT chain. Needs no installation.",
-        env!("CARGO_PKG_VERSION"),
-    )
-};
+    ..ChainInfo::from_definition_file(include_str!("devnode/definition.toml"))
+});
 
 impl Chain for Devnode {
     fn info(&self) -> &ChainInfo {
@@ -90,10 +74,6 @@ impl Chain for Devnode {
             reported_version: Some(name.to_owned()),
             ..Version::default()
         })
-    }
-
-    fn definition(&self, _network: &Network) -> Definition {
-        parse_definition(include_str!("devnode/definition.toml"))
     }
 
     fn variables(&self, plan: &Plan, _: &Addresses, _: &JobOutputs) -> Result<ChainVariables, ChainError> {
@@ -119,7 +99,7 @@ impl Chain for Devnode {
         // The devnode's defaults. Each further round adds half of the base timeouts.
         let propose = time("timeout_propose", (2 * block + 200).max(400));
         let vote = time("timeout_precommit", block.max(200));
-        super::bft_invariants(network, |round| (propose + vote) * (2 + round) / 2)
+        crate::adapter::bft_invariants(network, |round| (propose + vote) * (2 + round) / 2)
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -257,9 +237,14 @@ mod tests {
         assert_eq!(config["version"], env!("CARGO_PKG_VERSION"));
         let peers = config["peers"].as_array().unwrap();
         assert_eq!(peers.len(), 2, "a node dials the nodes before it");
-        let first = validator_key(&plan, &ExternalKeys::new(), "validator-0")
-            .unwrap()
-            .public;
+        let first = validator_key(
+            crate::chain_by_name(&plan.network.chain),
+            &plan,
+            &ExternalKeys::new(),
+            "validator-0",
+        )
+        .unwrap()
+        .public;
         assert_eq!(peers[0]["public_key"], first.as_str());
         let genesis = parsed(spec, "genesis.json");
         assert_eq!(genesis["validators"].as_array().unwrap().len(), 4);

@@ -1,35 +1,30 @@
-//! What all Ethereum networks share: keys, funded accounts and signed transactions. Also the chains [`ProofOfStake`]
+//! What all Ethereum networks share: funded accounts and signed transactions. Also the chains [`ProofOfStake`]
 //! and [`Clique`].
 
 mod clique;
-mod handshake;
-pub(super) mod keys;
 mod pos;
-mod rlp;
 mod tx;
 
 pub use clique::Clique;
-pub(super) use handshake::auth as handshake_payload;
-use keys::Key;
 pub use pos::ProofOfStake;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{Call, KeySeed, Load, Plan};
+use trialnet_model::{Call, Load, Plan};
 use tx::Transaction;
 
 use crate::accounts::account_key;
 use crate::keys::Purpose;
+use crate::keys::secp256k1::Key;
+pub use crate::render::NETWORK_ID;
+use crate::render::network_id;
 use crate::rpc::BatchFuture;
 use crate::rpc::{EthClient, Rpc};
 use crate::tx::{funded_name, sender, senders};
-use crate::{Accounts, Contracts, Transactions, chain_id};
+use crate::{Accounts, Contracts, Transactions};
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
 /// format of `alloc` in an execution client's genesis.
 pub const GENESIS_ALLOC: &str = "genesis_alloc";
-/// The name of the template variable that holds the numeric chain ID, for which transactions are signed.
-pub const NETWORK_ID: &str = "network_id";
 
 /// The balance of each sender in the genesis, in wei: a million ether.
 const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
@@ -72,23 +67,6 @@ impl Contracts for Signer {
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8> {
         deploy_or_call(plan, id, 0, of, data)
     }
-}
-
-/// Returns a node's P2P identity in hex: the private key as in a `nodekey` file, and the ID used in an `enode` URL.
-pub(super) fn node_key(seed: KeySeed, node: &str) -> (String, String) {
-    let key = Key::derive(seed, Purpose::Node, node);
-    (key.private(), key.public())
-}
-
-/// Returns the number that nodes use as both chain ID and network ID. Unless the scenario sets it, it is derived from
-/// the scenario name and the seed, and lies in a range that avoids public networks.
-pub(crate) fn network_id(plan: &Plan) -> u64 {
-    if let Ok(given) = chain_id(plan).parse() {
-        return given;
-    }
-    let digest = Sha256::digest(chain_id(plan));
-    let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-    1_000_000_000 + u64::from(number) % 1_000_000_000
 }
 
 /// Checks a scenario's `chain_id`.

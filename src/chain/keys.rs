@@ -1,13 +1,17 @@
-//! Ed25519 node keys derived from [`Plan::key_seed`], in the formats that CometBFT and the devnode share.
-//! Ethereum's secp256k1 keys also derive from [`secret`].
+//! The keys that trialnet derives for a run, and their formats. This module depends on no other part of the crate.
+//!
+//! This file has the ed25519 keys, in the formats that CometBFT and the devnode share.
+
+pub(crate) mod bech32;
+pub(crate) mod secp256k1;
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
-use trialnet_model::{KeySeed, Plan};
-
-use super::{ExternalKeys, chain_by_name};
+use trialnet_model::{KeySeed, NodeName};
 
 /// The public part of a node's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,17 +23,8 @@ pub struct ValidatorKey {
     pub address: String,
 }
 
-/// Returns a node's public consensus key, even if the node is not a validator yet.
-///
-/// A key in `external`, which the node generated itself, takes precedence over a derived one.
-/// Returns `None` if the plan has no such node or the chain cannot derive keys.
-#[must_use]
-pub fn validator_key(plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
-    plan.node_index(node)?;
-    let derive_key = || chain_by_name(&plan.network.chain).capabilities().derive_key;
-    let own = || Some(derive_key()?(plan.key_seed(), node));
-    external.get(node).cloned().or_else(own)
-}
+/// The public consensus keys that nodes generated themselves instead of deriving them from the seed, by node name.
+pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;
 
 /// Derives a node's ed25519 consensus key from the seed.
 pub(super) fn ed25519(seed: KeySeed, node: &str) -> ValidatorKey {

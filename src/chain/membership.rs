@@ -1,37 +1,24 @@
-//! Transactions that change a chain's validator set.
+//! The nodes' consensus keys, and the transactions that change a chain's validator set.
 
 use trialnet_model::membership::PowerChange;
 use trialnet_model::{Action, Plan, Step};
 
-use super::keys::{ValidatorKey, validator_key};
-use super::rpc::Rpc;
+use super::keys::ValidatorKey;
 use super::tx::transaction_error;
-use super::{Chain, ChainError, ExternalKeys, RpcFuture};
+use super::{Chain, ChainError, ExternalKeys, MembershipMethod};
 
-/// The way in which a chain's validator set is changed at runtime.
-#[derive(Clone, Copy)]
-pub enum MembershipMethod {
-    /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
-    Transaction(&'static dyn PowerTransactions),
-    /// More than half of the validators must vote for the change. Used by Ethereum's Clique (EIP-225).
-    Votes(&'static dyn ValidatorVotes),
-}
-
-/// Transactions that change a validator's voting power.
-pub trait PowerTransactions: Send + Sync {
-    /// Encodes the transaction with which the step `id` applies `change` to the validator that has `key`. `version` is
-    /// the version of the node that receives the transaction.
-    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8>;
-}
-
-/// Votes by which validators add and remove other validators. Accounts are in lower-case hex.
-pub trait ValidatorVotes: Send + Sync {
-    /// Makes a node vote on `account` in the blocks that it produces from now on: to add the account to the validators
-    /// if `authorize` is `true`, otherwise to remove it.
-    fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()>;
-
-    /// Makes a node stop voting on an account. Does nothing if it has no such vote.
-    fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()>;
+/// Returns a node's public consensus key, even if the node is not a validator yet.
+///
+/// A key in `external`, which the node generated itself, takes precedence over one derived from the plan's seed.
+/// Returns `None` if the plan has no such node or the chain cannot derive keys.
+#[must_use]
+pub fn validator_key(chain: &dyn Chain, plan: &Plan, external: &ExternalKeys, node: &str) -> Option<ValidatorKey> {
+    plan.node_index(node)?;
+    if let Some(key) = external.get(node) {
+        return Some(key.clone());
+    }
+    let derive_key = chain.capabilities().derive_key?;
+    Some(derive_key(plan.key_seed(), node))
 }
 
 /// Encodes the transaction that changes a validator's voting power, in the format of the receiving node's `version`.
@@ -48,7 +35,7 @@ pub fn power_tx(
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
     let validator = &change.validator;
-    let key = validator_key(plan, keys, validator);
+    let key = validator_key(chain, plan, keys, validator);
     let key = key.ok_or_else(|| transaction_error(id, &format!("the network has no node `{validator}`")))?;
     let Some(MembershipMethod::Transaction(encoder)) = chain.capabilities().membership else {
         let reason = "this chain has no transaction that changes voting power";

@@ -5,15 +5,15 @@ use std::sync::OnceLock;
 use crate::Chain;
 
 /// The built-in chains, in the order in which help texts list them.
-const BUILTIN: &[&dyn Chain] = &[
+static BUILTIN: &[&dyn Chain] = &[
     &crate::devnode::Devnode,
     &crate::cometbft::Cometbft,
     &crate::ethereum::ProofOfStake,
     &crate::ethereum::Clique,
     &crate::cosmos::CosmosSdk,
-    &crate::definition::shipped::CITA_CLOUD,
-    &crate::definition::shipped::CITA_CLOUD_RAFT,
-    &crate::definition::Defined,
+    &crate::declarative::CITA_CLOUD,
+    &crate::declarative::CITA_CLOUD_RAFT,
+    &crate::declarative::CUSTOM,
 ];
 
 static INSTALLED: OnceLock<Registry> = OnceLock::new();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use trialnet_model::{Node, Plan, Role};
 
 use crate::{ConfigProblem, PathError};
@@ -68,6 +69,20 @@ pub fn chain_id(plan: &Plan) -> String {
         .take(33)
         .collect();
     format!("{name}-{:x}", plan.seed)
+}
+
+/// The name of the template variable that holds the numeric chain ID, for which transactions are signed.
+pub const NETWORK_ID: &str = "network_id";
+
+/// Returns the number that nodes use as both chain ID and network ID. Unless the scenario sets it, it is derived from
+/// the scenario name and the seed, and lies in a range that avoids public networks.
+pub(crate) fn network_id(plan: &Plan) -> u64 {
+    if let Ok(given) = chain_id(plan).parse() {
+        return given;
+    }
+    let digest = Sha256::digest(chain_id(plan));
+    let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+    1_000_000_000 + u64::from(number) % 1_000_000_000
 }
 
 /// The `genesis_time` of every generated genesis. It is fixed so that the files are deterministic, and in the past

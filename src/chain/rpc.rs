@@ -7,6 +7,7 @@
 mod beacon;
 mod comet;
 mod connection;
+mod error;
 mod eth;
 mod grpc;
 mod json;
@@ -20,24 +21,22 @@ use std::sync::Arc;
 
 pub use comet::CometClient;
 pub use connection::{Client, Connection, MAX_BODY, unix_http_client};
+pub use error::{METHOD_NOT_FOUND, RpcError};
 pub use eth::EthClient;
 pub use grpc::select_descriptors;
 pub(crate) use query::QueryClient;
 pub use request::{RESPONSE, RenderedRequest};
 pub use tls::is_dns_name;
 use trialnet_model::Ms;
-use trialnet_model::query::{BuiltinClient, Queries};
-use trialnet_model::record::{Header, RpcFailure};
-
-use super::{Chain, RpcFuture};
+use trialnet_model::record::Header;
 
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
 /// The most transactions in one [`NodeClient::send_txs`] request: CometBFT's default `max_request_batch_size`.
 pub const MAX_BATCH: usize = 10;
 
-/// The JSON-RPC 2.0 error code for a method that the server does not have.
-pub const METHOD_NOT_FOUND: i64 = -32601;
+/// The future result of an RPC call to a node.
+pub type RpcFuture<'a, T> = futures::future::BoxFuture<'a, Result<T, RpcError>>;
 
 /// The requests that trialnet sends to a node of any chain. Hashes and addresses are in upper-case hex.
 ///
@@ -177,24 +176,6 @@ impl ClientFactory {
     pub fn new(create: impl Fn(Connection) -> Box<dyn NodeClient> + Send + Sync + 'static) -> Self {
         Self(Arc::new(create))
     }
-
-    /// Returns the factory that calls [`Chain::client`].
-    #[must_use]
-    pub fn for_chain(chain: &'static dyn Chain, queries: Option<Queries>) -> Self {
-        Self::new(move |connection| chain.client(connection, queries.as_ref()))
-    }
-}
-
-impl From<Queries> for ClientFactory {
-    fn from(queries: Queries) -> Self {
-        Self::new(move |connection| Box::new(QueryClient::new(connection, queries.clone())))
-    }
-}
-
-impl From<BuiltinClient> for ClientFactory {
-    fn from(client: BuiltinClient) -> Self {
-        Queries::from(client).into()
-    }
 }
 
 impl fmt::Debug for ClientFactory {
@@ -209,30 +190,6 @@ pub struct Rpc {
     client: Arc<dyn NodeClient>,
     connection: Connection,
     factory: ClientFactory,
-}
-
-/// The error of an RPC request: the node gave no valid response, or it responded with an error.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RpcError {
-    /// The node gave no valid response.
-    #[error("{detail}")]
-    Failed {
-        /// The kind of failure.
-        cause: RpcFailure,
-        /// The error message, such as "no response within 2s".
-        detail: String,
-    },
-    /// The requested data is in the block at this height, which is not final yet.
-    #[error("block {0} is not final yet")]
-    NotFinal(u64),
-    /// The node responded with an error.
-    #[error("the node returned an error: {message} (code {code})")]
-    Refused {
-        /// The node's error code.
-        code: i64,
-        /// The node's error message.
-        message: String,
-    },
 }
 
 /// The status that a node reports.
@@ -336,59 +293,6 @@ impl Committed {
             "at height {} with code {}{separator}{}",
             self.height, self.code, self.log
         )
-    }
-}
-
-impl RpcError {
-    /// Returns the kind of failure and its description. An error returned by the node counts as an invalid response.
-    #[must_use]
-    pub fn to_failure(&self) -> (RpcFailure, String) {
-        match self {
-            Self::Failed { cause, detail } => (*cause, detail.clone()),
-            Self::Refused { .. } | Self::NotFinal(_) => (RpcFailure::InvalidResponse, self.to_string()),
-        }
-    }
-
-    /// Returns the error that says that the chain's RPC protocol does not support `request`.
-    #[must_use]
-    pub fn unsupported(request: &str) -> Self {
-        Self::refused(
-            METHOD_NOT_FOUND,
-            format!("this chain's RPC does not support the `{request}` request"),
-        )
-    }
-
-    /// Returns the error for a response body that exceeds `limit` bytes, such as [`MAX_BODY`].
-    #[must_use]
-    pub fn too_large(limit: usize) -> Self {
-        Self::invalid_response(format!("the response exceeds trialnet's limit of {limit} bytes"))
-    }
-
-    fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {
-        let detail = detail.to_string();
-        Self::Failed { cause, detail }
-    }
-
-    fn not_sent(detail: impl fmt::Display) -> Self {
-        Self::failed(RpcFailure::NotSent, json::truncate(detail.to_string()))
-    }
-
-    pub(super) fn invalid_response(detail: impl fmt::Display) -> Self {
-        Self::failed(RpcFailure::InvalidResponse, detail)
-    }
-
-    /// Returns the error for a value from a node that is not `expected`, such as "a hash".
-    fn invalid_value(value: impl fmt::Display, expected: &str) -> Self {
-        Self::invalid_response(format!("`{}` is not {expected}", json::truncate(value.to_string())))
-    }
-
-    pub(super) fn refused(code: impl TryInto<i64>, message: String) -> Self {
-        let (code, message) = (code.try_into().unwrap_or(i64::MAX), json::truncate(message));
-        Self::Refused { code, message }
-    }
-
-    pub(crate) fn no_block(height: u64) -> Self {
-        Self::refused(0, format!("the node has no block {height}"))
     }
 }
 

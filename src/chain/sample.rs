@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use indexmap::IndexMap;
-use trialnet_model::{Action, BackendKind, Invariants, Persistence, Start, Step, Timeouts, Tx};
+use trialnet_model::{
+    Action, BackendKind, Invariants, Ms, Network, Node, Persistence, Plan, Role, Start, Step, Timeouts, Tx,
+};
 
 use trialnet_model::link::LinkId;
-use trialnet_model::spec::NodeAddresses;
+use trialnet_model::spec::{Addresses, NodeAddresses};
 
-use super::*;
+use crate::{ChainError, HOME, P2P, RPC, Rendered, chain_by_name, render_network};
 
 /// Replaces the plan's steps with one step per transaction.
 pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {

@@ -18,6 +18,7 @@ use trialnet_model::command::CommandLine;
 
 pub use self::network::{NetworkVariables, placeholder_addresses};
 pub use self::objects::RenderedGroup;
+use crate::keys::bech32::bech32_address;
 
 /// The text that stands for a value that is known only during a run, such as the output of a job. A template that
 /// reads it cannot be checked completely before the run.
@@ -217,8 +218,8 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
     });
     bytes::add_filters(&mut environment);
     environment.add_filter("cosmos_address", move |public_key: &str, prefix: &str| {
-        let public_key = hex::decode(public_key).map_err(|error| invalid(&error));
-        public_key.map(|key| crate::cosmos::bech32_address(&key, prefix))
+        let public_key = hex::decode(public_key).map_err(|error| invalid(&error))?;
+        bech32_address(&public_key, prefix).map_err(|error| invalid(&error))
     });
     environment.add_filter("rfc3339", |seconds: u32| {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
@@ -404,6 +405,16 @@ mod tests {
         assert_eq!(rendered, "d = [\"x\"]\n\n[a]\nb = 0.0\nc = 16\n");
         let error = render(json!({ "a.b.c": 1 })).unwrap_err();
         assert!(error.message.contains("`b` in `a.b.c` is not a table"), "{error}");
+    }
+
+    #[test]
+    fn an_invalid_bech32_prefix_is_an_error() {
+        let address = variables().render("{{ '02ab' | cosmos_address('osmo') }}").unwrap();
+        assert!(address.starts_with("osmo1"), "{address}");
+        let error = variables()
+            .render("{{ '02ab' | cosmos_address('my chain') }}")
+            .unwrap_err();
+        assert!(error.message.contains("\"my chain\" is not a Bech32 prefix"), "{error}");
     }
 
     #[test]

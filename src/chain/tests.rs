@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::adapter::bft_invariants;
 use crate::sample::{addresses, plan, render};
 
 #[test]

@@ -192,9 +192,14 @@ mod tests {
     #[test]
     fn power_change_uses_format_of_receiving_version() {
         let plan = plan("cometbft", 4, 0);
-        let key = validator_key(&plan, &ExternalKeys::new(), "validator-1")
-            .unwrap()
-            .public;
+        let key = validator_key(
+            crate::chain_by_name(&plan.network.chain),
+            &plan,
+            &ExternalKeys::new(),
+            "validator-1",
+        )
+        .unwrap()
+        .public;
         assert_eq!(text(&plan, &power("a", 5), "0.38.17"), format!("val=ed25519!{key}!5"));
         assert_eq!(text(&plan, &power("a", 5), "0.37.18"), format!("val:{key}!5"));
         let mut unknown = power("a", 5);

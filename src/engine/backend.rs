@@ -38,6 +38,11 @@ pub trait Deployer: Send + Sync {
         Ok(())
     }
 
+    /// Returns the run directory; `None` for a backend that writes no files, such as a simulated one.
+    fn run_dir(&self) -> Option<&Path> {
+        None
+    }
+
     /// Reserves addresses, ports and mount paths for all nodes, before their configuration is generated. Called once.
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError>;
 

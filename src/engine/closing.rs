@@ -50,7 +50,11 @@ impl<'a> ClosingAudit<'a> {
     /// Reads headers and application states until none is missing, or until `timeouts.settle` has passed without any
     /// progress.
     async fn audit_blocks(&self, clock: Clock) {
-        let validators = validators(&self.network.plan, &self.network.prepared.rendered.keys);
+        let validators = validators(
+            &self.network.plan,
+            self.network.chain,
+            &self.network.prepared.rendered.keys,
+        );
         let record = |record| self.network.engine.record(record);
         let mut previous = Vec::new();
         let mut progressed = Instant::now();

@@ -34,7 +34,7 @@ use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare};
 use crate::signers::start_following_signers;
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
-use crate::{Cancel, Control, Inspector, Keep};
+use crate::{Cancel, Control, Inspector, Keep, diagnostics};
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -178,6 +178,10 @@ impl RunDriver {
             }
             if self.engine.verdict().await < Verdict::Infrastructure {
                 Box::pin(diagnose(network)).await;
+                if let Some(run_dir) = self.deployer.run_dir() {
+                    let inputs = network.prepared.inputs.as_ref();
+                    diagnostics::collect(run_dir, self.chain, &network.plan, inputs, &network.rpc).await;
+                }
             }
         }
         watching.abort();
@@ -390,7 +394,12 @@ impl RunDriver {
         if let Some(dialer) = dialer {
             stream::follow(dialer, self.clock, engine.observer_events.clone(), over.clone());
         } else {
-            let config = observer_config(plan, &network.prepared.rendered.keys, network.targets.clone());
+            let config = observer_config(
+                plan,
+                self.chain,
+                &network.prepared.rendered.keys,
+                network.targets.clone(),
+            );
             observe::observe(config, self.clock, engine.samples.clone(), over.clone());
         }
         network.spawn(renew_leases(Arc::clone(&network.ops.nodes), engine.clone()));

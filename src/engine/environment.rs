@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
+use trialnet_chain::prometheus::METRICS;
 use trialnet_chain::template::Variables;
-use trialnet_chain::{RPC, chain_id};
+use trialnet_chain::{PPROF, RPC, chain_id};
 use trialnet_model::command::{ExecOutput, Place, Run};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::spec::Addresses;
@@ -123,7 +124,7 @@ fn export_network(
         )
     };
     set("chain-id", chain_id(&network.plan));
-    let accounts = trialnet_chain::describe_accounts(&network.plan);
+    let accounts = trialnet_chain::describe_accounts(network.chain, &network.plan);
     for account in accounts.as_array().into_iter().flatten() {
         let text = |field: &str| account[field].as_str().unwrap_or_default().to_owned();
         for field in ["address", "private_key"] {
@@ -131,12 +132,14 @@ fn export_network(
         }
     }
     for (name, node) in &addresses.nodes {
-        let Some(port) = node.ports.get(RPC) else { continue };
-        let url = format!("http://{}:{port}", node.host);
-        if name == rpc_node {
-            set(RPC, url.clone());
+        for port in [RPC, METRICS, PPROF] {
+            let Some(number) = node.ports.get(port) else { continue };
+            let url = format!("http://{}:{number}", node.host);
+            if name == rpc_node {
+                set(port, url.clone());
+            }
+            set(&format!("{port}-{name}"), url);
         }
-        set(&format!("{RPC}-{name}"), url);
     }
 }
 

@@ -10,6 +10,7 @@ mod blocks;
 mod closing;
 mod control;
 mod coordinator;
+mod diagnostics;
 mod dispatcher;
 mod driver;
 mod environment;

@@ -103,14 +103,8 @@ impl Logs {
         engine: EngineHandle,
         clock: Clock,
     ) -> Self {
-        let defined = plan
-            .network
-            .definition
-            .iter()
-            .flat_map(|chain| &chain.fatal_log_patterns);
-        let builtin = chain.info().fatal_log_patterns.iter().copied();
-        let fatal = builtin.chain(defined.map(String::as_str));
-        let fatal: BTreeSet<LogPattern> = fatal.map(|text| LogPattern::Contains(text.into())).collect();
+        let fatal = chain.definition(&plan.network).fatal_log_patterns;
+        let fatal: BTreeSet<LogPattern> = fatal.into_iter().map(LogPattern::Contains).collect();
         let mut search = Search::default();
         for spec in specs {
             search.sources.extend(spec.components.iter().map(|component| Source {

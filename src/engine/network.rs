@@ -62,7 +62,7 @@ impl Network {
         let plan = inputs.map_or_else(|| Arc::clone(&plan), |inputs| inputs.complete_plan(&plan).into());
         let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
         let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
-        let variables = (plan.network.queries()).map(|_| NetworkVariables::new(&plan, &addresses, &outputs));
+        let variables = (plan.network.queries()).map(|_| NetworkVariables::new(chain, &plan, &addresses, &outputs));
         for (index, node) in plan.network.nodes.iter().map(|node| node.name.clone()).enumerate() {
             let of_node = variables.as_ref().map(|variables| variables.of_node(index));
             let base = ops.nodes.endpoint(&node, RPC)?;
@@ -78,7 +78,8 @@ impl Network {
             let probe = ServiceProbe {
                 ready: service.ready.clone(),
                 connection: http.connect(endpoint, RPC_TIMEOUT),
-                variables: (NetworkVariables::new(&plan, &addresses, &outputs).shared).with_service(&service.name),
+                variables: (NetworkVariables::new(chain, &plan, &addresses, &outputs).shared)
+                    .with_service(&service.name),
             };
             (service.name.clone(), probe)
         });
@@ -152,7 +153,7 @@ impl Network {
     /// Returns the addresses at which the host reaches the nodes, which may be port-forwards.
     pub(crate) fn host_addresses(&self) -> Addresses {
         let reserved = self.prepared.inputs.as_ref().map(RenderInputs::addresses);
-        let mut addresses = reserved.unwrap_or_else(|| placeholder_addresses(&self.plan));
+        let mut addresses = reserved.unwrap_or_else(|| placeholder_addresses(self.chain, &self.plan));
         for (name, node) in &mut addresses.nodes {
             node.ports.retain(|port, number| {
                 let address = self.ops.nodes.endpoint(name, port).map(|endpoint| endpoint.address);
@@ -167,7 +168,7 @@ impl Network {
     /// `steps` and `networks`.
     pub(crate) fn variables_at(&self, addresses: &Addresses, node: Option<usize>) -> Variables {
         let outputs = self.prepared.inputs.as_ref().map(|inputs| &inputs.outputs);
-        let network = NetworkVariables::new(&self.plan, addresses, outputs.unwrap_or(&BTreeMap::new()));
+        let network = NetworkVariables::new(self.chain, &self.plan, addresses, outputs.unwrap_or(&BTreeMap::new()));
         node.map_or_else(|| network.shared.clone(), |node| network.of_node(node))
     }
 

@@ -35,7 +35,7 @@ impl ObjectVariables {
             groups: Mutex::default(),
         };
         let deployed = &plan.kubernetes.deployed;
-        let shared = NetworkVariables::new(plan, addresses, outputs).shared;
+        let shared = NetworkVariables::new(chain, plan, addresses, outputs).shared;
         let mut states: Vec<GroupState> = deployed.iter().map(|group| plan.initial_state(group)).collect();
         states.extend(plan.steps.iter().filter_map(|step| step.change.as_ref()?.group.clone()));
         this.add_states(states, plan, chain, deployer, addresses, outputs)

@@ -70,7 +70,7 @@ impl Prepared {
             self.objects
                 .add_states(Vec::from_iter(states), plan, chain, deployer, addresses, outputs)
                 .await?;
-            let shared = NetworkVariables::new(plan, addresses, outputs).shared;
+            let shared = NetworkVariables::new(chain, plan, addresses, outputs).shared;
             self.objects
                 .check_steps(std::slice::from_ref(step), deployer, &shared)
                 .await?;
@@ -125,7 +125,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
         outputs,
     };
-    let with_addresses = render_config_templates(&inputs.complete_plan(plan));
+    let with_addresses = render_config_templates(chain, &inputs.complete_plan(plan));
     inputs
         .detected
         .extend(with_addresses.context(InfraCode::Render, RENDER_FAILED)?);
@@ -342,7 +342,7 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
         chain: chain.info().name.to_owned(),
         queries: plan.network.queries().cloned(),
         ports: ports.map(|port| (port.name.to_string(), port.number)).collect(),
-        config: observer_config(plan, &rendered.keys, Vec::new()),
+        config: observer_config(plan, chain, &rendered.keys, Vec::new()),
     };
     let target = |node: &trialnet_model::Node| (node.name.clone(), RPC.to_owned());
     Some(Observer {
@@ -351,7 +351,12 @@ pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<O
     })
 }
 
-pub(crate) fn observer_config(plan: &Plan, keys: &ExternalKeys, targets: Vec<observe::Target>) -> observe::Config {
+pub(crate) fn observer_config(
+    plan: &Plan,
+    chain: &dyn Chain,
+    keys: &ExternalKeys,
+    targets: Vec<observe::Target>,
+) -> observe::Config {
     observe::Config {
         targets,
         interval: plan.poll_interval(),
@@ -381,7 +386,7 @@ pub(crate) fn validators(plan: &Plan, keys: &ExternalKeys) -> BTreeMap<String, N
         return BTreeMap::new();
     }
     let named = |node: &trialnet_model::Node| {
-        let key = validator_key(plan, keys, &node.name)?;
+        let key = validator_key(chain, plan, keys, &node.name)?;
         Some((key.address.to_uppercase(), node.name.clone()))
     };
     let owners = plan.network.nodes.iter().filter(|node| !node.is_twin());

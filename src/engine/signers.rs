@@ -24,7 +24,7 @@ pub(crate) fn start_following_signers(network: &Arc<Network>) {
     if plan.every_fault().next().is_none() || !network.rpc.values().all(|rpc| rpc.shows_signers()) {
         return;
     }
-    let names = validators(plan, &network.prepared.rendered.keys);
+    let names = validators(plan, network.chain, &network.prepared.rendered.keys);
     let mut voting = plan.network.nodes.iter().filter(|node| plan.ever_validates(node));
     if !names.is_empty() && voting.all(|node| names.values().contains(&node.name)) {
         network.engine.record(Record::SignersFollowed);

@@ -12,6 +12,7 @@ mod network;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -133,6 +134,10 @@ impl Attached {
 
 #[async_trait]
 impl Deployer for Attached {
+    fn run_dir(&self) -> Option<&Path> {
+        Some(&self.run.options.run_dir)
+    }
+
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let api = self.connect().await?;
         let pods = api.list(Some(&self.attach.namespace), &self.attach.selector).await?;

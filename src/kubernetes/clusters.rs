@@ -5,6 +5,7 @@
 //! clusters as they do within one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Mutex;
 
 use futures::future::{join_all, try_join_all};
@@ -100,6 +101,10 @@ impl Clusters {
 
 #[async_trait]
 impl Deployer for Clusters {
+    fn run_dir(&self) -> Option<&Path> {
+        self.members.first()?.backend.run_dir()
+    }
+
     async fn prepare_environment(&self) -> Result<(), InfraError> {
         for directory in self.members.iter().filter_map(|member| member.directory.as_ref()) {
             // Each cluster has its own objects and events, but the logs of all nodes are in one directory.

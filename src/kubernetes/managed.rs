@@ -17,6 +17,7 @@ mod upload;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use k8s_openapi::api::core::v1;
@@ -138,6 +139,10 @@ async fn find_external_address(api: &Api) -> Result<String, InfraError> {
 
 #[async_trait]
 impl Deployer for Kubernetes {
+    fn run_dir(&self) -> Option<&Path> {
+        Some(&self.0.run.options.run_dir)
+    }
+
     async fn prepare_environment(&self) -> Result<(), InfraError> {
         self.environment().await.map(drop)
     }

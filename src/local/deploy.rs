@@ -99,6 +99,10 @@ impl Local {
 
 #[async_trait]
 impl Deployer for Local {
+    fn run_dir(&self) -> Option<&Path> {
+        Some(&self.shared.options.run_dir)
+    }
+
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let mut addresses = address::choose(self, requests, links).await?;
         let define = |link: &LinkId| {

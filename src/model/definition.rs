@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::command::CommandLine;
-use crate::query::Queries;
+use crate::query::{Queries, Query};
 use crate::{Ms, Plan, Role};
 
 /// A validated chain definition, with the contents of the files that it refers to.
@@ -45,6 +45,9 @@ pub struct Definition {
     pub clean_exit_codes: Vec<u64>,
     /// How trialnet reads the nodes.
     pub queries: Queries,
+    /// The queries whose results are saved from every node when the chain has failed, by file name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub diagnostics: BTreeMap<String, Query>,
     /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
     pub blocks_need_txs: bool,
     /// Templates of the values that other templates read as `node.vars.NAME`, by name.
@@ -61,6 +64,8 @@ pub struct Definition {
 impl Definition {
     /// The value of [`Network::chain`](crate::Network::chain) if the scenario supplies the definition.
     pub const CHAIN: &str = "custom";
+    /// The subdirectory of a run directory that holds the results of [`Self::diagnostics`], as `NODE/NAME`.
+    pub const DIAGNOSTICS_DIR: &str = "diagnostics";
 
     /// Returns the name of the version that nodes run by default: that of the component with the port `rpc`.
     #[must_use]
@@ -140,10 +145,6 @@ pub struct Component {
     /// variable `socket` is its path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<String>,
-    /// Templates of the prefixes of environment variables that would override the program's flags and files. They are
-    /// removed from an image's environment. The only template variable is `program`, the program's file name.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub unset_env: Vec<String>,
 }
 
 impl Component {

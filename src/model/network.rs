@@ -36,6 +36,10 @@ pub struct Network {
     /// The scenario's chain definition; `None` for a chain that is written in Rust, which supplies its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
+    /// The scenario's definition if it extends a chain that is written in Rust, merged with that chain's file. The Rust
+    /// code still supplies the client, the keys and the genesis, so `definition` is `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension: Option<Box<Definition>>,
     /// The default version of the nodes; a key of [`Plan::versions`](crate::Plan::versions).
     pub version: String,
     /// The configured block interval.
@@ -98,6 +102,12 @@ pub enum RpcData {
 }
 
 impl Network {
+    /// Returns [`Self::definition`] or [`Self::extension`]; `None` for an unchanged chain that is written in Rust.
+    #[must_use]
+    pub fn stored_definition(&self) -> Option<&Definition> {
+        self.definition.as_ref().or(self.extension.as_deref())
+    }
+
     /// Returns how the nodes of a chain definition are queried; `None` for a chain that is written in Rust.
     #[must_use]
     pub fn queries(&self) -> Option<&Queries> {
@@ -190,8 +200,7 @@ impl Network {
     /// Returns the chain's name for messages and reports.
     #[must_use]
     pub fn chain_name(&self) -> &str {
-        self.definition
-            .as_ref()
+        self.stored_definition()
             .map_or(&self.chain, |definition| &definition.name)
     }
 }

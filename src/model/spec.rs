@@ -284,7 +284,7 @@ pub struct Addresses {
     pub time: u64,
     /// An existing directory on the host for the large files that a chain generates. It is removed with the network,
     /// even if trialnet is killed. `None` if no node will start, as in `trialnet render`. A network is rendered again
-    /// for each upgrade and each command of a session, so a chain must reuse a file that it has already written.
+    /// for each upgrade , so a chain must reuse a file that it has already written.
     pub scratch: Option<PathBuf>,
 }
 

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::{large_files, node_agent, runner, shim, stress, supervise};
-use trialnet_chain::observe;
+use trialnet_chain::{Registry, observe};
 
 /// A subcommand that runs in a pod.
 #[derive(Debug, clap::Subcommand)]
@@ -56,7 +56,7 @@ impl Command {
             Self::Stress(args) => stress::run(&args),
             Self::RunTask(args) => runner::run(&args),
             Self::Agent(args) => node_agent::run(&args),
-            Self::ObservePod(args) => observe::pod::run(&args),
+            Self::ObservePod(args) => observe::pod::run(&args, |name| Registry::current().get(name)),
             #[cfg(feature = "test-support")]
             Self::Testnode(args) => trialnet_agent::test_support::testnode::run(args),
             Self::Devnode(args) => match trialnet_devnode::main(args) {

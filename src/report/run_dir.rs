@@ -8,6 +8,7 @@
 //! | `records.jsonl` | one record per line, written unbuffered |
 //! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
 //! | `logs/` | node output, as `<node>.<component>.log` |
+//! | `diagnostics/` | if the chain failed: the responses to its diagnostic requests, as `<node>/<name>` |
 //! | `networks/<name>/` | for a scenario with `[networks]`: each network's run directory, with its records and logs |
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The one-screen summary of a run: at most 40 lines of 100 columns, except that paths and commands are never wrapped.
+//! The one-screen summary of a run: about 40 lines of 100 columns, except that paths and commands are never wrapped.
 //!
 //! A passed run shows its checks, steps and faults. Any other run shows the most severe finding with its evidence,
 //! the relevant files, and the command to reproduce it. A failed revert always comes first, followed by an exhausted
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
+use trialnet_model::definition::Definition;
 use trialnet_model::error::InfraCode;
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::quorum::ExpectedLiveness;
@@ -92,6 +93,10 @@ fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[Exc
         summary.push_unwrapped("evidence", run_dir.display());
     } else {
         summary.push_failed(run_dir, logs);
+        let diagnostics = run_dir.join(Definition::DIAGNOSTICS_DIR);
+        if diagnostics.is_dir() {
+            summary.push_unwrapped("diagnostics", diagnostics.display());
+        }
         summary.push_unwrapped("records", run_dir.join(RECORDS).display());
     }
     summary.push_unwrapped("reproduce", reproduce_command(file, report, plan));

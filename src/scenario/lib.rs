@@ -10,6 +10,7 @@ pub mod script;
 
 mod chaos;
 mod diag;
+mod extension;
 mod fault_type;
 mod faults;
 mod paths;

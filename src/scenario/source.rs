@@ -54,6 +54,11 @@ impl Source {
         before.last().unwrap_or(self)
     }
 
+    /// Returns whether the span `at` is in a file that is compiled into trialnet.
+    pub(crate) fn is_builtin_at(&self, at: &Span) -> bool {
+        self.file_at(at).is_builtin
+    }
+
     /// Returns the text of the span `at`.
     pub(crate) fn slice(&self, at: &Span) -> &str {
         let source = self.file_at(at);

@@ -292,10 +292,15 @@ fn cometbft_reads_the_generated_keys() {
         let key: serde_json::Value = serde_json::from_str(&key).unwrap();
         assert_eq!(
             key["value"],
-            validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), "validator-0")
-                .unwrap()
-                .public
-                .as_str()
+            validator_key(
+                chain_by_name(&net.plan.network.chain),
+                &net.plan,
+                &trialnet_chain::ExternalKeys::new(),
+                "validator-0"
+            )
+            .unwrap()
+            .public
+            .as_str()
         );
     }
 }
@@ -314,7 +319,13 @@ async fn a_single_validator_produces_blocks() {
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
         let rpc = net.rpc(0);
-        let key = validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), "validator-0").unwrap();
+        let key = validator_key(
+            chain_by_name(&net.plan.network.chain),
+            &net.plan,
+            &trialnet_chain::ExternalKeys::new(),
+            "validator-0",
+        )
+        .unwrap();
         assert_eq!(rpc.leader().await.unwrap().address, key.address);
         let set = rpc.validators(None).await.unwrap();
         assert_eq!(
@@ -415,9 +426,14 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
     };
     let key = |name: &String| {
         (
-            validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), name)
-                .unwrap()
-                .address,
+            validator_key(
+                chain_by_name(&net.plan.network.chain),
+                &net.plan,
+                &trialnet_chain::ExternalKeys::new(),
+                name,
+            )
+            .unwrap()
+            .address,
             name.clone(),
         )
     };
@@ -487,9 +503,14 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
     net.rpc(1).misbehavior().unwrap().behave().await.unwrap();
     let leader = net.rpc(0).leader().await.unwrap().address;
     assert!(names.iter().any(|name| {
-        validator_key(&net.plan, &trialnet_chain::ExternalKeys::new(), name)
-            .unwrap()
-            .address
+        validator_key(
+            chain_by_name(&net.plan.network.chain),
+            &net.plan,
+            &trialnet_chain::ExternalKeys::new(),
+            name,
+        )
+        .unwrap()
+        .address
             == leader
     }));
     cancel.cancel();

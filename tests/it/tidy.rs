@@ -1,5 +1,7 @@
 //! Checks of the source code that neither the compiler nor clippy can make.
 
+mod chain_imports;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

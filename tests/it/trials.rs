@@ -306,7 +306,13 @@ async fn run_disturbed(
     let (memory, records, events) = Memory::new(Arc::clone(&plan), tamper);
     memory.start_at(first_height);
     let keys = plan.network.nodes.iter().map(|node| {
-        let key = validator_key(&plan, &ExternalKeys::default(), &node.name).unwrap();
+        let key = validator_key(
+            trialnet_chain::chain_by_name(&plan.network.chain),
+            &plan,
+            &ExternalKeys::default(),
+            &node.name,
+        )
+        .unwrap();
         (key.public, key.address)
     });
     memory.set_keys(keys.collect());

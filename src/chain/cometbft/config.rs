@@ -67,7 +67,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("rpc.max_header_bytes", INTEGER, ALL),
     ("rpc.tls_cert_file", Managed("trialnet only uses plain HTTP"), ALL),
     ("rpc.tls_key_file", Managed("trialnet only uses plain HTTP"), ALL),
-    ("rpc.pprof_laddr", Managed(PORT), ALL),
+    (super::PPROF_KEY, Flag, ALL),
     ("grpc.laddr", Managed(PORT), &[V1]),
     ("grpc.version_service.enabled", Flag, &[V1]),
     ("grpc.block_service.enabled", Flag, &[V1]),
@@ -176,6 +176,7 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
 pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     let applies = |families: &[Family]| family.is_none_or(|family| families.contains(&family));
     match KEYS.iter().find(|(known, ..)| *known == key) {
+        Some((super::PPROF_KEY, ..)) => check_pprof(value),
         Some((_, kind, families)) if applies(families) => kind.check(key, value),
         Some((.., families)) => {
             let series: Vec<&str> = families.iter().copied().map(series_name).collect();
@@ -193,6 +194,17 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
             Err(problem.with_help(help).with_suggestion(key, &known))
         }
     }
+}
+
+/// Validates the key that turns pprof on or off. The default address, written as a template, means `true`.
+fn check_pprof(value: &Value) -> Result<toml::Value, ConfigProblem> {
+    if *value == "{{ node.ip }}:6060" {
+        return Ok(true.into());
+    }
+    let help = "pprof is on by default, at an address that trialnet assigns; a `run` step finds its URL in \
+                `TRIALNET_PPROF`, and a template its port in `node.ports.pprof`";
+    Flag.check(super::PPROF_KEY, value)
+        .map_err(|problem| problem.with_help(help))
 }
 
 /// Parses a non-negative duration like Go's `time.ParseDuration` (`1h2m`, `1.5s`, `500ms`, `0`), rounded down to

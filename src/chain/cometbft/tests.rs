@@ -35,7 +35,7 @@ fn recognizes_supported_versions() {
     for unknown in ["0.34.29", "0.38", "v0.38.17", "0.38.x", "2.0.0", "", "0.38.17.1"] {
         assert_eq!(Cometbft.version(unknown), None, "{unknown}");
     }
-    assert!(Cometbft.version(DEFAULT_VERSION).is_some());
+    assert!(Cometbft.version(INFO.default_version).is_some());
 }
 
 #[test]
@@ -246,4 +246,30 @@ fn validators_generate_their_keys_with_the_core_binary_next_to_an_external_appli
             has_key
         );
     }
+}
+
+#[test]
+fn pprof_listens_at_the_assigned_address_unless_it_is_turned_off() {
+    for name in ["cometbft", "cosmos-sdk"] {
+        let chain = crate::chain_by_name(name);
+        let mut plan = plan(name, 3, 0);
+        plan.network.nodes[1]
+            .config
+            .insert(PPROF_KEY.into(), json!("{{ node.ip }}:6060"));
+        plan.network.nodes[2].config.insert(PPROF_KEY.into(), json!(false));
+        let addresses = crate::template::placeholder_addresses(chain, &plan);
+        let rendered = crate::render_network(chain, &plan, &addresses, &chain.placeholder_outputs(&plan)).unwrap();
+        for (spec, expected) in rendered
+            .nodes
+            .iter()
+            .zip([Some("127.0.0.1:6060"), Some("127.0.0.1:6060"), None])
+        {
+            let files = &spec.components[0].files;
+            let file = files.iter().find(|file| file.path.ends_with("config.toml")).unwrap();
+            let config: Value = toml::from_slice(file.content.inline_bytes()).unwrap();
+            assert_eq!(config["rpc"]["pprof_laddr"].as_str(), expected, "{name}");
+        }
+    }
+    let problem = config::check(None, PPROF_KEY, &json!("localhost:6060")).unwrap_err();
+    assert!(problem.help.unwrap().contains("TRIALNET_PPROF"));
 }

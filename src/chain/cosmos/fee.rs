@@ -6,7 +6,7 @@ use std::fmt;
 use serde_json::Value;
 use trialnet_model::Plan;
 
-use super::detect::GAS_PRICE;
+use super::config::GAS_PRICE;
 
 /// A price of 1. The SDK's decimals have 18 digits after the point.
 const ONE: u128 = 1_000_000_000_000_000_000;

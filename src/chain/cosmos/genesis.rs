@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
+use super::config::BOND_DENOM;
 use super::fee::{GasPrices, is_denom};
 use super::governance::{EXPEDITED_VOTING_PERIOD, VOTING_PERIOD};
 use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
-use super::{BOND_DENOM, account, account_number, accounts, denom, import, operator};
+use super::{account, account_number, accounts, denom, import, operator};
 use crate::accounts::key_name;
 use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};

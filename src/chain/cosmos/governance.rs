@@ -7,7 +7,7 @@ use prost::Message;
 use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
-use super::detect::GOV_VERSION;
+use super::config::GOV_VERSION;
 use super::proto::{self, Any, any};
 use super::tx::{Account, module_address};
 use super::{GENESIS, account, has_stake, operator, send_with_sequence, sign};

@@ -10,8 +10,8 @@ use memchr::memmem::Finder;
 use serde_json::{Value, json};
 use trialnet_model::Network;
 
+use super::config::{BOND_DENOM, DENOM};
 use super::tx::module_address;
-use super::{BOND_DENOM, DENOM};
 use crate::genesis;
 
 /// The addresses of the modules `bonded_tokens_pool` and `not_bonded_tokens_pool`, without prefix and checksum.

@@ -4,15 +4,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bech32::{Bech32, Hrp};
 use prost::Message as _;
-use ripemd::Ripemd160;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::KeySeed;
 
 use super::fee::GasPrices;
 use super::proto::{self, Any, Coin, any};
-use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
+use crate::keys::bech32::bech32_address;
+use crate::keys::secp256k1::Key;
 
 /// The denomination of the staking token in the SDK's own binaries.
 pub(super) const STAKE: &str = "stake";
@@ -63,17 +63,11 @@ impl Account {
         self.bech32(&format!("{}valoper", self.prefix))
     }
 
-    /// Returns the account's address in Bech32 (BIP-173) with the given prefix.
+    /// Returns the account's address in Bech32 (BIP-173) with the given prefix. It is empty for an invalid prefix,
+    /// which occurs only in a scenario that validation is about to reject.
     pub(super) fn bech32(&self, prefix: &str) -> String {
-        bech32_address(&self.key.compressed_point(), prefix)
+        bech32_address(&self.key.compressed_point(), prefix).unwrap_or_default()
     }
-}
-
-/// Returns the address of a compressed secp256k1 public key in Bech32 (BIP-173) with the given prefix.
-pub(crate) fn bech32_address(public_key: &[u8], prefix: &str) -> String {
-    let hash = Ripemd160::digest(Sha256::digest(public_key));
-    let prefix = Hrp::parse(prefix).unwrap_or(Hrp::parse_unchecked("cosmos"));
-    bech32::encode::<Bech32>(prefix, &hash).expect("a 20-byte address fits the Bech32 length limit")
 }
 
 /// Returns the address of the account of `module`, with the same Bech32 prefix as the address `other`.
@@ -305,7 +299,7 @@ pub(super) mod tests {
     fn account_matches_sdk_test_vector() {
         let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
         let account = Account {
-            key: crate::ethereum::keys::from_private(hex::decode(key).unwrap().try_into().unwrap()),
+            key: crate::keys::secp256k1::from_private(hex::decode(key).unwrap().try_into().unwrap()),
             ..account()
         };
         assert_eq!(

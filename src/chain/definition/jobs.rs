@@ -27,7 +27,7 @@ pub fn next_jobs(
 ) -> Result<Vec<Job>, ChainError> {
     let definition = chain.definition(&plan.network);
     let build = |job: &definition::Job| -> Result<Vec<Job>, ChainError> {
-        let described = NetworkVariables::new(plan, addresses, outputs);
+        let described = NetworkVariables::new(chain, plan, addresses, outputs);
         let pending = instances(plan, job).filter(|(name, _)| !outputs.contains_key(name));
         let built = pending.map(|instance| build_job(chain, plan, &definition, job, instance, &described, outputs));
         built.collect()
@@ -74,9 +74,11 @@ pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> JobOutputs {
 }
 
 /// Returns the template variables of a job that runs for the node with this index, or once for the network.
+/// `program` has a made-up value.
 #[must_use]
 pub fn job_variables(network: &NetworkVariables<'_>, node: Option<usize>) -> Variables {
-    node.map_or_else(|| network.shared.clone(), |index| network.of_node(index))
+    let variables = node.map_or_else(|| network.shared.clone(), |index| network.of_node(index));
+    variables.with("program", &"program".into())
 }
 
 fn build_job(

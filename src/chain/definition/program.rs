@@ -69,11 +69,13 @@ pub(super) fn resolve_component(
     if let Program::Chain { hint, unset_env, .. } = &mut program {
         if is_node_version {
             *hint = describe_installation(chain, node, &resolved.executable)?;
-        } else if let Some(install) = chain.info().definition_file.and(chain.info().install_hint) {
+            for prefix in chain.info().unset_env {
+                unset_env.push(variables.render(prefix).map_err(|error| error.of(&node.name))?);
+            }
+        } else if chain.info().is_declarative
+            && let Some(install) = chain.info().install_hint
+        {
             install.clone_into(hint);
-        }
-        for prefix in &component.unset_env {
-            unset_env.push(variables.render(prefix).map_err(|error| error.of(&node.name))?);
         }
     }
     Ok((resolved, program))

@@ -3,6 +3,7 @@ use trialnet_model::definition::Executable;
 use trialnet_model::spec::{Job, JobOutput};
 
 use super::*;
+use crate::declarative::CUSTOM;
 use crate::sample::{addresses, plan};
 use crate::{P2P, RPC};
 
@@ -57,11 +58,11 @@ fn output(files: &[(&str, &str)]) -> JobOutput {
 }
 
 fn render(plan: &Plan, outputs: &JobOutputs) -> Result<Rendered, ChainError> {
-    render_network(&Defined, plan, &addresses(plan), outputs)
+    render_network(&CUSTOM, plan, &addresses(plan), outputs)
 }
 
 fn next_jobs(plan: &Plan, outputs: &JobOutputs) -> Vec<Job> {
-    super::next_jobs(&Defined, plan, &addresses(plan), outputs).unwrap()
+    super::next_jobs(&CUSTOM, plan, &addresses(plan), outputs).unwrap()
 }
 
 fn paths(files: &[File]) -> Vec<&str> {
@@ -184,7 +185,7 @@ fn vars_read_each_other_and_identify_the_validators() {
                 .into();
             definition.validator_id = Some("{{ nodes[node.index].vars.a }}".into());
         });
-        render_network(&Defined, &plan, &addresses(&plan), &JobOutputs::new())
+        render_network(&CUSTOM, &plan, &addresses(&plan), &JobOutputs::new())
     };
     let key = &render("n{{ node.index }}").unwrap().keys["validator-1"];
     assert_eq!((key.public.as_str(), key.address.as_str()), ("n1-id", "N1-ID"));

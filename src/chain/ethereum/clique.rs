@@ -20,24 +20,22 @@ mod forks;
 mod genesis;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use futures::TryFutureExt as _;
 use serde_json::{Value, json};
-use trialnet_model::definition::Definition;
-use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{KeySeed, Ms, Network, Node, Plan, Role, Version};
 
-use super::keys::{self, Key};
 use super::{BALANCE, Signer, account_balances, receiver, sender_addresses};
 use crate::keys::Purpose;
+use crate::keys::secp256k1::{self, Key};
 use crate::render::{genesis_validators, json_file, node_settings};
 use crate::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
 use crate::tx::senders;
 use crate::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, GenesisReports, JobOutputs, MembershipMethod, Queries, RpcFuture, ValidatorKey, ValidatorVotes,
-    parse_definition,
 };
 
 /// The [`Chain`] implementation that configures and queries geth nodes with Clique.
@@ -46,8 +44,6 @@ pub struct Clique;
 
 /// The path of the configuration file, relative to the node's home.
 const CONFIG: &str = "config.toml";
-/// The geth version to use if the scenario names none: the last release that supports Clique.
-const DEFAULT_VERSION: &str = "1.13.15";
 
 /// The milliseconds per sealer of Clique's random delay (`wiggleTime` in `consensus/clique/clique.go`). Before it signs
 /// a block out of turn, a sealer waits for up to this time multiplied by the number of sealers that form a majority.
@@ -59,44 +55,10 @@ const FORCE_SYNC_MS: u64 = 10_000;
 /// Why a recent geth cannot run this chain.
 const CLIQUE_REMOVED: &str = "geth 1.14 removed Clique; use geth 1.13.15, or `chain = \"ethereum\"` for proof of stake";
 
-static INFO: ChainInfo = ChainInfo {
-    consensus: ConsensusModel::Clique,
-    versions: &["1.12.*", "1.13.*"],
-    default_block_time: Ms::secs(2),
-    // Clique's period is in whole seconds.
-    block_time_step: Ms::secs(1),
-    install_hint: Some(
-        "`go install github.com/ethereum/go-ethereum/cmd/geth@v{version}` builds the binary `geth`; \
-                        put it on PATH as `{binary}`",
-    ),
-    fatal_log_patterns: &[
-        "Fatal: ",
-        "panic: ",
-        "Rewinding chain to upgrade configuration",
-        "Error: invalid ",
-        "invalid baseFee",
-        "missing baseFee",
-    ],
-    exit_hints: &[
-        ("flag provided but not defined: -mine", CLIQUE_REMOVED),
-        ("`Etherbase' in miner.Config cannot be set", CLIQUE_REMOVED),
-        ("only PoS networks are supported", CLIQUE_REMOVED),
-        ("'terminalTotalDifficulty' is not set", CLIQUE_REMOVED),
-    ],
-    former_name: Some("ethereum"),
-    // A sealer has no signing state. Sealing again at the same height is normal after a reorganization (EIP-225).
-    files_moved_with_key: Some(&[]),
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("../starter/ethereum-clique.toml")),
-    node_cost: crate::NodeCost {
-        cpu_per_block: Ms(10),
-        memory_mb: 30,
-    },
-    ..ChainInfo::new(
-        "ethereum-clique",
-        "Ethereum: geth with Clique (proof of authority).",
-        DEFAULT_VERSION,
-    )
-};
+    ..ChainInfo::from_definition_file(include_str!("clique/definition.toml"))
+});
 
 impl Chain for Clique {
     fn info(&self) -> &ChainInfo {
@@ -115,10 +77,6 @@ impl Chain for Clique {
         })
     }
 
-    fn definition(&self, _network: &Network) -> Definition {
-        parse_definition(include_str!("clique/definition.toml"))
-    }
-
     fn variables(&self, plan: &Plan, _: &Addresses, _: &JobOutputs) -> Result<ChainVariables, ChainError> {
         let sealers = sealers(plan);
         // 32 vanity bytes, the sealers, and 65 bytes for a signature, which the genesis block leaves empty.
@@ -135,7 +93,7 @@ impl Chain for Clique {
             network: json!({
                 "extra_data": json!(extra_data).to_string(),
                 "balances": balances,
-                "password": keys::PASSWORD,
+                "password": secp256k1::PASSWORD,
             }),
             nodes: nodes.collect::<Result<_, _>>()?,
             ..ChainVariables::default()

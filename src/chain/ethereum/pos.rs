@@ -2,13 +2,14 @@
 //! built-in versions and the validation of its `config`.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde_json::Value;
-use trialnet_model::definition::{Definition, Executable};
-use trialnet_model::{Ms, Network, Version};
+use trialnet_model::definition::Executable;
+use trialnet_model::{Network, Plan, Version};
 
 use crate::config::ValueKind;
-use crate::definition::Defined;
+use crate::declarative::CUSTOM;
 use crate::rpc::{Connection, NodeClient};
 use crate::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Queries};
 
@@ -21,21 +22,10 @@ const FORKS: [&str; 5] = ["bellatrix", "capella", "deneb", "electra", "fulu"];
 /// The configuration key that names the last fork in the execution client's genesis.
 const LAST_FORK: &str = "execution_last_fork";
 
-static INFO: ChainInfo = ChainInfo {
-    definition_file: Some(include_str!("pos/definition.toml")),
-    versions: &["geth-1.*", "lodestar-1.*"],
-    // Block timestamps are in whole seconds.
-    block_time_step: Ms::secs(1),
-    // Each unit of voting power is a validator key, which signs in every epoch.
-    max_power: Some(1_000),
-    needs_binary: false,
-    install_hint: Some(
-        "put geth on PATH as `geth-VERSION` and Lodestar as `lodestar-VERSION`, or name other programs with \
-         `components.NAME.binary` in a version of the scenario",
-    ),
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("../starter/ethereum.toml")),
-    ..ChainInfo::new("ethereum", "Ethereum with proof of stake: geth and Lodestar.", "")
-};
+    ..ChainInfo::from_definition_file(include_str!("pos/definition.toml"))
+});
 
 impl Chain for ProofOfStake {
     fn info(&self) -> &ChainInfo {
@@ -64,12 +54,12 @@ impl Chain for ProofOfStake {
         })
     }
 
-    fn definition(&self, network: &Network) -> Definition {
-        Defined.definition(network)
+    fn plan_variables(&self, plan: &Plan) -> Value {
+        CUSTOM.plan_variables(plan)
     }
 
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {
-        Defined.client(connection, queries)
+        CUSTOM.client(connection, queries)
     }
 
     fn configuration(&self) -> &dyn Configuration {
@@ -77,7 +67,7 @@ impl Chain for ProofOfStake {
     }
 
     fn capabilities(&self) -> ChainCapabilities {
-        Defined.capabilities()
+        CUSTOM.capabilities()
     }
 }
 
@@ -116,7 +106,7 @@ impl Configuration for ProofOfStake {
     }
 
     fn initial_height(&self, network: &Network) -> Option<u64> {
-        Defined.initial_height(network)
+        CUSTOM.initial_height(network)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builds and signs transfers, contract deployments and contract calls from accounts that the genesis funds.
 
-use super::keys::{Key, keccak};
-use super::rlp::{big_number, bytes, list, number};
+use crate::keys::secp256k1::{Key, keccak};
+use crate::rlp::{big_number, bytes, list, number};
 
 /// The gas price of a legacy transaction in wei: 100 times the first block's base fee, which may rise.
 const GAS_PRICE: u64 = 100_000_000_000;
@@ -96,7 +96,7 @@ pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ethereum::keys;
+    use crate::keys::secp256k1;
 
     /// Uses an account whose contract addresses are known from mainnet.
     #[test]
@@ -115,7 +115,7 @@ mod tests {
             chain_id: 1,
             is_legacy: false,
         };
-        let signed = transfer.sign_transfer(&keys::from_private([0x46; 32]));
+        let signed = transfer.sign_transfer(&secp256k1::from_private([0x46; 32]));
         // The chain ID, nonce, priority fee, maximum fee, gas, recipient, value, data and access list.
         let fields = format!(
             "0109847735940086{:012x}82520894{}0180c0",
@@ -136,7 +136,7 @@ mod tests {
             chain_id: 1,
             is_legacy: true,
         };
-        let key = keys::from_private([0x46; 32]);
+        let key = secp256k1::from_private([0x46; 32]);
         let signed = transfer.sign_legacy(&key, 20_000_000_000, 21_000, 1_000_000_000_000_000_000);
         assert_eq!(
             hex::encode(signed),

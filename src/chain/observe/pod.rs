@@ -32,7 +32,7 @@ use super::{Config, Target, observe};
 use crate::clock::Clock;
 use crate::endpoint::{Endpoint, NodeAccess};
 use crate::rpc::ClientFactory;
-use crate::{Queries, Registry};
+use crate::{Chain, Queries};
 
 /// The version of the in-cluster observer's settings file and of its protocol with trialnet.
 pub const PROTOCOL: u32 = 5;
@@ -78,14 +78,17 @@ pub struct Settings {
     pub config: Config,
 }
 
+/// A function that returns the chain with a name, if this binary has it.
+pub type FindChain = fn(&str) -> Option<&'static dyn Chain>;
+
 impl Settings {
     /// Returns the factory that creates the RPC client for each node.
     ///
     /// # Errors
     /// If the chain is not registered in this binary.
-    pub fn client_factory(&self) -> io::Result<ClientFactory> {
+    pub fn client_factory(&self, find_chain: FindChain) -> io::Result<ClientFactory> {
         let unknown = || io::Error::other(format!("this binary does not have the chain `{}`", self.chain));
-        let chain = Registry::current().get(&self.chain).ok_or_else(unknown)?;
+        let chain = find_chain(&self.chain).ok_or_else(unknown)?;
         Ok(ClientFactory::for_chain(chain, self.queries.clone()))
     }
 }
@@ -289,8 +292,8 @@ fn load_or_create_id(dir: &Path) -> io::Result<String> {
 
 /// Runs the in-cluster observer until SIGTERM.
 #[must_use]
-pub fn run(ObservePodArgs { config }: &ObservePodArgs) -> ExitCode {
-    match try_run(config) {
+pub fn run(ObservePodArgs { config }: &ObservePodArgs, find_chain: FindChain) -> ExitCode {
+    match try_run(config, find_chain) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // There is nowhere to report a failure to log.
@@ -300,7 +303,7 @@ pub fn run(ObservePodArgs { config }: &ObservePodArgs) -> ExitCode {
     }
 }
 
-fn try_run(config: &Path) -> io::Result<()> {
+fn try_run(config: &Path, find_chain: FindChain) -> io::Result<()> {
     let file: ObserverFile = serde_json::from_slice(&fs_err::read(config)?)?;
     let settings = Settings::deserialize(&file.settings)?;
     if settings.protocol != PROTOCOL {
@@ -309,21 +312,21 @@ fn try_run(config: &Path) -> io::Result<()> {
             "the observer's settings have protocol version {version}, but this binary uses version {PROTOCOL}"
         )));
     }
+    let client = settings.client_factory(find_chain)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let result = runtime.block_on(Box::pin(observe_and_serve(file, settings)));
+    let result = runtime.block_on(Box::pin(observe_and_serve(file, settings, client)));
     runtime.shutdown_background();
     result
 }
 
-async fn observe_and_serve(file: ObserverFile, settings: Settings) -> io::Result<()> {
+async fn observe_and_serve(file: ObserverFile, settings: Settings, client: ClientFactory) -> io::Result<()> {
     // PID 1 ignores these signals unless it installs handlers.
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let listener = TcpListener::bind(("127.0.0.1", file.listen)).await?;
-    let client = settings.client_factory()?;
     let mut config = settings.config;
     for (node, host_port) in file.targets {
         let mut endpoint = Endpoint::from(resolve(&node, &host_port).await?);

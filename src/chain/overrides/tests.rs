@@ -127,7 +127,7 @@ fn a_geth_genesis_supplies_accounts_and_forks() {
     let word = |number: u8| format!("{number:#066x}");
     let expected = json!({ "Balance": "0x10", "Code": [0x60, 1], "Storage": { word(1): word(2) } });
     assert_eq!(genesis["Alloc"][format!("0x{}", "ab".repeat(20))], expected);
-    let accounts = describe_accounts(&plan);
+    let accounts = describe_accounts(chain_by_name(&plan.network.chain), &plan);
     assert_eq!(
         genesis["Alloc"][accounts[0]["address"].as_str().unwrap()]["Balance"],
         "0x77359400"

@@ -13,7 +13,7 @@ use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
     RpcError, Status, Validator, ValidatorSet,
 };
-use super::{BatchFuture, BlockTxs, send_one_by_one};
+use super::{BatchFuture, BlockTxs, ClientFactory, send_one_by_one};
 use crate::RpcFuture;
 use crate::template::Variables;
 
@@ -27,6 +27,18 @@ pub(crate) struct QueryClient {
     builtin: Option<Box<dyn NodeClient>>,
     /// The template variables of the node.
     variables: Variables,
+}
+
+impl From<Queries> for ClientFactory {
+    fn from(queries: Queries) -> Self {
+        Self::new(move |connection| Box::new(QueryClient::new(connection, queries.clone())))
+    }
+}
+
+impl From<BuiltinClient> for ClientFactory {
+    fn from(client: BuiltinClient) -> Self {
+        Queries::from(client).into()
+    }
 }
 
 impl QueryClient {

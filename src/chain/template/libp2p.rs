@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use trialnet_model::KeySeed;
 
-use crate::ethereum::keys::Key;
 use crate::keys::Purpose;
+use crate::keys::secp256k1::Key;
 
 /// Returns a node's secp256k1 key as libp2p's protobuf messages in base64 (`private`, `public`), and its peer `id`.
 pub(super) fn describe_identity(seed: KeySeed, node: &str) -> Value {

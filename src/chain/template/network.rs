@@ -11,12 +11,14 @@ use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::{Node, Plan};
 
 use super::{List, PLACEHOLDER, Table, TemplateError, Variables, from_json, libp2p, tls};
-use crate::keys::{Key, Purpose, secret};
-use crate::{HOME, RPC, chain_by_name, chain_id, ethereum};
+use crate::keys::{Key, Purpose, secp256k1, secret};
+use crate::render::{NETWORK_ID, network_id};
+use crate::{Chain, ChainVariables, HOME, RPC, chain_id, describe_accounts};
 
 /// The template variables of a network and of each of its nodes.
 #[derive(Debug)]
 pub struct NetworkVariables<'a> {
+    chain: &'a dyn Chain,
     plan: &'a Plan,
     addresses: &'a Addresses,
     /// The variables that are the same for all nodes.
@@ -28,13 +30,20 @@ pub struct NetworkVariables<'a> {
     nodes: Vec<Value>,
     /// For each node, the indices of the nodes that it dials.
     dialed: Vec<Vec<usize>>,
+    /// The [`ChainVariables::nodes`]; empty until [`Self::with_computed`] is called.
+    computed: Vec<Json>,
 }
 
 impl<'a> NetworkVariables<'a> {
     /// Describes the network of `plan`. `outputs` holds the finished jobs: under `JOB` if a job ran once for the
     /// network, and under `JOB/NODE` if it ran for each node.
     #[must_use]
-    pub fn new(plan: &'a Plan, addresses: &'a Addresses, outputs: &BTreeMap<String, JobOutput>) -> Self {
+    pub fn new(
+        chain: &'a dyn Chain,
+        plan: &'a Plan,
+        addresses: &'a Addresses,
+        outputs: &BTreeMap<String, JobOutput>,
+    ) -> Self {
         let mut jobs: BTreeMap<&str, Map<String, Json>> = BTreeMap::new();
         for (name, output) in outputs {
             let (job, node) = name.split_once('/').unwrap_or((name, ""));
@@ -49,7 +58,7 @@ impl<'a> NetworkVariables<'a> {
         for (from, to) in &plan.network.links {
             dialed[*from].push(*to);
         }
-        let definition = chain_by_name(&plan.network.chain).definition(&plan.network);
+        let definition = chain.definition(&plan.network);
         let delay = definition.genesis_delay.0;
         let services = plan.services.iter().map(|Service { name, .. }| {
             let mut table = json!({ "name": name });
@@ -60,25 +69,24 @@ impl<'a> NetworkVariables<'a> {
         let mut shared = Variables::default()
             .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
-            .with(ethereum::NETWORK_ID, &ethereum::network_id(plan).into())
-            .with("accounts", &crate::describe_accounts(plan))
+            .with(NETWORK_ID, &network_id(plan).into())
+            .with("accounts", &describe_accounts(chain, plan))
             .with("seed", &plan.seed.into())
             .with("private_seed", &hex::encode(private_seed).into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
-            .with("config", &describe_config(plan, &BTreeMap::new()))
+            .with("config", &describe_config(chain, plan, &BTreeMap::new()))
             .with("tls", &tls::describe_certificate(plan.key_seed(), addresses))
-            .with("jobs", &jobs_of(""));
-        // Only on demand, because a load has many senders whose keys must be derived.
-        if definition.mentions(ethereum::GENESIS_ALLOC) {
-            shared = shared.with(ethereum::GENESIS_ALLOC, &ethereum::genesis_alloc(plan));
-        }
+            .with("jobs", &jobs_of(""))
+            .with_all(&chain.plan_variables(plan));
         let mut invalid_vars = BTreeMap::new();
         let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
             let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
             (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
             if !definition.vars.is_empty() {
-                let variables = shared.clone().with("config", &describe_config(plan, &node.config));
+                let variables = shared
+                    .clone()
+                    .with("config", &describe_config(chain, plan, &node.config));
                 invalid_vars.extend(add_vars(&mut table, &definition.vars, &variables));
             }
             from_json(&table)
@@ -86,18 +94,22 @@ impl<'a> NetworkVariables<'a> {
         let nodes: Vec<Value> = nodes.collect();
         shared.0.insert("nodes".into(), Value::from_object(List(nodes.clone())));
         Self {
+            chain,
             plan,
             addresses,
             shared,
             invalid_vars,
             nodes,
             dialed,
+            computed: Vec::new(),
         }
     }
 
-    /// Adds each key of the JSON object `table` to the shared variables.
-    pub(crate) fn with_all(mut self, table: &Json) -> Self {
-        self.shared = self.shared.with_all(table);
+    /// Adds the variables that [`Chain::variables`] has computed.
+    #[must_use]
+    pub fn with_computed(mut self, computed: &ChainVariables) -> Self {
+        self.shared = self.shared.with_all(&computed.network);
+        self.computed.clone_from(&computed.nodes);
         self
     }
 
@@ -134,17 +146,17 @@ impl<'a> NetworkVariables<'a> {
         let mut variables = self
             .shared
             .clone()
-            .with("config", &describe_config(self.plan, &node.config));
+            .with("config", &describe_config(self.chain, self.plan, &node.config));
         variables.0.insert("node".into(), self.nodes[index].clone());
         (variables.0).insert("peers".into(), Value::from_object(List(peers.collect())));
-        variables
+        variables.with_all(self.computed.get(index).unwrap_or(&Json::Null))
     }
 }
 
 /// Returns the variable `config` of a node with these keys of its `own`. Keys that are yet to be detected have a
 /// placeholder.
-fn describe_config(plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
-    let detected = chain_by_name(&plan.network.chain).info().detected_keys.iter();
+fn describe_config(chain: &dyn Chain, plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
+    let detected = chain.info().detected_keys.iter();
     let detected = detected.filter(|_| plan.network.attach.is_none());
     let placeholders = detected.map(|key| ((*key).to_owned(), Json::from(PLACEHOLDER)));
     placeholders
@@ -154,7 +166,7 @@ fn describe_config(plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
 }
 
 fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
-    let (private, public) = ethereum::node_key(plan.key_seed(), &node.name);
+    let node_key = secp256k1::Key::derive(plan.key_seed(), Purpose::Node, &node.name);
     let ed25519 = |purpose, owner| {
         let key = Key::derive(plan.key_seed(), purpose, owner);
         json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
@@ -168,7 +180,7 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         "keys": {
             "consensus": ed25519(Purpose::Validator, node.key_owner()),
             "ed25519": ed25519(Purpose::Node, &node.name),
-            "secp256k1": { "private": private, "public": public },
+            "secp256k1": { "private": node_key.private(), "public": node_key.public() },
             "libp2p": libp2p::describe_identity(plan.key_seed(), &node.name),
         },
     });
@@ -229,9 +241,9 @@ impl Variables {
 
 /// Returns made-up addresses for a plan's nodes, services and links, to check templates before a run.
 #[must_use]
-pub fn placeholder_addresses(plan: &Plan) -> Addresses {
+pub fn placeholder_addresses(chain: &dyn Chain, plan: &Plan) -> Addresses {
     let (network, mut addresses) = (&plan.network, Addresses::default());
-    let layout = chain_by_name(&network.chain).layout(network);
+    let layout = chain.layout(network);
     let ports = layout.ports.iter().map(|port| (port.name.to_string(), port.number));
     let volumes = layout.volumes.iter().map(|name| (name.clone(), name.into()));
     let proxy = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));

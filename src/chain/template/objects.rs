@@ -43,7 +43,7 @@ impl RenderedGroup {
             }
         }
         let rendered = render_network(chain, &plan, addresses, outputs)?.nodes;
-        let network = NetworkVariables::new(&plan, addresses, outputs);
+        let network = NetworkVariables::new(chain, &plan, addresses, outputs);
         let describe = |index: &usize| describe_node(&network.of_node(*index), &rendered[*index]);
         Ok(Self {
             state: state.clone(),

@@ -164,7 +164,7 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
         .with("within", &args.within(network).to_string().into())
         .with(
             "can_look_up_tx",
-            &network.queries().is_some_and(Queries::can_find_tx).into(),
+            &network.queries().is_none_or(Queries::can_find_tx).into(),
         )
         .with(
             "has_quorum_rule",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
-use trialnet_chain::{RPC, chain_id, describe_accounts};
+use trialnet_chain::{RPC, chain_by_name, chain_id, describe_accounts};
 use trialnet_engine::{Inspector, NodeSnapshot};
 use trialnet_model::command::Exit;
 use trialnet_model::error::InfraCode;
@@ -50,7 +50,8 @@ impl Networks {
         let mut all = Vec::new();
         for plan in self.0.iter().map(Inspector::plan) {
             let accounts: Vec<Account> =
-                serde_json::from_value(describe_accounts(plan)).expect("the template variable has the same fields");
+                serde_json::from_value(describe_accounts(chain_by_name(&plan.network.chain), plan))
+                    .expect("the template variable has the same fields");
             all.extend(accounts.into_iter().map(|account| Account {
                 name: qualify(plan, &account.name),
                 ..account

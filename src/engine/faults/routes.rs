@@ -151,7 +151,7 @@ impl RouteCheck {
                     ))
                 }
                 // The nodes of the built-in chains know only addresses that lead to the proxies.
-                Ok(None) if self.plan.network.definition.is_none() => return Ok(()),
+                Ok(None) if self.plan.network.stored_definition().is_none() => return Ok(()),
                 Ok(None) => {
                     return Err(ProbeFailure::inconclusive(
                         "cannot tell whether the nodes use the link proxies: that needs Linux with socket diagnostics",

@@ -35,7 +35,7 @@ pub(super) async fn resolve_targets(
     let Targets::Leader { among } = &fault.targets else {
         return Ok(fault.targets.nodes().to_vec());
     };
-    let names = validators(&network.plan, &validator_set.keys());
+    let names = validators(&network.plan, network.chain, &validator_set.keys());
     let leader = poll_until(LEADER_TIMEOUT, || async {
         let address = proposer(network).await?;
         let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address);

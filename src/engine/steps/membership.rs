@@ -318,14 +318,14 @@ impl ValidatorSet {
     }
 
     fn key_of(&self, network: &Network, validator: &str) -> Result<ValidatorKey, Refusal> {
-        let key = validator_key(&network.plan, &lock(&self.keys), validator);
+        let key = validator_key(network.chain, &network.plan, &lock(&self.keys), validator);
         key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))
     }
 
     /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
     pub(super) fn swap_known_keys(&self, network: &Network, KeyMove { from, to, .. }: &KeyMove) {
         let mut keys = lock(&self.keys);
-        let of = |node| validator_key(&network.plan, &keys, node);
+        let of = |node| validator_key(network.chain, &network.plan, &keys, node);
         if let (Some(old), Some(new)) = (of(from), of(to)) {
             keys.insert(to.clone(), old);
             keys.insert(from.clone(), new);

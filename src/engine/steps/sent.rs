@@ -133,7 +133,12 @@ impl SentSteps {
             return;
         }
         let network = Arc::clone(&self.runner.network);
-        let config = observer_config(&network.plan, &network.prepared.rendered.keys, network.targets.clone());
+        let config = observer_config(
+            &network.plan,
+            network.chain,
+            &network.prepared.rendered.keys,
+            network.targets.clone(),
+        );
         let polling = poll_membership(config, self.clock, network.engine.samples.clone());
         let index = step.index;
         self.runner.network.spawn(async move {

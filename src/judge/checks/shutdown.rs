@@ -130,8 +130,8 @@ fn is_clean(view: &View, code: i32) -> bool {
     let mut declared = view
         .plan
         .network
-        .definition
-        .iter()
+        .stored_definition()
+        .into_iter()
         .flat_map(|chain| &chain.clean_exit_codes);
     code == 0 || declared.any(|clean| i32::try_from(*clean) == Ok(code))
 }

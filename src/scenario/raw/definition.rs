@@ -10,7 +10,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
 
-use super::{At, Config, Consensus, Definitions, Input, Named, Queries, Read, keywords, tables, unknown_value};
+use super::{At, Config, Consensus, Definitions, Input, Named, Queries, Query, Read, keywords, tables, unknown_value};
 use crate::diag::Problem;
 
 tables! {
@@ -22,7 +22,7 @@ tables! {
         name: String,
         /// One-sentence description of the chain.
         description: String,
-        /// The definition from which this file inherits: a built-in one such as "ethereum", or the path of another
+        /// The definition from which this file inherits: a built-in chain such as "cometbft", or the path of another
         /// file. Tables are merged key by key, a job replaces the job of the same name, and any other value replaces
         /// the inherited one.
         extends: String,
@@ -79,6 +79,9 @@ tables! {
         client: BuiltinClient,
         /// The queries with which trialnet reads a node.
         queries: Queries,
+        /// Queries by name, such as a stack dump. If the chain fails, the result from each node is saved as
+        /// `diagnostics/NODE/NAME` in the run directory.
+        diagnostics: Named<Query>,
         /// Whether the chain makes blocks without transactions. If false, trialnet sends one transaction per block time
         /// throughout a run. Default: true.
         empty_blocks: bool,

@@ -5,16 +5,17 @@ use std::rc::Rc;
 
 use trialnet_chain::definition::{job_variables, placeholder_outputs};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{RPC, chain_by_name};
+use trialnet_chain::{Chain, RPC, chain_by_name};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Definition, Job};
-use trialnet_model::query::{BuiltinClient, Queries};
+use trialnet_model::query::{BuiltinClient, Queries, Query};
 use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
 use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::{App, FORMAT, Ms, Plan, RpcData};
 
 use super::{Checker, RequestScope};
 use crate::diag::{Span, did_you_mean};
+use crate::extension;
 use crate::raw::{self, At, Config, Consensus, Named, OptionalKey as _};
 
 impl Checker<'_> {
@@ -23,10 +24,11 @@ impl Checker<'_> {
     pub(super) fn select_chain(&mut self, chain: &At<raw::Chain>) -> Option<Rc<raw::Definition>> {
         let (keys, base) = match &chain.value {
             raw::Chain::Adapter(adapter) => {
-                let Some(file) = self.include_builtin(*adapter) else {
+                if !adapter.info().is_declarative {
                     self.set_chain(*adapter);
                     return None;
-                };
+                }
+                let file = self.include_builtin(*adapter)?;
                 (Rc::new(self.read_definition(file)?.0), Some(*adapter))
             }
             raw::Chain::File(path) => {
@@ -56,13 +58,37 @@ impl Checker<'_> {
         let base = base.unwrap_or_else(|| chain_by_name(Definition::CHAIN));
         self.set_chain(base);
         let definition = self.definition(&keys, components);
+        let peer_ports = definition.ports().filter(|(_, port)| port.peer);
+        self.plan.network.peer_ports = peer_ports.map(|(name, _)| name.clone()).collect();
+        if !base.info().is_declarative {
+            self.set_extension(base, &keys, definition);
+            return Some(keys);
+        }
         definition.version().clone_into(&mut self.plan.network.version);
         let own = self.plan.versions.entry(definition.version().to_owned()).or_default();
         own.reported_version = (base.version(definition.version())).and_then(|known| known.reported_version);
-        let peer_ports = definition.ports().filter(|(_, port)| port.peer);
-        self.plan.network.peer_ports = peer_ports.map(|(name, _)| name.clone()).collect();
         self.plan.network.definition = Some(definition);
         Some(keys)
+    }
+
+    /// Adds a definition to the plan that extends `base`, a chain that is written in Rust.
+    fn set_extension(&mut self, base: &dyn Chain, keys: &raw::Definition, mut definition: Definition) {
+        self.problems.extend(extension::check_keys(keys, base, self.source));
+        let tables = keys.components.iter().flat_map(|tables| &tables.value.0);
+        for ((name, table), component) in tables.zip(&mut definition.components) {
+            if !self.source.is_builtin_at(&name.at) {
+                continue;
+            }
+            if let Some(image) = &table.executable.image {
+                let subject = format!("component `{name}`");
+                self.require_executable(code::DEFINITION, &component.executable, &subject, &image.at);
+            }
+            if let Some((version_name, version)) = extension::take_version(component, table, base) {
+                self.plan.network.version.clone_from(&version_name);
+                self.plan.versions.insert(version_name, version);
+            }
+        }
+        self.plan.network.extension = Some(Box::new(definition));
     }
 
     fn definition(&mut self, keys: &raw::Definition, components: Vec<Component>) -> Definition {
@@ -111,6 +137,7 @@ impl Checker<'_> {
             // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing
             // queries.
             queries: BuiltinClient::Cometbft.into(),
+            diagnostics: BTreeMap::new(),
             fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
             clean_exit_codes: raw::values(keys.clean_exit_codes.as_ref()),
         }
@@ -273,12 +300,12 @@ impl Checker<'_> {
         let Some(chain) = self.chain.filter(|_| !self.plan.network.nodes.is_empty()) else {
             return;
         };
-        if let (Some(definition), Some(chain)) = (definition, &network.chain) {
-            self.check_definition(definition, &chain.key);
+        if let (Some(definition), Some(at)) = (definition, network.chain.key_span()) {
+            self.check_definition(chain, definition, at);
         }
         if let Some(app) = network.app.as_ref().filter(|_| self.plan.network.app.is_some()) {
-            let addresses = placeholder_addresses(&self.plan);
-            let variables = NetworkVariables::new(&self.plan, &addresses, &BTreeMap::new()).of_node(0);
+            let addresses = placeholder_addresses(chain, &self.plan);
+            let variables = NetworkVariables::new(chain, &self.plan, &addresses, &BTreeMap::new()).of_node(0);
             let variables = variables.with("socket", &"app.sock".into());
             if let Some(args) = &app.args {
                 self.check_template(&args.at, variables.render_args(args));
@@ -286,8 +313,9 @@ impl Checker<'_> {
             self.check_env(app.env.as_ref(), &variables);
         }
         // A built-in chain takes its own binary from a version's `binary`.
-        let mut known = chain.layout(&self.plan.network).components;
-        known.retain(|name| definition.is_some() || name == App::COMPONENT);
+        let mut components = chain.definition(&self.plan.network).components;
+        components.retain(|component| !component.runs_node_version());
+        let known: Vec<String> = components.into_iter().map(|component| component.name).collect();
         for (name, version) in versions.into_iter().flat_map(|versions| &versions.value.0) {
             self.check_version_components(name, version, &known);
         }
@@ -300,8 +328,8 @@ impl Checker<'_> {
         }
         let network = &self.plan.network;
         let defined = network
-            .definition
-            .iter()
+            .stored_definition()
+            .into_iter()
             .flat_map(|definition| definition.components.clone());
         let components: Vec<Component> = defined.chain(network.app.iter().map(App::component)).collect();
         let short_form = version.present.among(&["binary", "image", "program", "user"]);
@@ -344,20 +372,27 @@ impl Checker<'_> {
     }
 
     /// Checks that the definition can start the scenario's nodes, and renders its templates with placeholders.
-    fn check_definition(&mut self, keys: &raw::Definition, at: &Span) {
+    fn check_definition(&mut self, chain: &dyn Chain, keys: &raw::Definition, at: &Span) {
         let plan = self.plan.clone();
         let network = &plan.network;
-        let Some(definition) = &network.definition else { return };
+        let Some(definition) = network.stored_definition() else {
+            return;
+        };
         let (addresses, outputs) = match network.attach {
             Some(_) => (Addresses::default(), BTreeMap::new()),
             None => (
-                placeholder_addresses(&plan),
-                self.check_setup(keys, &plan, definition, at),
+                placeholder_addresses(chain, &plan),
+                self.check_setup(chain, keys, &plan, definition, at),
             ),
         };
-        let variables = NetworkVariables::new(&plan, &addresses, &outputs).of_node(0);
-        let layout = chain_by_name(Definition::CHAIN).layout(network);
+        let variables = NetworkVariables::new(chain, &plan, &addresses, &outputs).of_node(0);
+        let layout = chain.layout(network);
         let scope = RequestScope::new(&variables, &layout);
+        let diagnostics = self.diagnostics(keys, scope);
+        if let Some(extension) = &mut self.plan.network.extension {
+            extension.diagnostics = diagnostics;
+            return self.check_extension_defaults(keys);
+        }
         let Some(queries) = self.queries(keys.client.as_ref(), keys.queries.as_ref(), at, scope) else {
             return;
         };
@@ -369,6 +404,7 @@ impl Checker<'_> {
         }
         if let Some(definition) = &mut self.plan.network.definition {
             definition.queries = queries;
+            definition.diagnostics = diagnostics;
         }
         if let Some(at) = keys.validator_id.key_span() {
             self.require_query(RpcData::Validators, at);
@@ -385,9 +421,34 @@ impl Checker<'_> {
         }
     }
 
+    /// Checks the default version and `config` of an extension, which depend on the scenario's versions and nodes.
+    fn check_extension_defaults(&mut self, keys: &raw::Definition) {
+        let version = self.plan.network.version.clone();
+        for (_, table) in keys.components.iter().flat_map(|tables| &tables.value.0) {
+            if let Some(name) = table.version.as_ref().filter(|name| name.value == version) {
+                self.check_version(name);
+            }
+        }
+        self.check_config(keys.config.as_ref(), &version);
+        self.check_combined_config(keys.config.as_ref(), &[BTreeMap::new()]);
+    }
+
+    /// Validates a definition's `[diagnostics]`, whose names become file names.
+    fn diagnostics(&mut self, keys: &raw::Definition, scope: RequestScope<'_>) -> BTreeMap<String, Query> {
+        let mut diagnostics = BTreeMap::new();
+        for (name, table) in keys.diagnostics.iter().flat_map(|tables| &tables.value.0) {
+            self.check_name("diagnostic name", name, 40);
+            if let Some(query) = self.query(&table.0, &table.at, scope) {
+                diagnostics.insert(name.value.clone(), query);
+            }
+        }
+        diagnostics
+    }
+
     /// Checks the jobs, components and files of a definition. Returns placeholders for the outputs of its jobs.
     fn check_setup(
         &mut self,
+        chain: &dyn Chain,
         keys: &raw::Definition,
         plan: &Plan,
         definition: &Definition,
@@ -399,8 +460,26 @@ impl Checker<'_> {
         // The nodes of a group differ only in their values.
         let mut nodes: Vec<usize> = (0..network.nodes.len()).collect();
         nodes.dedup_by_key(|index| network.nodes[*index].group.clone());
-        let (addresses, mut outputs) = (placeholder_addresses(plan), BTreeMap::new());
+        let (addresses, mut outputs) = (placeholder_addresses(chain, plan), BTreeMap::new());
+        // A chain that is written in Rust may run a job only in some networks.
+        let used_jobs = chain.definition(network).jobs;
         for (index, (table, job)) in jobs.zip(&definition.jobs).enumerate() {
+            if used_jobs.iter().all(|used| used.name != job.name) {
+                if !self.source.is_builtin_at(&table.at) {
+                    let message = format!(
+                        "`{}` does not run its job `{}` in this network",
+                        network.chain, job.name
+                    );
+                    self.report(
+                        code::DEFINITION,
+                        &table.at,
+                        message,
+                        "no effect",
+                        "give this job another name",
+                    );
+                }
+                continue;
+            }
             if job.per_node && network.persistence.is_lost(true) {
                 let message = "a job with `per = \"node\"` requires `persistence = \"volume\"`";
                 let (label, help) = ("its files would be lost", "remove `persistence` from the scenario");
@@ -412,7 +491,7 @@ impl Checker<'_> {
                     help,
                 );
             }
-            let described = NetworkVariables::new(plan, &addresses, &outputs);
+            let described = NetworkVariables::new(chain, plan, &addresses, &outputs);
             for node in &nodes {
                 let variables = job_variables(&described, job.per_node.then_some(*node));
                 if let Some(run) = &table.run {
@@ -424,12 +503,17 @@ impl Checker<'_> {
             }
             outputs.extend(placeholder_outputs(plan, job));
         }
-        let described = NetworkVariables::new(plan, &addresses, &outputs);
+        let described = NetworkVariables::new(chain, plan, &addresses, &outputs);
         for (name, template) in keys.vars.iter().flat_map(|vars| &vars.value.0) {
             if let Some(error) = described.invalid_vars.get(&name.value) {
                 self.check_template::<()>(&template.at, Err(error.clone()));
             }
         }
+        // This fails only on invalid settings, which have their own checks.
+        let Ok(computed) = chain.variables(plan, &addresses, &outputs) else {
+            return outputs;
+        };
+        let described = described.with_computed(&computed);
         for node in nodes {
             let variables = described.of_node(node);
             if let Some(id) = &keys.validator_id {
@@ -437,7 +521,9 @@ impl Checker<'_> {
             }
             for ((name, table), component) in components().zip(&definition.components) {
                 let executable = component.at_version(plan, &network.nodes[node].version).executable;
-                self.require_executable(code::DEFINITION, &executable, &format!("component `{name}`"), &name.at);
+                if !component.runs_node_version() {
+                    self.require_executable(code::DEFINITION, &executable, &format!("component `{name}`"), &name.at);
+                }
                 self.check_component(table, &variables);
             }
             self.check_files(keys.files.as_ref(), &variables);

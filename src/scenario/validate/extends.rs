@@ -40,7 +40,11 @@ impl<'a> Checker<'a> {
 
     /// Parses `file` and applies its `extends`. `extending` holds the offsets of the files that extend this one.
     fn merged_table(&mut self, file: &'a Source, extending: &[usize]) -> Option<(DeTable<'a>, Base)> {
-        let own = raw::parse_document(file.padded_text(), &mut self.problems)?;
+        let mut own = raw::parse_document(file.padded_text(), &mut self.problems)?;
+        if file.is_builtin {
+            // The chain has already read this table into its `ChainInfo`.
+            own.remove("adapter");
+        }
         if !own.contains_key("format") {
             let (message, help) = ("missing key `format` in the chain definition", "add `format = 2`");
             let at = file.start..file.start;
@@ -70,7 +74,7 @@ impl<'a> Checker<'a> {
         Some((table, base.or(inherited)))
     }
 
-    /// Returns the definition file of a built-in chain; `None` if the chain is written in Rust.
+    /// Returns the definition file of a built-in chain; `None` if it has none.
     pub(super) fn include_builtin(&self, chain: &dyn Chain) -> Option<&'a Source> {
         let info = chain.info();
         Some(self.source.include_builtin(info.name, info.definition_file?))
@@ -98,7 +102,7 @@ fn merge<'a>(inherited: &mut DeTable<'a>, own: DeTable<'a>, path: &str) {
     for (key, value) in own {
         let (name, span) = (key.get_ref().to_string(), value.span());
         // The keys of a query describe one request, so they cannot be mixed.
-        let is_whole = path == "queries.";
+        let is_whole = matches!(path, "queries." | "diagnostics.");
         match (
             inherited.get_mut(name.as_str()).map(Spanned::get_mut),
             value.into_inner(),

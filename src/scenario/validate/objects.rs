@@ -142,7 +142,7 @@ impl Checker<'_> {
         let variables = variables?.with("namespace", &"trialnet".into());
         let Some(state) = state else { return Some(variables) };
         let (plan, chain) = (&self.plan, self.chain.filter(|_| self.problems.is_empty())?);
-        let (addresses, outputs) = (placeholder_addresses(plan), chain.placeholder_outputs(plan));
+        let (addresses, outputs) = (placeholder_addresses(chain, plan), chain.placeholder_outputs(plan));
         let mut group = RenderedGroup::new(chain, plan, &addresses, &outputs, state).ok()?;
         let image = ComponentImage {
             image: PLACEHOLDER.to_owned(),

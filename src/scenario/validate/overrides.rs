@@ -88,7 +88,7 @@ impl Checker<'_> {
     /// Adds `genesis.set` to the plan. Unless `is_generic`, its entries become the chain's configuration keys, which
     /// are then returned.
     fn genesis_fields(&mut self, chain: &dyn Chain, set: &At<Config>, is_generic: bool) -> Option<At<Config>> {
-        let variables = Variables::default().with("accounts", &describe_accounts(&self.plan));
+        let variables = Variables::default().with("accounts", &describe_accounts(chain, &self.plan));
         let mut keys = Vec::new();
         for (path, value) in &set.value.0 {
             let Some(rendered) = self.check_template(&value.at, variables.render_json(value)) else {
@@ -192,8 +192,8 @@ impl Checker<'_> {
             return Vec::new();
         };
         let outputs = chain.placeholder_outputs(plan);
-        let addresses = placeholder_addresses(plan);
-        let variables = NetworkVariables::new(plan, &addresses, &outputs);
+        let addresses = placeholder_addresses(chain, plan);
+        let variables = NetworkVariables::new(chain, plan, &addresses, &outputs);
         let mut nodes: Vec<_> = plan.network.nodes.iter().enumerate().collect();
         nodes.retain(|(_, node)| applies(node));
         nodes.dedup_by_key(|(_, node)| node.group.clone());

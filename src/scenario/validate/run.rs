@@ -37,8 +37,8 @@ impl Checker<'_> {
     pub(super) fn placeholder_variables(&self, node: Option<usize>) -> Option<Variables> {
         let (plan, chain) = (&self.plan, self.chain.filter(|_| self.nodes_known)?);
         let outputs = chain.placeholder_outputs(plan);
-        let addresses = placeholder_addresses(plan);
-        let network = NetworkVariables::new(plan, &addresses, &outputs);
+        let addresses = placeholder_addresses(chain, plan);
+        let network = NetworkVariables::new(chain, plan, &addresses, &outputs);
         Some(node.map_or_else(|| network.shared.clone(), |node| network.of_node(node)))
     }
 

@@ -9,7 +9,9 @@ use crate::diag::{Span, did_you_mean};
 impl Checker<'_> {
     /// Reports the error in `rendered`, the result of rendering the template whose TOML value has the span `at`.
     pub(crate) fn check_template<T>(&mut self, at: &Span, rendered: Result<T, TemplateError>) -> Option<T> {
-        if self.text(at).contains(".advertised") {
+        // The templates of a chain that is written in Rust test whether this variable is defined.
+        let is_optional = self.plan.network.extension.is_some() && self.source.is_builtin_at(at);
+        if self.text(at).contains(".advertised") && !is_optional {
             self.require_capability("advertised", "advertised.PORT", at)?;
         }
         let error = match rendered {

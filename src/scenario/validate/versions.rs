@@ -24,7 +24,10 @@ impl Checker<'_> {
             self.forbid_configuring_attached(&version.present);
             self.require_non_empty(&[&version.reported_version]);
             let own = self.executable(&version.executable);
-            let known = self.chain.and_then(|chain| chain.version(name)).unwrap_or_default();
+            let known = match self.plan.versions.get(&name.value) {
+                Some(of_extension) if self.plan.network.extension.is_some() => of_extension.clone(),
+                _ => self.chain.and_then(|chain| chain.version(name)).unwrap_or_default(),
+            };
             // A key with a parse error must not also be reported as missing.
             let unread = |key: &str| version.present.has(key).then(String::new);
             let text = |key: &str, own: Option<String>, known: Option<String>| own.or(known).or_else(|| unread(key));

@@ -93,6 +93,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         let rpc = net.rpc(0);
         let key = |index| {
             validator_key(
+                chain_by_name(&net.plan.network.chain),
                 &net.plan,
                 &trialnet_chain::ExternalKeys::new(),
                 &format!("validator-{index}"),

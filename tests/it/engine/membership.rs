@@ -40,7 +40,14 @@ async fn run_defined_change(with_keys: bool) -> EndedRun {
         },
         ..Definition::default()
     });
-    let key_of = |name: &str| trialnet_chain::validator_key(&plan, &trialnet_chain::ExternalKeys::new(), name);
+    let key_of = |name: &str| {
+        trialnet_chain::validator_key(
+            trialnet_chain::chain_by_name(&plan.network.chain),
+            &plan,
+            &trialnet_chain::ExternalKeys::new(),
+            name,
+        )
+    };
     let keys = plan.network.nodes.iter().filter(|_| with_keys);
     let keys = keys.filter_map(|node| key_of(&node.name));
     let keys: Vec<_> = keys.map(|key| (key.public, key.address)).collect();

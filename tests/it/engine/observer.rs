@@ -51,7 +51,9 @@ impl ObserverBackend {
             let target = |(node, port): &(String, String)| Target {
                 node: node.clone(),
                 endpoint: ops.nodes.endpoint(node, port).unwrap(),
-                client: settings.client_factory().unwrap(),
+                client: settings
+                    .client_factory(|name| Some(trialnet_chain::chain_by_name(name)))
+                    .unwrap(),
             };
             let config = Config {
                 targets: observer.targets.iter().map(target).collect(),

@@ -4,7 +4,14 @@ use super::*;
 
 /// Runs a plan on a chain that shows its signers, with these defects of `validator-0`.
 async fn run_signed(plan: Plan, defects: &[NodeDefect]) -> EndedRun {
-    let key_of = |node: &Node| trialnet_chain::validator_key(&plan, &trialnet_chain::ExternalKeys::new(), &node.name);
+    let key_of = |node: &Node| {
+        trialnet_chain::validator_key(
+            trialnet_chain::chain_by_name(&plan.network.chain),
+            &plan,
+            &trialnet_chain::ExternalKeys::new(),
+            &node.name,
+        )
+    };
     let keys = plan.network.nodes.iter().filter_map(key_of);
     let keys: Vec<_> = keys.map(|key| (key.public, key.address)).collect();
     let first = std::sync::Once::new();

@@ -22,10 +22,9 @@ static INFO: ChainInfo = ChainInfo {
 const DEFINITION: &str = r#"
 files.next = "{{ peers[0].dial.p2p }}"
 
-[[components]]
-name = "toy"
+[components.toy]
 args = "play"
-ports = { p2p.number = 7001, rpc.number = 7002 }
+ports = { p2p = 7001, rpc = 7002 }
 "#;
 
 impl Chain for Toy {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::cosmos::config::BOND_DENOM;
 use crate::sample;
 
 /// Returns the output of the setup job for a binary with the prefix `wasm` and the token `uwasm`.
@@ -69,7 +70,7 @@ fn the_gas_price_satisfies_every_node_and_the_fee_market() {
 fn the_genesis_uses_the_detected_values_everywhere() {
     let mut plan = plan_with(&[(BOND_DENOM, json!("uown")), (MINIMUM_GAS_PRICES, json!("1ufee"))]);
     plan.network.overrides.accounts.insert("alice".into(), "5uown".into());
-    let address = crate::describe_accounts(&plan)[0]["address"].clone();
+    let address = crate::describe_accounts(crate::chain_by_name(&plan.network.chain), &plan)[0]["address"].clone();
     let admin = "genesis.app_state.wasm.params.admin";
     plan.network.overrides.config_templates = [(admin.into(), json!("{{ accounts.alice.address }}"))].into();
     let config = &mut plan.network.config;
@@ -79,7 +80,7 @@ fn the_genesis_uses_the_detected_values_everywhere() {
     plan.network.config.extend(detected);
     plan.network
         .config
-        .extend(crate::render_config_templates(&plan).unwrap());
+        .extend(crate::render_config_templates(crate::chain_by_name(&plan.network.chain), &plan).unwrap());
 
     let document = genesis::document(&plan, &job(false)).unwrap();
     let text = document.to_string();
@@ -131,4 +132,9 @@ fn rejects_a_consensus_parameter_of_another_version() {
     set("consensus_params.abci").unwrap();
     let error = set("consensus.params.feature").unwrap_err().to_string();
     assert!(error.contains("no effect"), "{error}");
+}
+
+#[test]
+fn the_definition_file_lists_the_detected_keys() {
+    assert_eq!(crate::cosmos::INFO.detected_keys, KEYS);
 }

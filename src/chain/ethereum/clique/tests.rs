@@ -3,7 +3,7 @@ use trialnet_model::spec::Component;
 use trialnet_model::{Action, Load, Step, Tx, TxBody};
 
 use super::*;
-use crate::ethereum::network_id;
+use crate::render::network_id;
 use crate::rpc::Client;
 use crate::sample::{plan, render, set_tx_steps};
 use crate::{ExternalKeys, tx_bytes, validator_key};
@@ -72,9 +72,14 @@ fn renders_sealer_files() {
         .collect();
     let mut expected: Vec<String> = (0..3)
         .map(|index| {
-            validator_key(&plan, &ExternalKeys::new(), &format!("validator-{index}"))
-                .unwrap()
-                .address
+            validator_key(
+                crate::chain_by_name(&plan.network.chain),
+                &plan,
+                &ExternalKeys::new(),
+                &format!("validator-{index}"),
+            )
+            .unwrap()
+            .address
         })
         .collect();
     expected.sort();
@@ -96,10 +101,15 @@ fn renders_sealer_files() {
     );
     assert_eq!(first.len(), "enode://".len() + 128 + "@127.99.0.1:26656".len());
     let args = nodes[1].args.join(" ");
-    let own = validator_key(&plan, &ExternalKeys::new(), "validator-1")
-        .unwrap()
-        .address
-        .to_lowercase();
+    let own = validator_key(
+        crate::chain_by_name(&plan.network.chain),
+        &plan,
+        &ExternalKeys::new(),
+        "validator-1",
+    )
+    .unwrap()
+    .address
+    .to_lowercase();
     assert!(args.contains("--config homes/validator-1/home/config.toml"), "{args}");
     assert!(args.contains("--verbosity 4 --mine --unlock"), "{args}");
     assert!(args.contains(&own), "{args}");

@@ -7,6 +7,8 @@ use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use proptest::prelude::*;
+use trialnet_model::query::BuiltinClient;
+use trialnet_model::record::RpcFailure;
 use trialnet_testutil::{HANG_GUARD, reserve_port};
 
 use super::super::*;

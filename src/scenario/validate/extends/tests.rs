@@ -63,7 +63,8 @@ fn ethereum_divides_its_keys_by_power_and_gives_its_jobs_the_edited_genesis() {
     let network = "chain = \"ethereum\"\ngenesis.set.gasLimit = \"0x2000000\"\nconfig.fulu_epoch = 3\n\
                    groups.old = { role = \"full\", config.execution_last_fork = \"electra\" }";
     let plan = load(network, ["", ""]).unwrap();
-    let (chain, addresses) = (chain_by_name("ethereum"), placeholder_addresses(&plan));
+    let chain = chain_by_name("ethereum");
+    let addresses = placeholder_addresses(chain, &plan);
     let nodes = render_network(chain, &plan, &addresses, &chain.placeholder_outputs(&plan));
     let args = |node: usize, component: usize| nodes.as_ref().unwrap().nodes[node].components[component].args.join(" ");
     assert!(args(0, 1).contains("--genesisValidators 32 "));

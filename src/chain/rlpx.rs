@@ -4,9 +4,9 @@ use pbkdf2::hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::KeySeed;
 
-use super::keys::{Key, apply_aes_ctr, keccak};
-use super::rlp::{bytes, list, number};
 use crate::keys::Purpose;
+use crate::keys::secp256k1::{Key, apply_aes_ctr, keccak};
+use crate::rlp::{bytes, list, number};
 
 /// The RLPx protocol version in the auth message.
 const VERSION: u64 = 4;

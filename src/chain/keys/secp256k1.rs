@@ -1,4 +1,4 @@
-//! Ethereum keys: secp256k1, with addresses derived from the Keccak-256 of the public key.
+//! Secp256k1 keys, with Ethereum's address and keystore formats.
 
 use aes::Aes128;
 use ctr::cipher::{KeyIvInit as _, StreamCipher as _};
@@ -13,7 +13,7 @@ use crate::keys::{Purpose, secret};
 
 /// The password of every keystore file. It is not secret: it is stored next to the key, and the network holds nothing
 /// of value.
-pub(super) const PASSWORD: &str = "trialnet";
+pub(crate) const PASSWORD: &str = "trialnet";
 
 /// The PBKDF2 iteration count of a normal keystore file. It is minimal so that geth unlocks the key instantly.
 const ROUNDS: u32 = 1;
@@ -34,7 +34,7 @@ const SLOW_DERIVED_KEY: [u8; 32] = [
     0x3a, 0x44, 0xcb, 0xf5, 0x2f, 0x32, 0x48, 0xa9, 0x1e, 0x9f, 0xae, 0x87, 0x83,
 ];
 
-/// A secp256k1 key pair of an Ethereum account or node.
+/// A secp256k1 key pair of an account or node.
 pub(crate) struct Key(SigningKey);
 
 impl Key {
@@ -55,17 +55,17 @@ impl Key {
     }
 
     /// Returns the 64-byte public key in hex, which is also the node ID.
-    pub(super) fn public(&self) -> String {
+    pub(crate) fn public(&self) -> String {
         hex::encode(self.point())
     }
 
     /// Returns the account address: the last 20 bytes of the public key's hash.
-    pub(super) fn account(&self) -> [u8; 20] {
+    pub(crate) fn account(&self) -> [u8; 20] {
         keccak(&self.point())[12..].try_into().expect("20 of 32 bytes")
     }
 
     /// Returns the account address in lower-case hex.
-    pub(super) fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         hex::encode(self.account())
     }
 
@@ -78,7 +78,7 @@ impl Key {
     }
 
     /// Builds geth's encrypted key file (keystore version 3). If `slow`, unlocking it takes about a second.
-    pub(super) fn keystore_file(&self, slow: bool) -> Value {
+    pub(crate) fn keystore_file(&self, slow: bool) -> Value {
         let private = self.0.to_bytes();
         let own: [u8; 32] = Sha256::digest([b"trialnet key file\0", private.as_slice()].concat()).into();
         let (rounds, derived) = match slow {
@@ -104,7 +104,7 @@ impl Key {
     }
 
     /// Returns the ECDH shared secret of two keys.
-    pub(super) fn shared_secret(&self, with: &Self) -> [u8; 32] {
+    pub(crate) fn shared_secret(&self, with: &Self) -> [u8; 32] {
         let shared = diffie_hellman(self.0.as_nonzero_scalar(), with.0.verifying_key().as_affine());
         (*shared.raw_secret_bytes()).into()
     }
@@ -115,7 +115,7 @@ impl Key {
     }
 
     /// Returns the 64-byte uncompressed public key.
-    pub(super) fn point(&self) -> [u8; 64] {
+    pub(crate) fn point(&self) -> [u8; 64] {
         let point = self.0.verifying_key().to_encoded_point(false);
         point.as_bytes()[1..]
             .try_into()
@@ -123,7 +123,7 @@ impl Key {
     }
 }
 
-pub(super) fn keccak(bytes: &[u8]) -> [u8; 32] {
+pub(crate) fn keccak(bytes: &[u8]) -> [u8; 32] {
     Keccak256::digest(bytes).into()
 }
 
@@ -133,7 +133,7 @@ fn derived(password: &str, salt: &[u8], rounds: u32) -> [u8; 32] {
 
 /// Encrypts or decrypts `bytes` in place with AES-128-CTR. The AES key is the first half of `derived`, the key that is
 /// derived from the keystore password.
-pub(super) fn apply_aes_ctr(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
+pub(crate) fn apply_aes_ctr(derived: &[u8; 32], iv: &[u8; 16], bytes: &mut [u8]) {
     let key: &[u8; 16] = derived[..16].try_into().expect("16 of 32 bytes");
     ctr::Ctr128BE::<Aes128>::new(key.into(), iv.into()).apply_keystream(bytes);
 }
@@ -154,7 +154,7 @@ fn uuid(bytes: &[u8; 32]) -> String {
 
 #[cfg(test)]
 impl Key {
-    pub(super) fn shared_with(&self, point: &[u8]) -> [u8; 32] {
+    pub(crate) fn shared_with(&self, point: &[u8]) -> [u8; 32] {
         let public = k256::PublicKey::from_sec1_bytes(point).expect("a point");
         (*diffie_hellman(self.0.as_nonzero_scalar(), public.as_affine()).raw_secret_bytes()).into()
     }

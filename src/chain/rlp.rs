@@ -1,18 +1,18 @@
 //! RLP encoding of numbers, bytes and lists, as specified in the Yellow Paper.
 
 /// Encodes a number as big-endian bytes without leading zeros.
-pub(super) fn number(value: u64) -> Vec<u8> {
+pub(crate) fn number(value: u64) -> Vec<u8> {
     big_number(&value.to_be_bytes())
 }
 
 /// Encodes a number that is given as big-endian bytes.
-pub(super) fn big_number(be: &[u8]) -> Vec<u8> {
+pub(crate) fn big_number(be: &[u8]) -> Vec<u8> {
     let zeros = be.iter().take_while(|byte| **byte == 0).count();
     bytes(&be[zeros..])
 }
 
 /// Encodes a byte string.
-pub(super) fn bytes(content: &[u8]) -> Vec<u8> {
+pub(crate) fn bytes(content: &[u8]) -> Vec<u8> {
     match content {
         [one] if *one < 0x80 => vec![*one],
         _ => [&length_prefix(0x80, content.len())[..], content].concat(),
@@ -20,7 +20,7 @@ pub(super) fn bytes(content: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a list from its concatenated, already encoded items.
-pub(super) fn list(content: &[u8]) -> Vec<u8> {
+pub(crate) fn list(content: &[u8]) -> Vec<u8> {
     [&length_prefix(0xc0, content.len())[..], content].concat()
 }
 

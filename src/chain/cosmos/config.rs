@@ -1,0 +1,15 @@
+//! The configuration keys that trialnet itself reads.
+
+/// The configuration key for the prefix of account addresses, such as `cosmos`.
+pub(super) const BECH32_PREFIX: &str = "bech32_prefix";
+/// The configuration key for the denomination of the staking token.
+pub(super) const DENOM: &str = "denom";
+/// The configuration key for the version of the `gov` module's messages: `v1` or `v1beta1`.
+pub(super) const GOV_VERSION: &str = "gov_version";
+/// The configuration key for the price that trialnet's transactions pay for a unit of gas, such as `0.025stake`.
+pub(super) const GAS_PRICE: &str = "gas_price";
+
+/// The configuration key for the prices below which a node rejects a transaction.
+pub(super) const MINIMUM_GAS_PRICES: &str = "app.minimum-gas-prices";
+/// The configuration key that sets the staking token in the genesis, which has the same effect as [`DENOM`].
+pub(super) const BOND_DENOM: &str = "genesis.app_state.staking.params.bond_denom";

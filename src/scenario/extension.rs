@@ -1,0 +1,60 @@
+//! The rules for an extension: a definition that `extends` a chain which is written in Rust.
+//!
+//! An extension changes how the nodes are set up and started. The Rust code still supplies the client, the keys, the
+//! genesis and the capabilities.
+
+use trialnet_chain::Chain;
+use trialnet_model::Version;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::Component;
+
+use crate::diag::Problem;
+use crate::raw;
+use crate::source::Source;
+
+/// The keys of a definition that describe what the Rust code implements.
+const FIXED_KEYS: [&str; 8] = [
+    "client",
+    "queries",
+    "consensus",
+    "equal_votes",
+    "empty_blocks",
+    "validator_id",
+    "genesis",
+    "genesis_delay",
+];
+
+/// Returns a problem for each key that the user's files set although the Rust code of `base` would ignore it.
+pub(crate) fn check_keys(keys: &raw::Definition, base: &dyn Chain, source: &Source) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (key, at) in keys.present.among(&FIXED_KEYS) {
+        if !source.is_builtin_at(at) {
+            let message = format!("a definition that extends `{}` cannot set `{key}`", base.info().name);
+            let problem = Problem::new(code::DEFINITION, at, message).label("built into this chain");
+            problems.push(problem.help("remove this key, or write a whole definition without `extends`"));
+        }
+    }
+    problems
+}
+
+/// Makes an inherited `component` run the version of its node, as it does in `base`, so that a scenario's versions and
+/// upgrades apply to it. If its `keys` name a binary, an image or a version, returns that as a named version.
+pub(crate) fn take_version(
+    component: &mut Component,
+    keys: &raw::Component,
+    base: &dyn Chain,
+) -> Option<(String, Version)> {
+    let name = std::mem::take(&mut component.version);
+    if keys.version.is_none() && !component.executable.is_set() {
+        return None;
+    }
+    let mut version = base.version(&name).unwrap_or_default();
+    if component.executable.is_set() {
+        version.binary = component.executable.binary.take();
+        version.image = component.executable.image.take();
+    }
+    Some((name, version))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,142 @@
+//! Checks which files of `src/chain` use which others.
+//!
+//! A file uses another if it has a path to an item that is defined there. Declaring a module or re-exporting an item is
+//! not a use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regex::Regex;
+
+/// The top-level modules that implement particular chains.
+const CHAINS: [&str; 5] = ["cometbft", "cosmos", "declarative", "devnode", "ethereum"];
+/// The top-level modules that find a chain by its name.
+const LOOKUPS: [&str; 2] = ["registry", "sample"];
+/// The most files that an import cycle may span.
+const MAX_CYCLE: usize = 5;
+
+/// The paths in one file, each as its segments.
+#[derive(Default)]
+struct Paths {
+    used: Vec<Vec<String>>,
+    /// The paths in `use` declarations, including re-exports.
+    imported: Vec<Vec<String>>,
+}
+
+/// Returns the paths in each module, by a name such as `crate::rpc::json`.
+fn read_modules() -> BTreeMap<String, Paths> {
+    let comment = Regex::new(r"(?m)^\s*//.*$").unwrap();
+    let path = Regex::new(r"(?<public>pub\S* )?(?<use>use )?(?<prefix>(?:\w+::)+)(?<names>\w+|\{[^;]*\})").unwrap();
+    let mut modules = BTreeMap::new();
+    for (file, text) in super::product_sources() {
+        let module = match file.strip_prefix("chain/") {
+            None => continue,
+            Some("lib.rs") => "crate".to_owned(),
+            Some(file) => format!("crate::{}", file.trim_end_matches(".rs").replace('/', "::")),
+        };
+        let text = text.split("#[cfg(test)]\npub(super) mod tests").next().unwrap();
+        let mut paths = Paths::default();
+        for found in path.captures_iter(&comment.replace_all(text, "")) {
+            for name in found["names"]
+                .split([',', '{', '}'])
+                .filter_map(|name| name.split_whitespace().next())
+            {
+                let full = format!("{}{name}", &found["prefix"]);
+                let segments: Vec<String> = full.split("::").map(str::to_owned).collect();
+                if found.name("use").is_some() {
+                    paths.imported.push(segments.clone());
+                }
+                if found.name("public").is_none() {
+                    paths.used.push(segments);
+                }
+            }
+        }
+        modules.insert(module, paths);
+    }
+    modules
+}
+
+/// Returns the module that defines the item at `path`, which is written in `module`. For an item of another crate, that
+/// is the module that imports it.
+fn resolve(modules: &BTreeMap<String, Paths>, module: &str, path: &[String]) -> String {
+    let Some((first, rest)) = path.split_first() else {
+        return module.to_owned();
+    };
+    let next = match first.as_str() {
+        "crate" => "crate".to_owned(),
+        "self" => module.to_owned(),
+        "super" => module.rsplit_once("::").unwrap().0.to_owned(),
+        child => format!("{module}::{child}"),
+    };
+    if modules.contains_key(&next) {
+        return resolve(modules, &next, rest);
+    }
+    let mut imports = modules[module].imported.iter();
+    match imports.find(|import| import.last() == Some(first) && import[0] != *first) {
+        Some(import) => resolve(modules, module, &[import, rest].concat()),
+        None => module.to_owned(),
+    }
+}
+
+/// Returns the modules that each module uses.
+fn import_graph() -> BTreeMap<String, BTreeSet<String>> {
+    let modules = read_modules();
+    let mut graph = BTreeMap::new();
+    for (module, paths) in &modules {
+        let used: BTreeSet<_> = paths.used.iter().map(|path| resolve(&modules, module, path)).collect();
+        graph.insert(module.clone(), used);
+    }
+    assert!(
+        graph["crate::sample"].contains("crate::registry"),
+        "re-exports must be followed"
+    );
+    graph
+}
+
+fn top_level(module: &str) -> &str {
+    module.split("::").nth(1).unwrap_or_default()
+}
+
+#[test]
+fn generic_code_uses_no_particular_chain_and_no_registry() {
+    for (module, used) in import_graph() {
+        for other in used {
+            let target = top_level(&other);
+            let is_allowed = match top_level(&module) {
+                "keys" => target == "keys",
+                own if LOOKUPS.contains(&own) => true,
+                own if CHAINS.contains(&own) => !LOOKUPS.contains(&target),
+                _ => !LOOKUPS.contains(&target) && !CHAINS.contains(&target),
+            };
+            assert!(
+                is_allowed,
+                "{module} uses {other}; take the chain or the value as an argument"
+            );
+        }
+    }
+}
+
+#[test]
+fn import_cycles_are_small() {
+    let graph = import_graph();
+    let mut reachable = BTreeMap::new();
+    for module in graph.keys() {
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![module];
+        while let Some(next) = pending.pop() {
+            if visited.insert(next) {
+                pending.extend(&graph[next]);
+            }
+        }
+        reachable.insert(module, visited);
+    }
+    for (module, others) in &reachable {
+        let cycle: Vec<_> = others
+            .iter()
+            .filter(|other| reachable[*other].contains(module))
+            .collect();
+        assert!(
+            cycle.len() <= MAX_CYCLE,
+            "these modules all depend on each other: {cycle:?}"
+        );
+    }
+}
