@@ -25,6 +25,7 @@ pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: 1,
             action: Action::Tx(tx.clone()),
         })

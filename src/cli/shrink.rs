@@ -128,6 +128,7 @@ impl Failure {
                 change: None,
                 continue_on_failure: false,
                 background: false,
+                allow: Vec::new(),
                 line: 1,
                 action: Action::Wait(Ms::secs(1)),
             }];

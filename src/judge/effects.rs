@@ -61,3 +61,17 @@ pub(crate) fn can_build_blocks(net: &NetworkModel, nodes: &[usize]) -> bool {
         false => holds_quorum(net, nodes),
     }
 }
+
+/// If no side has a quorum, grants one to the sides with the most voting power, and returns the validators of each.
+pub(crate) fn grant_quorum(net: &NetworkModel, sides: &mut [Side]) -> Vec<Vec<usize>> {
+    let most = sides.iter().map(|side| net.power_of(&side.nodes)).max().unwrap_or(0);
+    if most == 0 || sides.iter().any(|side| side.has_quorum) {
+        return Vec::new();
+    }
+    let mut granted = Vec::new();
+    for side in sides.iter_mut().filter(|side| net.power_of(&side.nodes) == most) {
+        side.has_quorum = true;
+        granted.push(side.nodes.iter().copied().filter(|i| net.key_power(*i) > 0).collect());
+    }
+    granted
+}

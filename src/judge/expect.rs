@@ -14,6 +14,7 @@ pub(crate) mod window;
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Condition, Expect, Ms, Step, Window};
@@ -28,6 +29,7 @@ use crate::expect::load_goals::LoadRule;
 use crate::expect::window::Evaluator;
 use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
 use crate::obligations::{Proof, State, Subject, held_unless};
+use crate::overrules::expects_no_quorum;
 use crate::view::View;
 
 /// The current outcome of a step.
@@ -245,6 +247,25 @@ impl Expectations {
     }
 }
 
+/// Whether `step` expects a halt, although its nodes have had a quorum ever since it began. That happens if a fault
+/// expires early. A chain that stalls then must not pass.
+fn is_unexplained_halt(view: &View, step: usize) -> bool {
+    let planned = &view.plan.steps[step];
+    if !expects_no_quorum(planned) || planned.overrules_quorum() || view.net.consensus == ConsensusModel::Unknown {
+        return false;
+    }
+    let liveness = &view.liveness_view;
+    let quorum_since = match planned.expected_halt() {
+        Some(_) => liveness.live_since,
+        None => liveness.finalizing_since,
+    };
+    let is_connected = match view.expectation(step).and_then(|expect| expect.nodes.as_ref()) {
+        Some(names) => view.node_indices(names).iter().any(|i| liveness.quorum_side[*i]),
+        None => true,
+    };
+    is_connected && quorum_since.is_some_and(|since| since <= view.began(step))
+}
+
 /// Reports the finding of a decision, if it has one, and returns the step's outcome.
 fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findings: &mut Findings) -> Decided {
     let (code, condition) = rule.define();
@@ -257,6 +278,11 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findi
         obligations,
     };
     let draft = match decision {
+        Decision::Met if is_unexplained_halt(view, step) => {
+            let expected = format!("the faults leave no quorum while the expectation is checked ({condition})");
+            let observed = format!("a quorum was online throughout, so no fault explains the halt; {observed}");
+            DraftFinding::new(FindingCode::EvidenceFaultEnded, began, expected, observed)
+        }
         Decision::Met => {
             let mut subjects = rule.subjects(view);
             if subjects.is_empty() {

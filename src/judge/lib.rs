@@ -15,6 +15,7 @@ mod expect;
 mod explain;
 mod findings;
 mod obligations;
+mod overrules;
 mod report;
 mod view;
 

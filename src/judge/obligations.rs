@@ -7,6 +7,7 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState};
 
 use crate::findings::{DraftFinding, FindingEntry};
+use crate::overrules::describe_waiver;
 use crate::view::View;
 
 /// The state of one obligation.
@@ -120,6 +121,13 @@ impl Proof {
     /// Creates the proof of an invariant that does not apply to this network.
     pub(crate) fn waived(invariant: Invariant, reason: &str) -> Self {
         Self::of(invariant, vec![(None, State::waived(reason))])
+    }
+
+    /// Lists the invariant as waived for each of these steps, which have overruled the quorum calculation.
+    pub(crate) fn waived_for(mut self, steps: &BTreeSet<usize>) -> Self {
+        let waivers = steps.iter().map(|step| (None, State::Waived(describe_waiver(*step))));
+        self.obligations.extend(waivers);
+        self
     }
 
     /// Sets the text that says what the evidence covers.

@@ -24,6 +24,7 @@ mod load_outcomes;
 mod load_rates;
 mod logs;
 mod obligations;
+mod overrules;
 mod process_events;
 mod properties;
 mod readings;
@@ -192,6 +193,7 @@ impl PlanExt for Plan {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: 1 + index,
             action,
         });

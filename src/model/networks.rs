@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::verdict::{Coverage, Finding, Report, Verdict};
-use crate::{Action, FORMAT, Ms, Plan, Step};
+use crate::{Action, FORMAT, Plan, Step};
 
 /// The action that stands for a step of another network: it waits until that network has run the step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,8 +14,6 @@ pub struct RemoteStep {
     pub network: String,
     /// The key of the step's action in the scenario, such as `kill` or `expect`.
     pub keyword: String,
-    /// The minimum and maximum time that the step delays the next one.
-    pub duration: (Ms, Ms),
 }
 
 impl Step {

@@ -289,6 +289,24 @@ impl Plan {
         }
     }
 
+    /// Returns the maximum time to inject and verify `fault`.
+    #[must_use]
+    pub fn max_injection_time(&self, fault: &Fault) -> Ms {
+        let impact = fault.impact();
+        let mut time = Ms::secs(5) + impact.injection_time;
+        if matches!(fault.targets, crate::Targets::Leader { .. }) {
+            time = time + crate::LEADER_TIMEOUT;
+        }
+        // The restart of a container is visible only after the kubelet reports it.
+        if impact.keeps_dead && self.auto_restarts(fault) {
+            time = time + crate::REMOVAL_TIMEOUT;
+        }
+        if impact.waits_for_height {
+            time = time + self.timeouts.run;
+        }
+        time
+    }
+
     /// Returns the indices of the nodes that a fault affects: for a partition, the nodes outside the side with the most
     /// voting power; for a `twin` fault, the twins; for any other fault, its targets.
     #[must_use]

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Expect, Fault, Ms, NodeName, membership, upgrade};
+use crate::codes::scenario::CONTRADICTION;
+use crate::{Condition, Expect, Fault, Ms, NodeName, membership, upgrade};
 
 /// One step of the scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,9 @@ pub struct Step {
     pub continue_on_failure: bool,
     /// Whether this step runs in the background, so that the next step starts at once. A `join` step can wait for it.
     pub background: bool,
+    /// The codes that the quorum analysis does not report for this step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<String>,
     /// Line in the scenario file, from 1.
     pub line: usize,
     /// What the step does.
@@ -28,6 +32,32 @@ pub struct Step {
     /// rollout or a removal of pods, a start for new pods, or a wait of zero if no node is affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<crate::objects::StepChange>,
+}
+
+impl Step {
+    /// Whether the step's `allow` key lists this diagnostic code.
+    #[must_use]
+    pub fn allows(&self, code: &str) -> bool {
+        self.allow.iter().any(|allowed| allowed == code)
+    }
+
+    /// Whether the step declares that the quorum calculation does not describe the chain under the step's faults.
+    #[must_use]
+    pub fn overrules_quorum(&self) -> bool {
+        self.allows(CONTRADICTION)
+    }
+
+    /// For an `expect.halt` step, returns the ID of the fault or validator change that must halt the chain.
+    #[must_use]
+    pub fn expected_halt(&self) -> Option<&str> {
+        match &self.action {
+            Action::Expect(Expect {
+                condition: Condition::Halt { of },
+                ..
+            }) => Some(of),
+            _ => None,
+        }
+    }
 }
 
 /// A condition that delays a step.

@@ -154,6 +154,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: 10 + index,
             action,
         })

@@ -16,7 +16,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
-use trialnet_model::{Action, BackendKind, Condition, Invariant, Plan, StepQuorum};
+use trialnet_model::{BackendKind, Invariant, Plan, StepQuorum};
 
 use crate::describe::{
     count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, keyword, prefixed, step_result,
@@ -408,12 +408,15 @@ fn format_finality(finality: FinalityReport) -> String {
 /// Describes each chain halt that the quorum analysis predicted and that no `expect.halt` step checks. Returns nothing
 /// if the `minority` invariant (no blocks without a quorum) is disabled, because the halt is then unverified.
 fn undeclared_halts(report: &Report, plan: &Plan) -> impl Iterator<Item = String> {
-    let declares_halt = |quorum: &StepQuorum| match plan.steps.get(quorum.step).map(|step| &step.action) {
-        Some(Action::Expect(expect)) => matches!(expect.condition, Condition::Halt { .. }),
-        _ => false,
+    let declares_halt = |quorum: &StepQuorum| {
+        let step = plan.steps.get(quorum.step);
+        step.is_some_and(|step| step.expected_halt().is_some() || step.overrules_quorum())
     };
     let is_proven = !report.disabled_invariants.contains(&Invariant::Minority);
-    let periods = plan.quorum.chunk_by(|one, next| one.liveness == next.liveness);
+    // The steps after a fault with a duration are undetermined, and belong to its halt.
+    let periods = plan
+        .quorum
+        .chunk_by(|one, next| one.liveness == next.liveness || next.liveness == ExpectedLiveness::Undetermined);
     periods
         .filter(move |period| is_proven && period[0].liveness == ExpectedLiveness::MustHalt)
         .filter(move |period| !period.iter().any(declares_halt))

@@ -1,17 +1,18 @@
 //! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a risky
 //! one gets a warning. Each message shows the quorum calculation that led to it.
 //!
-//! Steps run in order, but their durations are unknown: an expectation with `within = "30s"` takes 0 to 30 seconds. At
-//! any later time, a fault with a duration is therefore certainly active, possibly active or inactive. The analysis
-//! evaluates each point in time twice: the best case has only the certainly active faults, and the worst case adds the
-//! possibly active ones. More faults never improve liveness, so the chain must halt if it halts in the best case, and
-//! must make progress if it does so in the worst case.
+//! The analysis knows the order of the steps, but not their durations. A fault that ends by itself is therefore
+//! *possibly active* from the next step on, until a step heals it or expects its recovery. Each step is evaluated
+//! twice: the best case has only the certainly active faults, and the worst case adds the possibly active ones. More
+//! faults never improve liveness, so the chain must halt if it halts in the best case, and must make progress if it
+//! does so in the worst case. Only those two results lead to errors; the judge decides the rest during the run.
 
-mod durations;
+mod allow;
 mod expect;
 mod finality;
 mod halt;
-mod timeline;
+mod outages;
+mod sums;
 
 #[cfg(test)]
 mod tests;
@@ -21,18 +22,14 @@ use std::collections::BTreeSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::quorum::{ConsensusModel, Effect};
+use trialnet_model::quorum::{ConsensusModel, Effect, evaluate};
 use trialnet_model::upgrade::{Proposal, Upgrade};
-use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, Step, StepQuorum, Targets};
+use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 
-pub(super) use self::durations::{max_injection_time, step_durations};
-pub(super) use self::finality::EPOCHS_TO_FINALIZE;
-use self::timeline::{Activity, Outlook, Timeline, Viewpoint};
+pub(crate) use self::allow::read_allowed_codes;
+use self::outages::{Activity, Cause, Outage, Point};
+use self::sums::{Outlook, QuorumSums};
 use crate::Severity;
-
-/// The maximum duration of a step that injects or reverts a fault, starts nodes, sends a transaction or takes one
-/// observation.
-pub const SHORT_STEP: Ms = Ms::secs(5);
 
 /// The result of the quorum analysis of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +46,7 @@ pub struct PlanAnalysis {
 pub struct Problem {
     /// The index of the step that has the problem; 0 for a problem before the first step.
     pub step: usize,
-    /// The diagnostic code, such as `scenario/already-down`, which `trialnet explain` describes.
+    /// The diagnostic code, such as `quorum/contradiction`, which `trialnet explain` describes.
     pub code: &'static str,
     /// The message for the user, including the quorum calculation that led to it.
     pub message: String,
@@ -62,27 +59,23 @@ impl Problem {
     #[must_use]
     pub fn severity(&self) -> Severity {
         match self.code {
-            code::CONTRADICTION | code::RECOVERY_IMPOSSIBLE | code::ALREADY_DOWN | code::BOUNDS => Severity::Error,
+            code::CONTRADICTION | code::RECOVERY_IMPOSSIBLE | code::BOUNDS => Severity::Error,
             _ => Severity::Warning,
         }
     }
 }
 
-/// Analyzes every interval of a plan's timeline. Ignores references to unknown steps, which validation reports.
+/// Analyzes every step of a plan. Omits the problems whose codes their step allows, and ignores references to unknown
+/// steps, which validation reports.
 #[must_use]
 pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
     let mut check = Analyzer::new(plan, consensus.for_blocks());
-    let start = check.timeline.outlook(Viewpoint::start(), 0);
     let quorum = (0..plan.steps.len()).map(|step| check.step_quorum(step)).collect();
-    if start.liveness == MustProgress || !check.model_known {
-        (0..plan.steps.len()).for_each(|step| check.check_step(step));
-    } else {
-        let message = format!(
-            "the network can never become ready: {}",
-            check.state_with_causes(&start)
-        );
-        let help = "set `start = \"auto\"` on enough validators to reach a quorum";
-        check.report(0, code::CONTRADICTION, message, help);
+    check.check_readiness();
+    if check.problems.is_empty() {
+        for step in 0..plan.steps.len() {
+            check.check_step(step);
+        }
     }
     let mut analysis = PlanAnalysis {
         steps: quorum,
@@ -96,7 +89,7 @@ pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
 
 struct Analyzer<'a> {
     plan: &'a Plan,
-    timeline: Timeline<'a>,
+    sums: QuorumSums<'a>,
     /// Whether the consensus model is known. If it is not, the scenario's expectations are not checked against the
     /// quorum.
     model_known: bool,
@@ -112,7 +105,7 @@ impl<'a> Analyzer<'a> {
     fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
         Self {
             plan,
-            timeline: Timeline::new(plan, consensus),
+            sums: QuorumSums::new(plan, consensus),
             model_known: consensus != ConsensusModel::Unknown,
             problems: Vec::new(),
             undetermined_reported: false,
@@ -124,19 +117,31 @@ impl<'a> Analyzer<'a> {
     /// effect; `None` for other steps.
     fn outlook_under(&self, index: usize) -> Option<Outlook> {
         match &self.plan.steps[index].action {
-            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => Some(self.timeline.during(index)),
-            Action::Upgrade(_) => Some(self.timeline.during(index)),
-            Action::Fault(_) | Action::Membership(_) => Some(self.timeline.after(index)),
+            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => {
+                Some(self.sums.at(Point::during(index)))
+            }
+            Action::Upgrade(_) => Some(self.sums.at(Point::during(index))),
+            Action::Fault(_) | Action::Membership(_) => Some(self.sums.after(index)),
             _ => None,
         }
     }
 
     fn step_quorum(&self, index: usize) -> StepQuorum {
-        let outlook = self.outlook_under(index).unwrap_or_else(|| self.timeline.before(index));
+        let outlook = self.outlook_under(index).unwrap_or_else(|| self.sums.before(index));
         StepQuorum {
             step: index,
             liveness: outlook.liveness,
             reason: self.explain(&outlook),
+        }
+    }
+
+    /// Checks that the nodes that start automatically hold a quorum.
+    fn check_readiness(&mut self) {
+        let start = self.sums.before(0);
+        if start.liveness == MustHalt {
+            let message = format!("the network can never become ready: {}", self.state_with_causes(&start));
+            let help = "set `start = \"auto\"` on enough validators to reach a quorum";
+            self.report(0, code::CONTRADICTION, message, help);
         }
     }
 
@@ -188,39 +193,36 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    /// Rejects a step that needs a running node while a timed fault certainly keeps that node down.
+    /// Warns of a step that needs a running node while a fault with a duration may still keep that node down.
     fn check_targets_running(&mut self, step: &Step) {
-        let (nodes, impact) = match &step.action {
+        let (nodes, pauses) = match &step.action {
             Action::Fault(fault)
                 if matches!(fault.targets, Targets::Nodes(_)) && fault.impact().needs_running_targets() =>
             {
-                (fault.targets.nodes(), fault.impact())
+                (fault.targets.nodes(), fault.impact().pauses)
             }
-            Action::Tx(tx) => (std::slice::from_ref(&tx.node), Impact::default()),
+            Action::Tx(tx) => (std::slice::from_ref(&tx.node), false),
             _ => return,
         };
-        let plan = self.plan;
-        let keeps_down = |(at, other): (&Step, &'_ Fault)| {
-            let FaultDuration::For(duration) = other.duration else {
-                return None;
-            };
-            let node = other.targets.nodes().iter().find(|node| nodes.contains(node))?;
+        for (_, other) in self.plan.faults() {
             // Pausing a paused node is allowed and extends the pause.
-            let down = other.impact().stops_running && !(other.impact().pauses && impact.pauses);
-            let is_active =
-                || self.timeline.fault_activity(at.index, Viewpoint::before(step.index)) == Activity::Certainly;
-            let active = at.index < step.index && down && !plan.auto_restarts(other) && is_active();
-            active.then(|| (other.id.clone(), other.keyword.clone(), duration, node.clone()))
-        };
-        let Some((id, kind, duration, node)) = plan.faults().find_map(keeps_down) else {
-            return;
-        };
-        let message = format!("`{node}` is still down at this step because of {kind} fault `{id}`");
-        let help = format!(
-            "wait for the fault to end first: `expect.recovery = {{ of = \"{id}\", within = \"{}\" }}`",
-            duration + Ms::secs(30)
-        );
-        self.report(step.index, code::ALREADY_DOWN, message, help);
+            let keeps_down = other.impact().stops_running && !(other.impact().pauses && pauses);
+            if keeps_down
+                && let FaultDuration::For(_) = other.duration
+                && let Some(node) = other.targets.nodes().iter().find(|node| nodes.contains(node))
+                && self.sums.fault_activity(&other.id, step.index) != Activity::Inactive
+            {
+                let id = &other.id;
+                let message = format!(
+                    "`{node}` may still be down at this step because of {} fault `{id}`",
+                    other.keyword
+                );
+                let help = format!(
+                    "wait for the fault to end first: `expect.recovery = {{ of = \"{id}\", within = \"1m\" }}`"
+                );
+                return self.report(step.index, code::ALREADY_DOWN, message, help);
+            }
+        }
     }
 
     /// Warns if a step's faults and those of the chaos schedule together may leave the chain without a quorum.
@@ -228,7 +230,7 @@ impl<'a> Analyzer<'a> {
         let Some(outlook) = self.outlook_under(index) else {
             return;
         };
-        if let Some(reason) = self.timeline.chaos_conflict(&outlook) {
+        if let Some(reason) = self.sums.chaos_conflict(&outlook) {
             self.undetermined_reported = true;
             let causes = self.causes_suffix(&outlook);
             let message = format!(
@@ -240,7 +242,7 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    /// Checks that the vote on an upgrade proposal can finish before the upgrade height.
+    /// Warns if, at the configured block time, the vote on an upgrade proposal ends after the upgrade height.
     fn check_voting_period(&mut self, step: &Step, id: &str, proposal: &Proposal) {
         let Proposal { height, voting, .. } = *proposal;
         let (start, sign) = if proposal.relative {
@@ -252,14 +254,14 @@ impl<'a> Analyzer<'a> {
         let decided = start.saturating_add(voting.0 / self.plan.network.block_time.0.max(1) + 2);
         if start <= height && decided >= height {
             let message = format!(
-                "the proposal of `{id}` cannot pass before height {sign}{height}: voting takes {voting}, by which time \
-                 the chain is at height {sign}{decided}"
+                "the proposal of `{id}` may not pass before height {sign}{height}: voting takes {voting}, by which \
+                 time the chain is at height {sign}{decided}"
             );
             let help = format!(
                 "use a height of {sign}{} or more, to allow for slow votes",
                 decided + 10
             );
-            self.report(step.index, code::CONTRADICTION, message, help);
+            self.report(step.index, code::UNDETERMINED, message, help);
         }
     }
 
@@ -276,7 +278,9 @@ impl<'a> Analyzer<'a> {
             );
             self.report(step.index, code::CONTRADICTION, message, help);
         }
-        self.known_height = self.known_height.max(height);
+        if !step.background {
+            self.known_height = self.known_height.max(height);
+        }
     }
 
     /// Checks that the chain can make progress after each upgrade batch, as the batch's health check (gate) requires.
@@ -284,10 +288,15 @@ impl<'a> Analyzer<'a> {
         if !self.model_known {
             return;
         }
-        let outlook = match upgrade.proposal {
-            Some(_) => self.timeline.outlook_after_proposal(step.index),
-            None => self.timeline.before(step.index),
-        };
+        let is_own_batch =
+            |outage: &Outage<'_>| matches!(outage.cause, Cause::UpgradeBatch) && outage.begins.step == step.index;
+        let outlook = self.best_outlook(step, |index| match upgrade.proposal {
+            // The proposal also halts the nodes that the step does not upgrade.
+            Some(_) => self
+                .sums
+                .without(Point::before(index).max(Point::after(step.index)), is_own_batch),
+            None => self.sums.without(Point::before(index), is_own_batch),
+        });
         let Some((code, may)) = doubt_about_progress(&outlook) else {
             return;
         };
@@ -310,7 +319,7 @@ impl<'a> Analyzer<'a> {
     /// Reports a problem and returns `false` otherwise.
     fn check_power_changes(&mut self, step: &Step, membership: &Membership) -> bool {
         for (done, change) in membership.changes.iter().enumerate() {
-            let outlook = self.timeline.outlook_after_changes(step.index, done);
+            let outlook = self.sums.after_changes(step.index, done);
             let Some((code, may)) = doubt_about_progress(&outlook) else {
                 continue;
             };
@@ -340,12 +349,13 @@ impl<'a> Analyzer<'a> {
         let Some(max) = upgrade.max_unavailable else { return };
         let among: BTreeSet<usize> = self.plan.node_indices(upgrade.nodes());
         let count = among.len().min(max);
-        let view = Viewpoint::before(step.index);
-        let analysis = self.timeline.evaluate_with(view, Effect::SomeDown { among, count });
+        let outlook = self.sums.before(step.index);
+        let (net, mut effects) = self.sums.inputs(&outlook, &outlook.outages());
+        effects.push(Effect::SomeDown { among, count });
+        let analysis = evaluate(net, &effects);
         if analysis.liveness == MustProgress {
             return;
         }
-        let outlook = self.timeline.outlook(view, 0);
         let message = format!(
             "with `max_unavailable = {max}`, the chain may halt while `{}` upgrades its nodes: {}{}",
             upgrade.id,
@@ -362,7 +372,7 @@ impl<'a> Analyzer<'a> {
         if outlook.liveness != Undetermined || outlook.is_inherently_undetermined() {
             return outlook.explanation().to_owned();
         }
-        let possible = list_names(&self.timeline.fault_ids(&outlook.possible));
+        let possible = list_names(&self.sums.fault_ids(&outlook.possible));
         let (with, without) = (&outlook.worst_case.explanation, &outlook.best_case.explanation);
         if possible.is_empty() {
             return format!("at worst {with}; at best {without}");
@@ -382,8 +392,8 @@ impl<'a> Analyzer<'a> {
 
     /// Returns a message suffix that lists the certainly active faults and the validators that have not started.
     fn causes_suffix(&self, outlook: &Outlook) -> String {
-        let faults = list_names(&self.timeline.fault_ids(&outlook.certain));
-        let missing = list_names(&self.timeline.not_started(&outlook.certain));
+        let faults = list_names(&self.sums.fault_ids(&outlook.certain));
+        let missing = list_names(&self.sums.not_started(&outlook.certain));
         match (faults.is_empty(), missing.is_empty()) {
             (true, true) => String::new(),
             (false, true) => format!("; active faults: {faults}"),
@@ -392,16 +402,48 @@ impl<'a> Analyzer<'a> {
         }
     }
 
+    /// Returns advice on how to restore the quorum. `then` continues the advice to add a `heal` step.
     fn heal_help(&self, outlook: &Outlook, then: &str) -> String {
-        let faults = self.timeline.fault_ids(&outlook.segments());
-        if faults.is_empty() {
-            return "start the nodes that are not running, or allow more time".into();
+        let faults = self.sums.faults(&outlook.outages());
+        if let Some(upgrade) = faults.iter().find(|fault| fault.proposal().is_some()) {
+            return format!(
+                "set `to` in upgrade `{}`, so that its nodes get a new version",
+                upgrade.id
+            );
         }
-        format!("add {} {then}", format_heal(&faults))
+        let healable = faults.iter().filter(|fault| fault.duration != FaultDuration::Immediate);
+        let ids: Vec<&str> = healable.map(|fault| fault.id.as_str()).collect();
+        if ids.is_empty() {
+            return "start the nodes that are not running, or `join` the steps that restart nodes".into();
+        }
+        format!("add {} {then}", format_heal(&ids))
     }
 
+    /// Returns the most favorable outlook while `step` runs. `outlook_at` returns the one at the start of a step.
+    fn best_outlook(&self, step: &Step, outlook_at: impl Fn(usize) -> Outlook) -> Outlook {
+        let outlooks = self.sums.concurrent_steps(step).rev().map(outlook_at);
+        outlooks
+            .max_by_key(|outlook| outlook.liveness)
+            .expect("the steps include `step` itself")
+    }
+
+    /// Returns the index of the step with this ID, if it precedes `step`.
+    fn find_earlier_step(&self, id: &str, step: &Step) -> Option<usize> {
+        self.plan.steps[..step.index]
+            .iter()
+            .position(|earlier| earlier.id.as_deref() == Some(id))
+    }
+
+    /// Records a problem, unless its step allows the code.
     fn report(&mut self, step: usize, code: &'static str, message: String, help: impl Into<String>) {
-        let help = help.into();
+        debug_assert!(allow::CODES.contains(&code), "a step must be able to allow {code}");
+        let mut help = help.into();
+        if let Some(step) = self.plan.steps.get(step) {
+            if step.allows(code) {
+                return;
+            }
+            help += &format!("\nto overrule the analysis, add `allow = [\"{code}\"]` to this step");
+        }
         self.problems.push(Problem {
             step,
             code,
@@ -434,8 +476,4 @@ fn list_names(names: &[&str]) -> String {
         [one] => format!("`{one}`"),
         [first @ .., last] => format!("`{}` and `{last}`", first.join("`, `")),
     }
-}
-
-fn ms(offset: i64) -> Ms {
-    Ms(u64::try_from(offset).unwrap_or(0))
 }

@@ -65,6 +65,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         change: None,
         continue_on_failure: false,
         background: false,
+        allow: Vec::new(),
         line: index + 1,
         action,
     };

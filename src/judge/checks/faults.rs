@@ -34,6 +34,12 @@ impl Check for Faults {
         let fault = format!("{} \"{id}\"", tracked.fault.keyword());
         let mut node = tracked.targets.first().copied().filter(|_| tracked.targets.len() == 1);
         let (code, expected) = match state {
+            FaultState::Verified => {
+                if let Some(draft) = check_targets_run(view, tracked) {
+                    findings.add(view, draft);
+                }
+                return;
+            }
             FaultState::NoEffect => (
                 FindingCode::Infra(InfraCode::FaultNoEffect),
                 format!("a probe confirms the effect of {fault} until its revert"),
@@ -89,6 +95,29 @@ impl Check for Faults {
         ];
         vec![Proof::new("faults", codes, held_unless(missing.collect()))]
     }
+}
+
+/// Returns a finding if a step's fault needs a running target, which the fault of an earlier step keeps down until its
+/// duration has elapsed. A probe may then mistake the earlier fault's effect for that of the new one.
+fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> {
+    let step = tracked.step?;
+    if !tracked.impact.needs_running_targets() || tracked.impact.upgrades || tracked.repeat_of.is_some() {
+        return None;
+    }
+    let mut certain = view.safety_view.set.iter().map(|at| &view.faults[*at]);
+    certain.find_map(|other| {
+        let is_timed = other.step? < step && matches!(other.fault.duration, FaultDuration::For(_));
+        // Pausing a paused node extends the pause.
+        let keeps_down = other.impact.stops_running && !(other.impact.pauses && tracked.impact.pauses);
+        if !is_timed || !keeps_down {
+            return None;
+        }
+        let node = *tracked.targets.iter().find(|i| other.targets.contains(i))?;
+        let expected = format!("\"{}\" acts on a running node", tracked.fault.id);
+        let observed = format!("the node was still down because of \"{}\"", other.fault.id);
+        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.now, expected, observed);
+        Some(draft.on_node(node).in_step(step))
+    })
 }
 
 fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {

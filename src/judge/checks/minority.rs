@@ -1,5 +1,7 @@
 //! `minority`: nodes that are certainly cut off from a quorum commit no blocks.
 
+use std::collections::BTreeSet;
+
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Invariant, Ms};
@@ -15,10 +17,15 @@ use crate::view::View;
 pub(super) struct Minority {
     /// The start of the last cut under which the chain grew, and the node that grew first.
     first: Option<(Ms, usize)>,
+    /// The indices of the steps that have overruled the quorum calculation.
+    overruled_by: BTreeSet<usize>,
 }
 
 impl Check for Minority {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+        if !view.safety_view.declared_quorums.is_empty() {
+            self.overruled_by.extend(view.safety_view.overruled_by);
+        }
         let (Some((i, sample)), Some(cut)) = (view.new_sample(), &view.safety_view.cut) else {
             return;
         };
@@ -42,7 +49,7 @@ impl Check for Minority {
     }
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
-        vec![Proof::of(Invariant::Minority, polled_throughout(view))]
+        vec![Proof::of(Invariant::Minority, polled_throughout(view)).waived_for(&self.overruled_by)]
     }
 }
 

@@ -17,6 +17,8 @@ use crate::view::View;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stall {
     timer: FailureTimer,
+    /// The indices of the steps that have overruled the quorum calculation.
+    overruled_by: BTreeSet<usize>,
     /// When the current wait for a block began; `None` while the chain may halt.
     began: Option<Ms>,
     /// The largest limit that has applied during the current wait. Delayed links raise the limit.
@@ -90,7 +92,8 @@ impl Check for Stall {
                 trialnet_model::list(&ids, 3)
             );
         }
-        vec![Proof::of(Invariant::MaxStall, polled_throughout(view)).with_extent(extent)]
+        let proof = Proof::of(Invariant::MaxStall, polled_throughout(view));
+        vec![proof.with_extent(extent).waived_for(&self.overruled_by)]
     }
 }
 
@@ -107,6 +110,7 @@ impl Stall {
             None => self.excused.0 = self.excused.0 + elapsed,
         }
         if view.liveness_view.live_since.is_none() {
+            self.overruled_by.extend(view.liveness_view.overruled_by);
             let may_halt = |at: &&usize| view.faults[**at].is_declared() && !view.faults[**at].impact.only_degrades();
             self.excused.1.extend(view.liveness_view.set.iter().filter(may_halt));
         }
@@ -117,10 +121,13 @@ impl Stall {
 #[derive(Clone, Debug, Default)]
 pub(super) struct FinalityStall {
     timer: FailureTimer,
+    /// The indices of the steps that have overruled the quorum calculation.
+    overruled_by: BTreeSet<usize>,
 }
 
 impl Check for FinalityStall {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+        self.overruled_by.extend(view.liveness_view.overruled_by);
         let (Some(limit), Some((i, sample))) = (view.plan.invariants.max_finality_stall, view.new_sample()) else {
             return;
         };
@@ -153,7 +160,9 @@ impl Check for FinalityStall {
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
         match view.plan.invariants.max_finality_stall {
-            Some(_) => vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view))],
+            Some(_) => {
+                vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view)).waived_for(&self.overruled_by)]
+            }
             // `recovery` still requires that the blocks of the steps become final.
             None if view.finality.height.is_some() => {
                 vec![Proof::waived(

@@ -105,7 +105,6 @@ fn an_action_in_another_network_makes_earlier_lines_too_old_but_an_expectation_d
         let remote = networks::RemoteStep {
             network: "other".to_owned(),
             keyword: keyword.to_owned(),
-            duration: (Ms(0), Ms(0)),
         };
         let remote = plan.step(None, Action::Remote(remote));
         let ready = Condition::Log(LogPattern::Contains("ready".to_owned()));

@@ -171,6 +171,11 @@ impl FaultTrack {
         self.fault.id == id || self.repeat_of.as_deref() == Some(id)
     }
 
+    /// Returns the ID by which steps refer to the fault: for a repetition, that of the first injection.
+    pub(crate) fn first_id(&self) -> &str {
+        self.repeat_of.as_deref().unwrap_or(&self.fault.id)
+    }
+
     /// Whether this is a repetition that has not been verified yet.
     pub(crate) const fn is_pending_repeat(&self) -> bool {
         self.repeat_of.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.has_failed()

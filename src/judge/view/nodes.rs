@@ -382,8 +382,11 @@ impl View {
     pub(crate) fn update_quorum_height(&mut self, at: Ms) {
         let heights = self.nodes.iter().map(|node| node.max_height);
         let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();
-        let has_quorum =
-            |height: &u64| can_build_blocks(&self.net, &self.nodes_where(|i| self.nodes[i].max_height >= *height));
+        let has_quorum = |height: &u64| {
+            let reached = self.nodes_where(|i| self.nodes[i].max_height >= *height);
+            let mut declared = self.safety_view.declared_quorums.iter();
+            can_build_blocks(&self.net, &reached) || declared.any(|quorum| quorum.iter().all(|i| reached.contains(i)))
+        };
         let Some(best) = above.into_iter().take_while(has_quorum).last() else {
             return;
         };

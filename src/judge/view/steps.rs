@@ -61,6 +61,7 @@ impl View {
             return;
         };
         let now = self.now;
+        self.views_stale |= plan.steps.iter().any(Step::overrules_quorum);
         match state {
             StepState::Waiting => self.steps[step].waiting = Some(now),
             StepState::Began => {

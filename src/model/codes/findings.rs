@@ -337,7 +337,8 @@ finding_codes! {
         "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
          it must be met before that fault ends. Meeting it later would say nothing about the chain under the fault. To \
          test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the \
-         expectation. To test the chain after the fault, put `expect.recovery` before the expectation. A `throughput` \
+         expectation. To test the chain after the fault, put `expect.recovery` before the expectation. An expected \
+         halt gets this finding if the remaining faults left a quorum online throughout. A `throughput` \
          or `latency` expectation needs the fault to last for its whole window.";
     EvidenceCoverage = "evidence/coverage",
         "a node's blocks could not be read or compared",
@@ -383,7 +384,8 @@ finding_codes! {
         "The network is ready when a quorum of nodes has committed a block and every auto-started node responds.";
     EvidenceFaultUnverified = "evidence/fault-unverified",
         "a fault's effect was not verified",
-        "The run ended before a probe confirmed the effect.";
+        "The run ended before a probe confirmed the effect, or the fault needs a running node that an earlier fault \
+         still kept down. In the second case, put `expect.recovery` between the two faults.";
     EvidenceRevertUnverified = "evidence/revert-unverified",
         "a fault's revert was not verified",
         "The run ended before a probe confirmed the revert.";

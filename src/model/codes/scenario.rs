@@ -337,31 +337,28 @@ codes! {
          pick fewer nodes.";
     NO_ELIGIBLE_NODES = "quorum/no-eligible-nodes", "an expectation may have no eligible nodes",
         "Without `nodes`, expectations on lag, peers, version, validators, restarts and logs, as well as `expect.tx` \
-         and `expect.balances`, check only nodes that have no active fault. At this step, every node may still have \
-         one, so whether anything is checked would depend on the timing of earlier steps. Set `nodes` explicitly, or \
-         heal the fault first.";
+         and `expect.balances`, check only nodes that have no active fault. At this step, every node has one, so \
+         nothing would be checked. Set `nodes` explicitly, or heal the fault first.";
     CONTRADICTION = "quorum/contradiction", "an expectation contradicts the quorum analysis",
         "Under the faults active at that step, the expectation cannot hold: it expects progress when the chain must \
          halt, or a halt when the chain must make progress. The message shows the quorum calculation. Change the \
-         faults, heal them earlier, or change the expectation.";
+         faults, heal them earlier, or change the expectation. If the calculation does not describe your chain, add \
+         `allow = [\"quorum/contradiction\"]` to the step.";
     UNDECLARED_HALT = "quorum/undeclared-halt", "a fault halts the chain, but no step expects the halt",
         "The active faults leave no quorum, and there is no `expect.halt` before the fault can end. Add one, so that \
          the run verifies the halt, or target fewer nodes.";
-    HALT_OUTLASTS_FAULT = "quorum/halt-outlasts-fault", "an expected halt may outlast its fault",
-        "The `for` window of `expect.halt` may extend past the end of the fault, because each earlier step can take \
-         up to its `within`. Lengthen the fault, keep it active until `heal`, or shorten the halt.";
     UNDETERMINED = "quorum/undetermined", "the quorum analysis cannot determine whether the chain makes progress",
-        "Under these faults, both progress and a halt are possible, so the run could not be judged. Remove the \
-         ambiguity: name the target nodes, heal earlier faults first, or make the overlap of steps independent of \
-         their timing.";
+        "Whether the step succeeds depends on timing or on the choice of targets. A fault with a duration counts as \
+         possibly active until a step heals it or expects its recovery. Add such a step, name the target nodes, or \
+         allow more time. If the scenario is correct, add `allow = [\"quorum/undetermined\"]` to the step.";
     MAX_UNAVAILABLE = "quorum/max-unavailable", "an upgrade may take down more nodes at once than the quorum tolerates",
         "`max_unavailable` asserts that the chain makes progress while any set of that many upgraded nodes is down, \
          in addition to the faults that may be active. The message shows a quorum calculation in which it may not. \
          Lower the value, or omit it if a brief halt is acceptable; each batch is then analyzed like a `restart` of \
          its nodes.";
     RECOVERY_IMPOSSIBLE = "quorum/recovery-impossible", "recovery is expected from a fault that is still active",
-        "`expect.recovery` is measured from the time that the fault's revert is verified, but the fault cannot end \
-         before the step's timeout. Add a `heal` or `start` step before it, or give the fault a `for`.";
+        "`expect.recovery` is measured from the time that the fault's revert is verified, but nothing ends the \
+         fault. Add a `heal` or `start` step before it, or give the fault a `for`.";
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! A plan builder for the tests of the quorum analysis.
 
+mod allow;
 mod expectations;
 mod faults;
 mod finality;
@@ -11,8 +12,8 @@ use trialnet_model::effects::{effects_of, net_of};
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{
-    BackendKind, Bounds, Condition, Disruption, Expect, FORMAT, Invariants, Load, Network, Node, NodeName, Persistence,
-    Repeat, Role, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
+    BackendKind, Bounds, Condition, Disruption, Expect, FORMAT, Fault, Invariants, Ms, Network, Node, NodeName,
+    Persistence, Repeat, Role, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
 };
 
 use super::*;
@@ -118,7 +119,9 @@ impl PlanBuilder {
     fn step(mut self, action: Action) -> Self {
         let index = self.0.steps.len();
         let id = match &action {
-            Action::Fault(fault) => Some(fault.id.clone()),
+            Action::Fault(Fault { id, .. }) | Action::Membership(Membership { id, .. }) | Action::Tx(Tx { id, .. }) => {
+                Some(id.clone())
+            }
             _ => None,
         };
         self.0.steps.push(Step {
@@ -129,6 +132,7 @@ impl PlanBuilder {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: index + 1,
             action,
         });
@@ -295,7 +299,9 @@ impl PlanBuilder {
             panic!("expected exactly one problem: {problems:#?}")
         };
         assert_eq!((problem.step, problem.code), (step, code), "{}", problem.message);
-        assert_eq!((problem.message.as_str(), problem.help.as_str()), (message, help));
+        assert_eq!(problem.message, message);
+        let way_out = format!("to overrule the analysis, add `allow = [\"{code}\"]` to this step");
+        assert_eq!(problem.help, format!("{help}\n{way_out}"));
     }
 
     #[track_caller]

@@ -24,6 +24,9 @@ tables! {
         /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `apply`,
         /// `patch`, `run` and `expect` steps.
         background: bool,
+        /// Codes that the quorum analysis does not report for this step, such as "quorum/undetermined". Allowing
+        /// "quorum/contradiction" also makes the judge trust this step over its own quorum calculation.
+        allow: Vec<At<String>>,
         /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
         /// and an in-cluster observer.
         api_outage: Ms,

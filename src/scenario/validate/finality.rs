@@ -8,12 +8,14 @@ use trialnet_model::{Condition, Expect, Finality, Invariant, Invariants, Ms, Pla
 
 use super::{Checker, StepContext};
 use crate::diag::Span;
-use crate::quorum_analysis::EPOCHS_TO_FINALIZE;
 use crate::raw::{self, At, OptionalKey as _, WindowKeys};
 
 /// The default number of epochs to wait for finality. With little more than two thirds of the stake online, a few late
 /// votes are enough for an epoch not to count.
 const TIMEOUT_EPOCHS: u64 = 12;
+/// The most epochs that a healthy chain takes to finalize a new block: the rest of the block's epoch, one to justify
+/// the next checkpoint, and one to finalize it.
+const EPOCHS_TO_FINALIZE: u64 = 3;
 
 impl Checker<'_> {
     /// Returns the default time to wait for finality; `None` unless the chain finalizes its blocks by epoch.

@@ -5,11 +5,10 @@ use toml::de::DeTable;
 use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::networks::RemoteStep;
-use trialnet_model::{Action, Ms, Plan, Step};
+use trialnet_model::{Action, Plan, Step};
 
 use super::{Checker, StepContext, check};
 use crate::diag::{Problem, did_you_mean};
-use crate::quorum_analysis::step_durations;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::source::Source;
 use crate::{Options, label_problems, merge_problems};
@@ -70,7 +69,6 @@ pub(crate) fn validate_networks(
         }
         checkers.push(checker);
     }
-    exchange_durations(&mut checkers);
     let (mut networks, mut merged) = (Vec::<Plan>::new(), Vec::new());
     for (checker, name) in checkers.into_iter().zip(&names) {
         let (plan, found) = (checker.finish()).map_or_else(|found| (None, found), |(plan, found)| (Some(plan), found));
@@ -96,21 +94,6 @@ pub(crate) fn validate_networks(
         network.scenario = format!("{}/{name}", network.scenario);
     }
     Ok((plan, problems))
-}
-
-/// Tells each network how long the steps of the other networks take, which its quorum analysis needs.
-fn exchange_durations(checkers: &mut [Checker<'_>]) {
-    let own_durations = |checker: &Checker<'_>| {
-        let steps = checker.plan.steps.iter().zip(step_durations(&checker.plan));
-        let own = steps.filter(|(step, _)| step.remote().is_none());
-        own.map(|(step, duration)| (step.index, duration)).collect::<Vec<_>>()
-    };
-    let durations: std::collections::BTreeMap<_, _> = checkers.iter().flat_map(own_durations).collect();
-    for step in checkers.iter_mut().flat_map(|checker| &mut checker.plan.steps) {
-        if let (Action::Remote(remote), Some(duration)) = (&mut step.action, durations.get(&step.index)) {
-            remote.duration = *duration;
-        }
-    }
 }
 
 impl<'a> Checker<'a> {
@@ -177,11 +160,11 @@ impl<'a> Checker<'a> {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: self.line(&step.at),
             action: Action::Remote(RemoteStep {
                 network: owner.to_owned(),
                 keyword: ctx.action.to_owned(),
-                duration: (Ms(0), self.plan.timeouts.run),
             }),
         });
         false

@@ -6,7 +6,6 @@ use trialnet_model::{Action, Fault, FaultDuration, Ms, REPEAT_MARGIN, Repeat};
 use super::{Checker, MAX_DURATION};
 use crate::diag::Span;
 use crate::fault_type::FaultStep;
-use crate::quorum_analysis::max_injection_time;
 use crate::raw::At;
 
 /// Maximum number of injections of a repeated fault (the `times` key).
@@ -83,7 +82,7 @@ impl Checker<'_> {
         }));
         let repeat_span = match repeats {
             0 => Ms(0),
-            _ => every * repeats + self.plan.max_repeat_delay(&fault) + max_injection_time(&self.plan, &fault),
+            _ => every * repeats + self.plan.max_repeat_delay(&fault) + self.plan.max_injection_time(&fault),
         };
         self.track_fault(&fault, fault.targets.nodes(), repeat_span);
         Action::Fault(fault)

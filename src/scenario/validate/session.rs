@@ -155,6 +155,7 @@ impl<'a> Checker<'a> {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: 1,
             action,
         })

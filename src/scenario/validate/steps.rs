@@ -8,6 +8,7 @@ use trialnet_model::{Action, Ms, Start, StartCondition, Step, Window};
 use super::{Checker, RefKind, StepContext};
 use crate::diag::{Span, list};
 use crate::fault_type::FaultType;
+use crate::quorum_analysis::read_allowed_codes;
 use crate::raw::{self, At, Named, OptionalKey as _};
 
 /// The TOML keys of all actions that a step can have, sorted.
@@ -35,7 +36,7 @@ const ATTACH_ACTIONS: [&str; 9] = [
 ];
 
 /// Keys that are valid on every step.
-const COMMON_KEYS: [&str; 6] = ["id", "name", "network", "when", "continue", "background"];
+const COMMON_KEYS: [&str; 7] = ["id", "name", "network", "when", "continue", "background", "allow"];
 
 impl Checker<'_> {
     pub(super) fn steps(&mut self, steps: &At<Vec<At<raw::Step>>>) {
@@ -104,6 +105,7 @@ impl Checker<'_> {
             return;
         }
         self.check_modifiers(&ctx, step);
+        let allow = read_allowed_codes(step, &mut self.problems);
         let elapsed_before = self.timeline.elapsed;
         let when = step.when.as_ref().and_then(|when| self.when(when));
         let (action, change) = match keyword {
@@ -138,6 +140,7 @@ impl Checker<'_> {
             when,
             continue_on_failure: ctx.continue_on_failure,
             background: ctx.background,
+            allow,
             line: self.line(&step.at),
             action,
             change,

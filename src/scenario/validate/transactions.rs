@@ -137,6 +137,7 @@ impl Checker<'_> {
             change: None,
             continue_on_failure: false,
             background: true,
+            allow: Vec::new(),
             line: self.line(&at.key),
             action: Action::Load(load),
         });

@@ -15,6 +15,7 @@ fn step(index: usize, action: Action) -> Step {
         change: None,
         continue_on_failure: false,
         background: false,
+        allow: Vec::new(),
         line: 1,
         action,
     }

@@ -15,7 +15,6 @@ fn plan_networks(steps: &[(usize, Action)]) -> Plan {
             let remote = Action::Remote(RemoteStep {
                 network: NAMES[*owner].to_owned(),
                 keyword: "expect".to_owned(),
-                duration: (Ms(0), Ms::secs(30)),
             });
             ("", if *owner == own { action.clone() } else { remote })
         };

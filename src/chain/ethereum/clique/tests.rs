@@ -169,6 +169,7 @@ fn senders_are_funded_in_the_genesis() {
             change: None,
             continue_on_failure: false,
             background: false,
+            allow: Vec::new(),
             line: 1,
             action,
         })

@@ -7,7 +7,8 @@ use trialnet_model::quorum::{Effect, ExpectedLiveness};
 use trialnet_model::record::Sample;
 use trialnet_model::{Ms, quorum};
 
-use crate::effects::{Side, effects_of, in_flight_blocks, sides};
+use crate::effects::{Side, effects_of, grant_quorum, in_flight_blocks, sides};
+use crate::overrules::{find_declared_halt, find_declared_quorum};
 use crate::view::View;
 use crate::view::nodes::NodeTrack;
 
@@ -59,6 +60,8 @@ pub(crate) struct LivenessView {
     pub(crate) disconnected: BTreeSet<usize>,
     /// The extra time by which `max_stall` is extended while a fault delays network traffic or empties slots.
     pub(crate) delay_allowance: Ms,
+    /// The index of the step that declares the quorum lost, whatever the calculation says.
+    pub(crate) overruled_by: Option<usize>,
 }
 
 /// The combined effect of the faults that are certainly active. Nodes that they cut off from a quorum must not commit.
@@ -73,6 +76,10 @@ pub(crate) struct SafetyView {
     pub(crate) lacks_quorum: Vec<bool>,
     /// Whether no connected group of nodes has a quorum, so that the whole chain must halt.
     pub(crate) halted: bool,
+    /// The index of the step that declares that a quorum remains, whatever the calculation says.
+    pub(crate) overruled_by: Option<usize>,
+    /// The validators of each group that counts as a quorum only because of that step.
+    pub(crate) declared_quorums: Vec<Vec<usize>>,
 }
 
 impl View {
@@ -128,7 +135,8 @@ impl View {
     /// Like [`Self::analyze_faults`], for a network that lacks exactly the nodes `absent`.
     pub(crate) fn analyze_faults_without(&self, set: &[usize], absent: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
         let mut effects = self.effects(set, absent);
-        if effects.is_empty() {
+        let is_overruled = self.find_declared_halt(set).is_some();
+        if effects.is_empty() && !is_overruled {
             let seeds = self.plan.network.discovery.seed_nodes();
             let follows = (0..self.nodes.len()).map(|i| !seeds.contains(&i));
             return (ExpectedLiveness::MustProgress, follows.collect());
@@ -136,10 +144,20 @@ impl View {
         let liveness = |effects: &[Effect]| quorum::evaluate(&self.net, effects).liveness;
         let mut required = liveness(&effects);
         effects.push(Effect::Down(self.weakly_connected()));
-        if required == ExpectedLiveness::MustProgress && (self.may_lack_links() || liveness(&effects) != required) {
+        if required == ExpectedLiveness::MustProgress
+            && (is_overruled || self.may_lack_links() || liveness(&effects) != required)
+        {
             required = ExpectedLiveness::Undetermined;
         }
         (required, self.members(&sides(&self.net, &effects), true))
+    }
+
+    /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
+    fn find_declared_halt(&self, set: &[usize]) -> Option<usize> {
+        find_declared_halt(&self.plan, |id| match self.fault_index(id) {
+            Some(_) => set.iter().any(|at| self.faults[*at].matches_id(id)),
+            None => self.cut_of(id).is_some_and(|(_, until)| until.is_none()),
+        })
     }
 
     /// Returns one flag per node: whether the node belongs to one of the `sides` whose `has_quorum` equals
@@ -187,9 +205,15 @@ impl View {
         let absent = self.absent();
         // Nodes that are still catching up may already vote.
         let not_started = self.nodes_where(|i| self.awaits_start(i));
+        let ids: Vec<&str> = certain.iter().map(|at| self.faults[*at].first_id()).collect();
+        let overruled_by = find_declared_quorum(&self.plan, &ids);
         let view = &self.safety_view;
-        if certain != view.set || not_started != view.absent || self.net.powers != view.powers {
-            self.rebuild_safety_view(certain, &not_started);
+        if certain != view.set
+            || not_started != view.absent
+            || self.net.powers != view.powers
+            || overruled_by != view.overruled_by
+        {
+            self.rebuild_safety_view(certain, &not_started, overruled_by);
         }
         let (while_recovering, quorum_side) = self.analyze_faults(&set);
         // A reverted fault lets its targets lag for a while, but no longer lets the chain halt.
@@ -215,6 +239,10 @@ impl View {
             remaining.retain(|at| self.faults[*at].revert_verified.is_none());
             recovery_needs_finality = self.analyze_faults(&remaining).0 == ExpectedLiveness::MustProgress;
         }
+        let overruled_by = self.find_declared_halt(&active);
+        if overruled_by.is_some_and(|step| self.plan.steps[step].expected_halt().is_some()) {
+            required = ExpectedLiveness::Undetermined;
+        }
         let view = &self.liveness_view;
         let same = set == view.set && absent == view.absent;
         let live_since = (required == ExpectedLiveness::MustProgress).then(|| view.live_since.unwrap_or(now));
@@ -229,12 +257,17 @@ impl View {
             quorum_side,
             disconnected,
             delay_allowance: allowance,
+            overruled_by,
         };
     }
 
-    fn rebuild_safety_view(&mut self, set: Vec<usize>, absent: &[usize]) {
+    fn rebuild_safety_view(&mut self, set: Vec<usize>, absent: &[usize], overruled_by: Option<usize>) {
         let effects = self.effects(&set, absent);
-        let sides = sides(&self.net, &effects);
+        let mut sides = sides(&self.net, &effects);
+        let declared_quorums = match overruled_by {
+            Some(_) => grant_quorum(&self.net, &mut sides),
+            None => Vec::new(),
+        };
         let lacks_quorum = self.members(&sides, false);
         self.safety_view = SafetyView {
             cut: (!set.is_empty()).then(|| self.cut_baseline()),
@@ -243,6 +276,8 @@ impl View {
             absent: absent.to_vec(),
             powers: self.net.powers.clone(),
             lacks_quorum,
+            overruled_by,
+            declared_quorums,
         };
     }
 

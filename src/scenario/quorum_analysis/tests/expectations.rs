@@ -66,14 +66,6 @@ fn repeated_fault_may_be_active_until_its_last_repetition_ends() {
         .assert_codes(&[(2, code::UNDETERMINED)]);
     halts().halt("a", 2).recovery("a", 60).progress(1, 10).assert_accepted();
     halts().halt("a", 2).heal(&["a"]).progress(1, 10).assert_accepted();
-    // Recovery refers to the last repetition.
-    flap().recovery("a", 10).assert_rejected(
-        1,
-        code::RECOVERY_IMPOSSIBLE,
-        "cannot recover from `a` within 10s: the fault is injected 3 times (the last 12s after the first), with at \
-         least 14s remaining at this step",
-        "heal `a` before this step, shorten the fault, or allow more time",
-    );
 }
 
 #[test]
@@ -91,17 +83,13 @@ fn undeclared_halt_is_rejected() {
         "fault `a` leaves 20 of 40 voting power online (27 needed), so the chain will halt",
         "add `expect.halt = { of = \"a\", for = \"5s\" }` right after it, or target fewer validators",
     );
-    four_validators()
-        .kill("a", &[0, 1], for_secs(3))
-        .wait(5)
-        .progress(1, 10)
-        .assert_rejected(
-            0,
-            code::UNDECLARED_HALT,
-            "fault `a` leaves 20 of 40 voting power online (27 needed), so the chain will halt",
-            "add `expect.halt = { of = \"a\", for = \"2.5s\" }` right after it (the fault lasts 3s, so `for` can be at \
+    four_validators().kill("a", &[0, 1], for_secs(3)).assert_rejected(
+        0,
+        code::UNDECLARED_HALT,
+        "fault `a` leaves 20 of 40 voting power online (27 needed), so the chain will halt",
+        "add `expect.halt = { of = \"a\", for = \"2.5s\" }` right after it (the fault lasts 3s, so `for` can be at \
          most 2.5s), or target fewer validators",
-        );
+    );
     // Declared too late: the fault is already healed.
     four_validators()
         .kill("a", &[0, 1], UNTIL_HEALED)
@@ -158,8 +146,8 @@ fn expected_halt_is_rejected_if_a_quorum_remains() {
     two().halt("b", 5).assert_accepted();
     two().halt("a", 5).assert_rejected(
         2,
-        code::CONTRADICTION,
-        "`expect.halt` cannot pass: the chain still makes progress after `a`: 30 of 40 voting power online (27 \
+        code::UNDETERMINED,
+        "`expect.halt` may fail: the chain still makes progress after `a`: 30 of 40 voting power online (27 \
          needed); active faults: `a`",
         "the halt begins with `b`: use `of = \"b\"`",
     );
@@ -263,81 +251,6 @@ fn a_full_node_relays_between_the_sides() {
 }
 
 #[test]
-fn expected_halt_that_outlasts_its_fault_is_rejected() {
-    four_validators().kill("a", &[0, 1], for_secs(5)).halt("a", 10).assert_rejected(
-        1,
-        code::HALT_OUTLASTS_FAULT,
-        "`expect.halt` may outlast `a`, which lasts 5s: the halt is observed until 10.5s after injection (500ms for \
-         an in-flight block, 10s of observation); 40 of 40 voting power online (27 needed)",
-        "make `a` last at least 10.5s, or reduce `for` to at most 4.5s",
-    );
-    let watch = |ms: u64| {
-        four_validators()
-            .kill("a", &[0, 1], for_secs(5))
-            .expect(Condition::Halt { of: "a".into() }, Window::For(Ms(ms)))
-    };
-    watch(4500).assert_accepted();
-    watch(4501).assert_codes(&[(1, code::HALT_OUTLASTS_FAULT)]);
-    // The step in between may take any time up to its timeout.
-    let between = |seconds| {
-        let peers = Bounds {
-            at_least: Some(1),
-            at_most: None,
-        };
-        four_validators()
-            .kill("a", &[0, 1], for_secs(20))
-            .expect(Condition::Peers(peers), Window::Within(secs(seconds)))
-            .halt("a", 10)
-    };
-    between(9).assert_accepted();
-    between(10).assert_rejected(
-        2,
-        code::HALT_OUTLASTS_FAULT,
-        "`expect.halt` may outlast `a`, which lasts 20s: the halt is observed until 20.5s after injection (up to 10s \
-         for the steps in between, 500ms for an in-flight block, 10s of observation); `a` may be active: if so, 20 of \
-         40 voting power online (27 needed); if not, 40 of 40 voting power online (27 needed)",
-        "make `a` last at least 20.5s, or reduce `for` to at most 9.5s",
-    );
-    four_validators()
-        .kill("a", &[0, 1], for_secs(20))
-        .wait(9)
-        .halt("a", 10)
-        .assert_accepted();
-    four_validators()
-        .kill("a", &[0, 1], for_secs(20))
-        .wait(15)
-        .halt("a", 10)
-        .assert_codes(&[(2, code::HALT_OUTLASTS_FAULT)]);
-}
-
-#[test]
-fn overlapping_faults_combine_while_both_are_certainly_active() {
-    // Injecting `b` uses up part of the duration of `a`.
-    let both = |a| {
-        four_validators()
-            .kill("a", &[0], FaultDuration::For(secs(a)))
-            .kill("b", &[1], UNTIL_HEALED)
-            .halt("b", 5)
-    };
-    both(11).assert_accepted();
-    both(10).assert_codes(&[(2, code::HALT_OUTLASTS_FAULT)]);
-    both(4).assert_codes(&[(2, code::HALT_OUTLASTS_FAULT)]);
-    // `a` may still be active. A generous `expect.progress` timeout does not declare the possible halt.
-    four_validators()
-        .kill("a", &[0], for_secs(5))
-        .wait(3)
-        .kill("b", &[1], for_secs(5))
-        .progress(5, 30)
-        .assert_codes(&[(2, code::UNDETERMINED)]);
-    four_validators()
-        .kill("a", &[0], for_secs(5))
-        .wait(5)
-        .kill("b", &[1], UNTIL_HEALED)
-        .progress(5, 30)
-        .assert_accepted();
-}
-
-#[test]
 fn f_nodes_may_fail_twice_with_a_recovery_between() {
     let twice = four_validators()
         .kill("a", &[0], for_secs(60))
@@ -405,33 +318,18 @@ fn a_start_ends_a_kill_for_the_nodes_that_it_names() {
 }
 
 #[test]
-fn progress_needs_time_after_a_halt() {
-    let then = |blocks, seconds| {
-        four_validators()
-            .kill("a", &[0, 1], for_secs(20))
-            .halt("a", 5)
-            .progress(blocks, seconds)
-    };
-    then(5, 30).assert_accepted();
-    then(5, 10).assert_rejected(
-        2,
-        code::CONTRADICTION,
-        "`expect.progress` cannot pass: the chain is halted until the timeout: 20 of 40 voting power online (27 \
-         needed); active faults: `a`",
-        "add `heal = [\"a\"]` before this step, or expect the halt instead",
-    );
-    // `expect.halt` takes 5 s to 5.5 s of the fault's 20 s, which leaves 14.5 s to 15 s.
-    then(2, 16).assert_accepted();
-    then(3, 16).assert_rejected(
-        2,
-        code::UNDETERMINED,
-        "`expect.progress` may fail: the step needs 1.5s of progress, but within 16s the chain may make progress for \
-         only 1s: `a` may be active: if so, 20 of 40 voting power online (27 needed); if not, 40 of 40 voting power \
-         online (27 needed)",
-        "add `heal = [\"a\"]` before this step, wait for the fault to end with `expect.recovery`, or allow more time",
-    );
-    then(4, 16).assert_codes(&[(2, code::CONTRADICTION)]);
-    then(1, 15).assert_codes(&[(2, code::UNDETERMINED)]);
+fn a_fault_with_a_duration_never_causes_an_error() {
+    for seconds in [1, 600] {
+        let halted = || four_validators().kill("a", &[0, 1], for_secs(seconds)).halt("a", 5);
+        halted().progress(5, 10).assert_codes(&[(2, code::UNDETERMINED)]);
+        halted().recovery("a", 10).progress(5, 10).assert_accepted();
+        halted().heal(&["a"]).progress(5, 10).assert_accepted();
+        let first = four_validators().kill("a", &[0], for_secs(seconds)).wait(30);
+        first
+            .kill("b", &[1], UNTIL_HEALED)
+            .halt("b", 5)
+            .assert_codes(&[(3, code::UNDETERMINED)]);
+    }
 }
 
 #[test]
@@ -445,7 +343,8 @@ fn height_already_reached_needs_no_progress() {
             .height(at_least, 10)
     };
     halted(10).assert_accepted();
-    halted(11).assert_codes(&[(4, code::CONTRADICTION)]);
+    // The chain may have passed that height before the fault.
+    halted(11).assert_codes(&[(4, code::UNDETERMINED)]);
     let waited = |at_least| {
         four_validators()
             .wait(1)
@@ -458,7 +357,7 @@ fn height_already_reached_needs_no_progress() {
             .height(at_least, 10)
     };
     waited(20).assert_accepted();
-    waited(21).assert_codes(&[(3, code::CONTRADICTION)]);
+    waited(21).assert_codes(&[(3, code::UNDETERMINED)]);
 }
 
 #[test]
@@ -474,19 +373,12 @@ fn when_height_needs_progress() {
             .wait(1)
             .when(when)
     };
-    waiting(for_secs(20), 20, 10).assert_rejected(
-        2,
-        code::CONTRADICTION,
-        "`when.height` cannot pass: the chain is halted until the timeout: 20 of 40 voting power online (27 needed); \
-         active faults: `a`",
-        "add `heal = [\"a\"]` before this step, or expect the halt instead",
-    );
+    waiting(for_secs(20), 20, 10).assert_codes(&[(2, code::UNDETERMINED)]);
     waiting(UNTIL_HEALED, 1, 10).assert_accepted();
-    waiting(for_secs(20), 20, 60).assert_accepted();
     // A background step is accepted if a later step ends the halt.
     waiting(UNTIL_HEALED, 20, 60)
         .background("later")
-        .assert_codes(&[(2, code::CONTRADICTION)]);
+        .assert_codes(&[(2, code::UNDETERMINED)]);
     waiting(UNTIL_HEALED, 20, 60)
         .background("later")
         .heal(&["a"])
@@ -521,7 +413,7 @@ fn tx_and_minimum_lag_expectations_need_progress() {
     let lag = |at_least, at_most| Condition::Lag(Bounds { at_least, at_most });
     halted()
         .expect(lag(Some(3), None), Window::Within(secs(5)))
-        .assert_codes(&[(2, code::CONTRADICTION)]);
+        .assert_codes(&[(2, code::UNDETERMINED)]);
     halted()
         .expect(lag(None, Some(3)), Window::Within(secs(5)))
         .assert_accepted();

@@ -1,4 +1,4 @@
-//! The effects and the timing of each kind of fault.
+//! The effects of each kind of fault, and the steps that end it.
 
 use super::*;
 
@@ -18,13 +18,8 @@ fn fault_ended_by_the_kubelet_is_possibly_active() {
     crash(&[0, 1]).progress(5, 30).assert_codes(&[(1, code::UNDETERMINED)]);
     crash(&[0, 1]).recovery("a", 20).progress(5, 30).assert_accepted();
     crash(&[0, 1]).heal(&["a"]).progress(5, 30).assert_accepted();
-    crash(&[0, 1]).wait(70).progress(5, 30).assert_accepted();
     crash(&[0, 1]).halt("a", 5).assert_codes(&[(1, code::UNDETERMINED)]);
     // A halt caused by another fault may cover the whole recovery timeout.
-    crash(&[0])
-        .kill("b", &[1], for_secs(300))
-        .recovery("a", 20)
-        .assert_accepted();
     crash(&[0])
         .kill("b", &[1, 2], for_secs(30))
         .recovery("a", 20)
@@ -82,7 +77,7 @@ fn dropped_fault_is_possibly_active_after_pod_replacement() {
         .assert_accepted();
     gone(lone(&[0, 1]).halt("lone", 5))
         .recovery("lone", 20)
-        .assert_codes(&[(3, code::RECOVERY_IMPOSSIBLE)]);
+        .assert_accepted();
     // Killing a process does not replace its container.
     dropping(cut())
         .kill("dead", &[0], UNTIL_HEALED)
@@ -115,7 +110,7 @@ fn drained_node_is_possibly_down() {
     drained(&[0, 1])
         .progress(5, 30)
         .assert_codes(&[(1, code::UNDETERMINED)]);
-    drained(&[0, 1]).halt("a", 5).assert_codes(&[(1, code::CONTRADICTION)]);
+    drained(&[0, 1]).halt("a", 5).assert_codes(&[(1, code::UNDETERMINED)]);
     drained(&[0])
         .recovery("a", 20)
         .assert_codes(&[(1, code::RECOVERY_IMPOSSIBLE)]);
@@ -152,45 +147,13 @@ fn recovery_requires_the_fault_to_end() {
         .kill("a", &[0], FaultDuration::UntilKubeletRestart)
         .recovery("a", 20)
         .assert_codes(&[(1, code::RECOVERY_IMPOSSIBLE)]);
-    four_validators()
-        .kill("a", &[0], for_secs(60))
-        .wait(10)
-        .recovery("a", 20)
-        .assert_rejected(
-            2,
-            code::RECOVERY_IMPOSSIBLE,
-            "cannot recover from `a` within 20s: the fault lasts 1m, with at least 50s remaining at this step",
-            "heal `a` before this step, shorten the fault, or allow more time",
-        );
-    four_validators()
-        .kill("a", &[0], for_secs(30))
-        .progress(5, 30)
-        .recovery("a", 20)
-        .assert_rejected(
-            2,
-            code::UNDETERMINED,
-            "the nodes may not recover from `a` within 20s: the fault lasts 30s, with up to 30s remaining if earlier \
-         steps finish quickly",
-            "heal `a` before this step, shorten the fault, or allow more time",
-        );
-    four_validators()
-        .kill("a", &[0], for_secs(10))
-        .recovery("a", 10)
-        .assert_codes(&[(1, code::RECOVERY_IMPOSSIBLE)]);
-    let tight = |ms| {
-        four_validators()
-            .kill("a", &[0], for_secs(10))
-            .expect(Condition::Recovery { of: "a".into() }, Window::Within(Ms(ms)))
-    };
-    tight(10_400).assert_codes(&[(1, code::CONTRADICTION)]);
-    tight(10_500).assert_accepted();
     // Recovery also requires the chain to make progress.
     let other = four_validators()
         .kill("a", &[0], for_secs(1))
         .kill("b", &[1, 2], UNTIL_HEALED)
         .halt("b", 5)
         .recovery("a", 20);
-    other.assert_codes(&[(3, code::CONTRADICTION)]);
+    other.assert_codes(&[(3, code::UNDETERMINED)]);
     // Faults that do not affect the quorum must also end.
     let delay = sample::delay(vec![("node-0".into(), "node-1".into())], Ms(100), Ms(0));
     four_validators()
@@ -276,7 +239,7 @@ fn misbehaving_power_is_neither_up_nor_down() {
         .leader("a", misbehave(true), &[0, 1, 2, 3])
         .kill("b", &[1], UNTIL_HEALED)
         .halt("b", 5)
-        .assert_codes(&[(2, code::CONTRADICTION)]);
+        .assert_codes(&[(2, code::UNDETERMINED)]);
 }
 
 #[test]
@@ -357,13 +320,6 @@ fn power_change_applies_from_its_transaction() {
         .kill("a", &[1], UNTIL_HEALED)
         .halt("a", 5)
         .assert_accepted();
-    // For a background step, the transaction may take effect immediately.
-    let background = four_validators()
-        .progress(5, 60)
-        .background("grow")
-        .kill("a", &[0], UNTIL_HEALED)
-        .power(0, 30);
-    background.assert_codes(&[(0, code::UNDETERMINED), (2, code::UNDECLARED_HALT)]);
 }
 
 #[test]
@@ -380,8 +336,8 @@ fn restart_ends_with_its_step() {
     );
     restart(four_validators())
         .background("rolling")
-        .progress(5, 30)
         .join("rolling", 30)
+        .progress(5, 30)
         .assert_accepted();
     restart(four_validators())
         .background("rolling")
@@ -390,88 +346,20 @@ fn restart_ends_with_its_step() {
 }
 
 #[test]
-fn background_expectation_sees_later_faults() {
-    let grow = |seconds| four_validators().progress(20, seconds).background("grow");
-    // 20 blocks need 10 s. The kill halts the chain for 20 s, and the surrounding steps take up to 15.5 s.
-    let with_kill = |seconds| {
-        grow(seconds)
-            .kill("a", &[0, 1], for_secs(20))
-            .halt("a", 5)
-            .join("grow", 90)
-    };
-    with_kill(90).assert_accepted();
-    with_kill(32).assert_codes(&[(0, code::UNDETERMINED)]);
-    with_kill(15).assert_codes(&[(0, code::CONTRADICTION)]);
+fn background_expectation_sees_the_steps_until_its_join() {
+    let halted = || four_validators().kill("a", &[0, 1], UNTIL_HEALED).halt("a", 5);
+    let grow = || halted().progress(5, 30).background("grow");
+    grow().heal(&["a"]).join("grow", 30).assert_accepted();
+    grow()
+        .join("grow", 30)
+        .heal(&["a"])
+        .assert_codes(&[(2, code::CONTRADICTION)]);
     // A recovery expectation must not assume its own success.
-    let watch = |seconds| {
-        four_validators()
-            .kill("a", &[0], for_secs(10))
-            .recovery("a", seconds)
-            .background("watch")
-    };
-    watch(20)
+    let watch = || halted().recovery("a", 20).background("watch");
+    watch().heal(&["a"]).join("watch", 30).assert_accepted();
+    watch()
         .join("watch", 30)
-        .kill("b", &[1], UNTIL_HEALED)
-        .progress(5, 10)
-        .assert_accepted();
-    watch(5)
-        .join("watch", 30)
-        .assert_codes(&[(1, code::RECOVERY_IMPOSSIBLE)]);
-    // The fault is healed while the recovery expectation is waiting.
-    let healed = four_validators()
-        .kill("a", &[0], UNTIL_HEALED)
-        .recovery("a", 20)
-        .background("watch")
-        .heal(&["a"])
-        .join("watch", 30);
-    healed.assert_accepted();
-    let halt = four_validators()
-        .kill("a", &[0, 1], UNTIL_HEALED)
-        .halt("a", 10)
-        .background("watch")
-        .wait(3)
-        .heal(&["a"])
-        .join("watch", 30);
-    halt.assert_rejected(
-        1,
-        code::CONTRADICTION,
-        "`expect.halt` cannot pass: the chain may resume after step 4: `a` may be active: if so, 20 of 40 voting \
-         power online (27 needed); if not, 40 of 40 voting power online (27 needed)",
-        "move the expectation before step 4",
-    );
-}
-
-#[test]
-fn intermediate_steps_use_up_the_fault_duration() {
-    let load = Action::Load(Load {
-        id: "load".into(),
-        rate: 10.0,
-        duration: Some(secs(8)),
-        size: 10,
-        call: None,
-        nodes: names(&[0]),
-    });
-    four_validators()
-        .kill("a", &[0, 1], for_secs(20))
-        .step(load.clone())
-        .halt("a", 10)
-        .assert_accepted();
-    four_validators()
-        .kill("a", &[0, 1], for_secs(20))
-        .step(load)
-        .wait(3)
-        .halt("a", 10)
-        .assert_codes(&[(3, code::HALT_OUTLASTS_FAULT)]);
-    let after = four_validators()
-        .kill("a", &[0, 1], for_secs(20))
-        .halt("a", 10)
-        .when(StartCondition::After(secs(11)));
-    after.assert_codes(&[(1, code::HALT_OUTLASTS_FAULT)]);
-    four_validators()
-        .kill("a", &[0, 1], for_secs(21))
-        .halt("a", 10)
-        .when(StartCondition::After(secs(11)))
-        .assert_accepted();
+        .assert_codes(&[(2, code::RECOVERY_IMPOSSIBLE)]);
 }
 
 #[test]
@@ -512,27 +400,6 @@ fn effects_follow_the_targets() {
     assert_eq!(net_of(&plan, ConsensusModel::Bft).links.len(), 6);
 }
 
-#[test]
-fn graceful_stop_and_leader_lookup_extend_injection_time() {
-    let then = |seconds, kind: Disruption| {
-        four_validators()
-            .kill("a", &[0], for_secs(seconds))
-            .fault_on("b", kind, &[1], UNTIL_HEALED)
-            .halt("b", 5)
-    };
-    then(11, sample::PAUSE).assert_accepted();
-    then(11, sample::STOP).assert_codes(&[(2, code::HALT_OUTLASTS_FAULT)]);
-    then(21, sample::STOP).assert_accepted();
-    let leader = |seconds| {
-        four_validators()
-            .kill("a", &[0], for_secs(seconds))
-            .leader("b", sample::PAUSE, &[1, 2, 3])
-            .halt("b", 5)
-    };
-    leader(40).assert_codes(&[(2, code::HALT_OUTLASTS_FAULT)]);
-    leader(41).assert_accepted();
-}
-
 /// The largest supported plan: a full mesh, with a third of the nodes failing at a time.
 #[test]
 fn large_plans_are_analyzed() {
@@ -567,7 +434,7 @@ fn expectation_needs_an_eligible_node() {
     dead().expect(behind.clone(), Window::For(secs(2))).assert_rejected(
         2,
         code::NO_ELIGIBLE_NODES,
-        "this expectation checks only nodes without an active fault, but every node may still be affected by `dead`",
+        "this expectation checks only nodes without an active fault, but every node is affected by `dead`",
         "list the nodes explicitly, for example `nodes = [\"all\"]`, or add `heal = [\"dead\"]` before this step",
     );
     dead()
@@ -673,7 +540,7 @@ fn upgrade_proposal_halts_nodes_without_the_new_binary() {
     // Voting takes 20 blocks, starting from height 3.
     begun()
         .fault_on("v2", plan(25), &all, UNTIL_HEALED)
-        .assert_codes(&[(1, code::CONTRADICTION)]);
+        .assert_codes(&[(1, code::UNDETERMINED)]);
     begun().fault_on("v2", plan(26), &all, UNTIL_HEALED).assert_accepted();
     four_validators()
         .height(41, 60)

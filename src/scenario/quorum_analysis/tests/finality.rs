@@ -57,27 +57,9 @@ fn each_listed_node_is_analyzed_on_its_own_side() {
 }
 
 #[test]
-fn a_stall_must_not_outlast_its_fault() {
-    gasper().kill("two", &[0, 1], for_secs(30)).stalls().assert_accepted();
+fn a_stall_may_outlast_a_fault_with_a_duration() {
     gasper()
         .kill("two", &[0, 1], for_secs(10))
         .stalls()
         .assert_codes(&[(1, code::UNDETERMINED)]);
-}
-
-#[test]
-fn an_expectation_must_leave_time_to_finalize() {
-    let epochs = |count: u64| (gasper().0.network.epoch().unwrap() * count).0 / 1000;
-    let finalizes = |builder: PlanBuilder, count| {
-        let window = Window::Within(secs(epochs(count)));
-        builder.expect(Condition::Finality(Finality::Advances(1)), window)
-    };
-    finalizes(gasper(), 3).assert_codes(&[(0, code::UNDETERMINED)]);
-    finalizes(gasper(), 5).assert_accepted();
-    finalizes(gasper().advances(), 3).assert_accepted();
-
-    let healed = || gasper().advances().kill("one", &[0], HELD).wait(60).heal(&["one"]);
-    (healed().recovery("one", epochs(2))).assert_codes(&[(4, code::UNDETERMINED)]);
-    healed().recovery("one", epochs(3)).assert_accepted();
-    healed().wait(epochs(1)).recovery("one", epochs(2)).assert_accepted();
 }

@@ -1,0 +1,123 @@
+//! Steps that overrule the quorum calculation, and the contradictions that the quorum analysis leaves to the judge.
+
+use trialnet_model::verdict::ObligationState;
+
+use super::*;
+
+const HELD: FaultDuration = FaultDuration::UntilHealed;
+
+fn allow_contradiction(plan: &mut Plan, step: usize) {
+    plan.steps[step].allow.push("quorum/contradiction".to_owned());
+}
+
+fn expect_halt(plan: &mut Plan, of: &str, time: Ms) -> usize {
+    plan.with_expect(Condition::Halt { of: of.into() }, None, Window::For(time))
+}
+
+fn expect_progress(plan: &mut Plan) -> usize {
+    plan.with_expect(Condition::Progress { blocks: 5 }, None, Window::Within(Ms::secs(5)))
+}
+
+/// Returns the names of the checks that a step has waived.
+fn waived_checks(report: &Report) -> Vec<&str> {
+    let waived = report.checks.iter().filter(|check| {
+        let mut obligations = check.obligations.iter();
+        obligations.any(|one| one.state == ObligationState::Waived && one.reason.contains("step 2, which allows"))
+    });
+    waived.map(|check| check.name.as_str()).collect()
+}
+
+#[test]
+fn an_allowed_halt_is_no_stall_until_its_fault_is_reverted() {
+    for is_reverted in [false, true] {
+        let mut plan = plan(4);
+        let kill = plan.with_fault("one", sample::KILL, &[0], HELD);
+        let halt = expect_halt(&mut plan, "one", Ms::secs(20));
+        allow_contradiction(&mut plan, halt);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 0);
+        sim.live = false;
+        sim.expect(halt, 22_000);
+        if is_reverted {
+            sim.restart("one", 0);
+            sim.run(20_000);
+            assert_eq!(sim.codes(), ["liveness/stall"]);
+        } else {
+            let report = sim.finish();
+            assert_passed(&report);
+            assert_eq!(waived_checks(&report), ["max-stall"]);
+        }
+    }
+}
+
+#[test]
+fn allowed_progress_without_a_quorum_must_still_be_observed() {
+    for grows in [true, false] {
+        let mut plan = plan(3);
+        let kill = plan.with_fault("one", sample::KILL, &[0], HELD);
+        let progress = expect_progress(&mut plan);
+        allow_contradiction(&mut plan, progress);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 0);
+        sim.live = grows;
+        sim.expect(progress, 6000);
+        if grows {
+            let report = sim.finish();
+            assert_passed(&report);
+            assert_eq!(waived_checks(&report), ["minority"]);
+        } else {
+            assert_eq!(sim.codes(), ["expect/progress"]);
+        }
+    }
+}
+
+#[test]
+fn allowed_progress_covers_neither_a_smaller_side_nor_other_faults() {
+    let mut plan = plan(5);
+    let healed = plan.with_split("healed", &[&[0, 1, 2], &[3, 4]]);
+    plan.with_heal("healed");
+    let allowed = plan.with_split("allowed", &[&[0, 1, 2], &[3, 4]]);
+    let progress = expect_progress(&mut plan);
+    allow_contradiction(&mut plan, progress);
+    let later = plan.with_split("later", &[&[0, 1, 2], &[3, 4]]);
+    for (split, code) in [
+        (healed, "safety/grew-without-quorum"),
+        (allowed, "safety/minority-growth"),
+        (later, "safety/grew-without-quorum"),
+    ] {
+        let mut sim = Sim::up(&plan);
+        sim.inject(split);
+        sim.run(2000);
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
+fn a_halt_that_no_fault_explains_does_not_pass() {
+    let mut plan = plan(4);
+    let first = plan.with_fault("first", sample::KILL, &[0], FaultDuration::For(Ms::secs(1)));
+    let second = plan.with_fault("second", sample::KILL, &[1], HELD);
+    let halt = expect_halt(&mut plan, "second", Ms(600));
+    let mut sim = Sim::up(&plan);
+    sim.kill(first, 0);
+    sim.run(1000);
+    sim.restart("first", 0);
+    sim.run(2000);
+    sim.kill(second, 1);
+    sim.live = false;
+    sim.expect(halt, 1400);
+    assert_eq!(sim.codes(), ["evidence/fault-ended"]);
+}
+
+#[test]
+fn a_pause_of_a_node_that_is_still_down_does_not_pass() {
+    for (paused, codes) in [(0, vec!["evidence/fault-unverified"]), (1, vec![])] {
+        let mut plan = plan(7);
+        let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::For(Ms::secs(60)));
+        let pause = plan.with_fault("pause", sample::PAUSE, &[paused], HELD);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 0);
+        sim.inject(pause);
+        assert_eq!(sim.codes(), codes);
+    }
+}

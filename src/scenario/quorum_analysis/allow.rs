@@ -1,0 +1,37 @@
+//! The `allow` key, with which a step overrules the quorum analysis.
+
+use trialnet_model::codes::scenario as code;
+
+use crate::diag::{Problem, did_you_mean};
+use crate::raw;
+
+/// The codes that the quorum analysis reports.
+pub(super) const CODES: [&str; 10] = [
+    code::QUORUM_CHAOS,
+    code::CONTRADICTION,
+    code::MAX_UNAVAILABLE,
+    code::NO_ELIGIBLE_NODES,
+    code::RECOVERY_IMPOSSIBLE,
+    code::UNDECLARED_HALT,
+    code::UNDETERMINED,
+    code::ALREADY_DOWN,
+    code::BOUNDS,
+    code::VACUOUS_EXPECTATION,
+];
+
+/// Returns the codes that `step` allows. Adds an error to `problems` for each one that the analysis never reports.
+pub(crate) fn read_allowed_codes(step: &raw::Step, problems: &mut impl Extend<Problem>) -> Vec<String> {
+    let mut allowed = Vec::new();
+    for name in step.allow.iter().flat_map(|list| &list.value) {
+        if CODES.contains(&name.as_str()) {
+            allowed.push(name.value.clone());
+            continue;
+        }
+        let message = format!("`{name}` is not a code that a step can allow");
+        let problem = Problem::new(code::UNKNOWN_VALUE, &name.at, message)
+            .label("cannot be allowed")
+            .help(did_you_mean(name, CODES));
+        problems.extend([problem]);
+    }
+    allowed
+}

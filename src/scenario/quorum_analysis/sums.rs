@@ -1,0 +1,243 @@
+//! The quorum calculation at each point of a plan, for the best and the worst case.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+
+use trialnet_model::effects::nets_of;
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, QuorumAnalysis, evaluate};
+use trialnet_model::{Fault, Plan, Step};
+
+use super::outages::{Activity, Cause, Outage, Point, find_completion, find_outages};
+use crate::chaos::peak_effects;
+
+/// Whether the chain makes progress at one point of the plan.
+#[derive(Clone, Debug)]
+pub(super) struct Outlook {
+    pub(super) liveness: ExpectedLiveness,
+    /// The quorum calculation with only the `certain` outages.
+    pub(super) best_case: QuorumAnalysis,
+    /// The quorum calculation with all outages that may be active, and the worst moment of the chaos schedule.
+    pub(super) worst_case: QuorumAnalysis,
+    /// The indices of the outages that certainly affect the quorum.
+    pub(super) certain: Vec<usize>,
+    /// The indices of the outages that may or may not affect the quorum.
+    pub(super) possible: Vec<usize>,
+    /// The number of voting power changes that have taken effect.
+    changes: usize,
+}
+
+impl Outlook {
+    /// Returns the indices of the certain and the possible outages, in step order.
+    pub(super) fn outages(&self) -> Vec<usize> {
+        let mut all = [self.certain.as_slice(), self.possible.as_slice()].concat();
+        all.sort_unstable();
+        all
+    }
+
+    /// Returns whether progress is unpredictable even if only the certainly active faults are counted. The uncertainty
+    /// is then not caused by the timing of the steps.
+    pub(super) fn is_inherently_undetermined(&self) -> bool {
+        self.liveness == ExpectedLiveness::Undetermined && self.best_case.liveness == ExpectedLiveness::Undetermined
+    }
+
+    pub(super) fn explanation(&self) -> &str {
+        match self.liveness {
+            ExpectedLiveness::MustProgress => &self.worst_case.explanation,
+            ExpectedLiveness::MustHalt | ExpectedLiveness::Undetermined => &self.best_case.explanation,
+        }
+    }
+}
+
+/// Calculates the [`Outlook`] at any point of a plan.
+pub(super) struct QuorumSums<'a> {
+    plan: &'a Plan,
+    /// Element `n` is the network after `n` voting power changes.
+    nets: Vec<NetworkModel>,
+    outages: Vec<Outage<'a>>,
+    /// The worst moments of the chaos schedule, each as the effects of the faults that are active together.
+    chaos_effects: Vec<Vec<Effect>>,
+    cache: RefCell<HashMap<CacheKey, QuorumAnalysis>>,
+}
+
+/// Indices into the [`QuorumSums`] fields `nets`, `chaos_effects` and `outages`.
+type CacheKey = (usize, Option<usize>, Vec<usize>);
+
+impl<'a> QuorumSums<'a> {
+    pub(super) fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
+        let nets = nets_of(plan, consensus);
+        let outages = find_outages(plan, |point| &nets[count_power_changes(plan, point)]);
+        Self {
+            plan,
+            nets,
+            outages,
+            chaos_effects: worst_chaos_effects(plan),
+            cache: RefCell::default(),
+        }
+    }
+
+    pub(super) fn at(&self, point: Point) -> Outlook {
+        self.assuming(point, |outage| outage.activity(point))
+    }
+
+    /// Returns the outlook at the start of the step with this index.
+    pub(super) fn before(&self, step: usize) -> Outlook {
+        self.at(Point::before(step))
+    }
+
+    /// Returns the outlook at the end of the step with this index.
+    pub(super) fn after(&self, step: usize) -> Outlook {
+        self.at(Point::after(step))
+    }
+
+    /// Returns the outlook with the voting powers at `point`, if each outage has this `activity`.
+    pub(super) fn assuming(&self, point: Point, activity: impl Fn(&Outage<'_>) -> Activity) -> Outlook {
+        self.calculate(count_power_changes(self.plan, point), activity)
+    }
+
+    /// Returns the outlook at `point` without the outages that `is_ignored` accepts.
+    pub(super) fn without(&self, point: Point, is_ignored: impl Fn(&Outage<'_>) -> bool) -> Outlook {
+        self.assuming(point, |outage| match is_ignored(outage) {
+            true => Activity::Inactive,
+            false => outage.activity(point),
+        })
+    }
+
+    /// Returns the outlook once the first `done` voting power changes of a step have taken effect.
+    pub(super) fn after_changes(&self, step: usize, done: usize) -> Outlook {
+        let point = Point::before(step);
+        self.calculate(count_power_changes(self.plan, point) + done, |outage| {
+            outage.activity(point)
+        })
+    }
+
+    /// Returns the indices of the steps at whose start `step` may be running: its own and, for a background step, those
+    /// up to its `join`. The index after the last step stands for the end of the run.
+    pub(super) fn concurrent_steps(&self, step: &Step) -> RangeInclusive<usize> {
+        step.index..=find_completion(self.plan, step).step.min(self.plan.steps.len())
+    }
+
+    /// Returns the network of `outlook`, and the effects of the outages with these indices.
+    pub(super) fn inputs(&self, outlook: &Outlook, outages: &[usize]) -> (&NetworkModel, Vec<Effect>) {
+        (&self.nets[outlook.changes], self.effects(outages))
+    }
+
+    /// Checks whether adding a fault of the chaos schedule to the steps' faults may cost the chain its quorum. If so,
+    /// returns the quorum calculation as text. Returns `None` if the steps' faults alone may already halt the chain.
+    pub(super) fn chaos_conflict(&self, outlook: &Outlook) -> Option<String> {
+        if self.chaos_effects.is_empty() || outlook.worst_case.liveness == ExpectedLiveness::MustProgress {
+            return None;
+        }
+        let alone = self.evaluate_cached(outlook.changes, None, &outlook.outages());
+        (alone.liveness == ExpectedLiveness::MustProgress).then(|| outlook.worst_case.explanation.clone())
+    }
+
+    /// Returns whether the fault `id` is active on any of its targets at the start of the step with this index.
+    pub(super) fn fault_activity(&self, id: &str, step: usize) -> Activity {
+        let outages = self.outages.iter().filter(|outage| outage.is_of(id));
+        let activities = outages.map(|outage| outage.activity(Point::before(step)));
+        activities.max().unwrap_or(Activity::Inactive)
+    }
+
+    /// Whether the fault `id` is certainly active for as long as `step` runs.
+    pub(super) fn is_active_throughout(&self, id: &str, step: &Step) -> bool {
+        self.concurrent_steps(step)
+            .all(|index| self.fault_activity(id, index) == Activity::Certainly)
+    }
+
+    /// Returns the faults that cause the outages with these indices.
+    pub(super) fn faults(&self, outages: &[usize]) -> Vec<&'a Fault> {
+        let mut faults: Vec<&Fault> = outages
+            .iter()
+            .filter_map(|index| self.outages[*index].fault())
+            .collect();
+        faults.dedup_by(|one, other| one.id == other.id);
+        faults
+    }
+
+    pub(super) fn fault_ids(&self, outages: &[usize]) -> Vec<&'a str> {
+        self.faults(outages)
+            .into_iter()
+            .map(|fault| fault.id.as_str())
+            .collect()
+    }
+
+    /// Returns the names of the unstarted validators among the outages with these indices.
+    pub(super) fn not_started(&self, outages: &[usize]) -> Vec<&'a str> {
+        let name = |index: &usize| match self.outages[*index].cause {
+            Cause::NotStarted(node) if self.plan.ever_validates(node) => Some(node.name.as_str()),
+            _ => None,
+        };
+        outages.iter().filter_map(name).collect()
+    }
+
+    fn calculate(&self, changes: usize, activity: impl Fn(&Outage<'_>) -> Activity) -> Outlook {
+        let mut certain = Vec::new();
+        let mut possible = Vec::new();
+        for (index, outage) in self.outages.iter().enumerate() {
+            match (activity(outage), &outage.effects[..]) {
+                (Activity::Inactive, _) | (_, []) => {}
+                (Activity::Certainly, _) if outage.is_effective => certain.push(index),
+                // A twin can give a side a quorum, so the best case includes the twins that only may be running.
+                (_, [Effect::Twinned(_)]) => certain.push(index),
+                _ => possible.push(index),
+            }
+        }
+        let best_case = self.evaluate_cached(changes, None, &certain);
+        // The chaos schedule has fixed times but the steps do not, so any of its moments may coincide with this point.
+        let all = [certain.as_slice(), possible.as_slice()].concat();
+        let moments = (0..self.chaos_effects.len()).map(Some).chain([None]);
+        let worst_case = moments
+            .map(|moment| self.evaluate_cached(changes, moment, &all))
+            .min_by_key(|analysis| analysis.liveness)
+            .expect("there is always the moment without chaos faults");
+        let liveness = match (best_case.liveness, worst_case.liveness) {
+            (ExpectedLiveness::MustHalt, _) => ExpectedLiveness::MustHalt,
+            (_, ExpectedLiveness::MustProgress) => ExpectedLiveness::MustProgress,
+            _ => ExpectedLiveness::Undetermined,
+        };
+        Outlook {
+            liveness,
+            best_case,
+            worst_case,
+            certain,
+            possible,
+            changes,
+        }
+    }
+
+    fn evaluate_cached(&self, changes: usize, moment: Option<usize>, outages: &[usize]) -> QuorumAnalysis {
+        let mut cache = self.cache.borrow_mut();
+        let analysis = cache.entry((changes, moment, outages.to_vec())).or_insert_with(|| {
+            let mut effects = self.effects(outages);
+            if let Some(moment) = moment {
+                effects.extend_from_slice(&self.chaos_effects[moment]);
+            }
+            evaluate(&self.nets[changes], &effects)
+        });
+        analysis.clone()
+    }
+
+    fn effects(&self, outages: &[usize]) -> Vec<Effect> {
+        outages
+            .iter()
+            .flat_map(|index| self.outages[*index].effects.clone())
+            .collect()
+    }
+}
+
+/// Returns the number of voting power changes that have taken effect at `point`.
+fn count_power_changes(plan: &Plan, point: Point) -> usize {
+    plan.power_changes()
+        .filter(|(step, ..)| Point::after(step.index) <= point)
+        .count()
+}
+
+/// Returns the worst moments of the chaos schedule, each as the combined effects of its faults on the quorum. Returns
+/// none with `allow_halt = true`, because the scenario's expectations must then tolerate halts.
+fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
+    match &plan.chaos {
+        Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
+        _ => Vec::new(),
+    }
+}
