@@ -57,7 +57,7 @@ impl Plan {
     /// nodes have no consensus key.
     #[must_use]
     pub fn future_sealers(&self) -> BTreeSet<NodeName> {
-        if self.network.consensus != ConsensusModel::Clique {
+        if self.network.consensus != ConsensusModel::Clique || self.network.attach.is_some() {
             return BTreeSet::new();
         }
         let promoted = self

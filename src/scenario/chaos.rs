@@ -13,10 +13,10 @@ use trialnet_model::{
     Disruption, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ProcessAction, ScheduledFault, Targets,
 };
 
-use crate::fault_text::write_duration;
 use crate::fault_type::Lowered;
 use crate::faults::{delay, packet_loss, partition, twin};
 use crate::random::SeededRng;
+use crate::raw::write_duration;
 
 /// The resolution of the start times and durations of generated faults.
 const TICK: Ms = Ms(10);

@@ -348,6 +348,31 @@ impl Diagnostic for MietteProblem<'_> {
     }
 }
 
+/// Adds the problems of the matrix run named `run` to `merged`, which pairs each problem with the runs that have it.
+/// Problems of different runs with the same code and span count as one, even if their messages differ.
+pub(crate) fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, problems: Vec<Problem>) {
+    for problem in problems {
+        let identity = |problem: &Problem| (problem.code, problem.severity, problem.span.clone());
+        let same =
+            |(old, runs): &(Problem, Vec<String>)| runs.last() != Some(run) && identity(old) == identity(&problem);
+        match merged.iter().position(same) {
+            Some(index) => merged[index].1.push(run.clone()),
+            None => merged.push((problem, vec![run.clone()])),
+        }
+    }
+}
+
+/// Returns the problems in `merged`. If only some of the `count` runs or networks have a problem, its message names
+/// them.
+pub(crate) fn label_problems(merged: Vec<(Problem, Vec<String>)>, count: usize) -> impl Iterator<Item = Problem> {
+    merged.into_iter().map(move |(mut problem, names)| {
+        if names.len() < count {
+            problem.message = format!("{} (in {})", problem.message, list(&names, 3));
+        }
+        problem
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use trialnet_model::effects::linked_nodes;
 use trialnet_model::spec::Capabilities;
-use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, Ms, NodeName, Plan, Targets};
+use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, NodeName, Plan, Targets};
 
-use crate::fault_type::{FaultStep, FaultType};
-use crate::validate::{Checker, StepContext};
-use crate::{NetworkContext, Options, load_all_text, raw};
+use crate::fault_type::FaultType;
+pub use crate::raw::value::write_duration;
+use crate::{Options, load_all_text};
 
 /// The start of a scenario, with the network that each fault's examples are validated against.
 const EXAMPLE_NETWORK: &str = r#"
@@ -37,34 +37,26 @@ const EXAMPLE_OPTIONS: Options<'static> = Options {
 /// If an example is invalid, which the unit tests rule out.
 #[must_use]
 pub fn examples() -> Vec<(String, Vec<Disruption>)> {
-    let scenario = format!("{EXAMPLE_NETWORK}[[steps]]\nwait = \"1s\"");
-    let runs = load_all_text("example", &scenario, &EXAMPLE_OPTIONS).expect("the example network is valid");
-    let plan = &runs[0].plan;
-    let network = NetworkContext {
-        plan,
-        started: &plan.network.nodes.iter().map(|node| node.name.clone()).collect(),
-        active: Vec::new(),
+    let mut examples = Vec::new();
+    for kind in FaultType::all() {
+        for keys in kind.examples {
+            let action = format!("{} = {{ {keys} }}", kind.keyword);
+            let plan = plan_step(&action);
+            let (_, fault) = plan.faults().next().expect("the step is a fault");
+            examples.push((action, fault.disruptions.clone()));
+        }
+    }
+    examples
+}
+
+/// Plans a step on the example network, with whichever chain and persistence the fault needs.
+fn plan_step(action: &str) -> Plan {
+    let load = |chain: &str, persistence: &str| {
+        let text = format!("{EXAMPLE_NETWORK}persistence = \"{persistence}\"\n[[steps]]\n{action}");
+        load_all_text("example", &text.replace("devnode", chain), &EXAMPLE_OPTIONS)
     };
-    let lower = |text: &str| {
-        let source = crate::source::Source::new("example", text);
-        let mut check = Checker::for_session(&source, Vec::new(), &EXAMPLE_OPTIONS, &network);
-        let root = raw::parse_document(text, &mut check.problems)?;
-        let fault = raw::read::<raw::Step>(root, &mut check.problems)?.fault.0?;
-        let step = FaultStep {
-            kind: fault.kind,
-            ctx: &StepContext::new(String::new(), fault.kind.keyword, &(0..0)),
-            shared: &fault.shared,
-        };
-        Some(fault.table.lower(&mut check, &step)?.disruptions)
-    };
-    let texts =
-        FaultType::all().flat_map(|kind| (kind.examples.iter()).map(|keys| format!("{} = {{ {keys} }}", kind.keyword)));
-    texts
-        .map(|text| {
-            let disruptions = lower(&text).unwrap_or_else(|| panic!("invalid example: {text}"));
-            (text, disruptions)
-        })
-        .collect()
+    let runs = load("devnode", "volume").or_else(|problems| load("cometbft", "memory").map_err(|_| problems));
+    runs.unwrap_or_else(|problems| panic!("{problems}")).remove(0).plan
 }
 
 /// Formats a fault as the TOML of a step's action. Returns `None` if no TOML key can select the links that it affects.
@@ -90,16 +82,6 @@ pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
     }
     let keys: Vec<String> = keys.iter().map(|(key, value)| format!("{key} = {value}")).collect();
     Some(format!("{} = {{ {} }}", fault.keyword, keys.join(", ")))
-}
-
-/// Writes a duration exactly, in the scenario syntax and without quotes.
-#[must_use]
-pub fn write_duration(time: Ms) -> String {
-    if time.0.is_multiple_of(1000) {
-        format!("{}s", time.0 / 1000)
-    } else {
-        format!("{}ms", time.0)
-    }
 }
 
 /// Returns the variants of a fault that affect one node fewer.

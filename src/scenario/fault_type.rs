@@ -7,21 +7,32 @@ use serde_json::Value;
 use trialnet_model::{Disruption, Fault, FaultDuration, Ms, OnRestart, Targets};
 
 use crate::diag::{Problem, Span};
-use crate::raw::{
-    At, Definitions, Field, Fields, Input, Selectors, Table, define_table, keywords, read_table, tables, to_json,
-};
-use crate::validate::{Checker, StepContext};
+use crate::raw::read::{At, Input};
+use crate::raw::table::{Definitions, Field, Fields, Table, define_table, keywords, read_table, tables};
+use crate::raw::value::{Selectors, to_json};
+use crate::validate::checked::CheckedNetwork;
+use crate::validate::context::StepContext;
+use crate::validate::reporter::Reporter;
+use crate::validate::timeline::Timeline;
 
 /// A fault's own TOML keys (all but the [`SharedKeys`]), with their validation and translation to backend actions.
 pub(crate) trait FaultTable {
-    /// Adds the nodes that the fault needs to the plan. Called before any step is validated.
-    fn add_nodes(&self, _check: &mut Checker<'_>, _shared: &SharedKeys) {}
+    /// Returns `Some` if the fault starts twins of its targets. They are added to the network before it starts.
+    fn twins(&self) -> Option<TwinRequest<'_>> {
+        None
+    }
     /// Validates the fault's own keys and translates them to [`Disruption`]s. Returns `None` if a problem was reported,
     /// here or by the parser.
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered>;
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered>;
 
     /// Runs the checks that need the fault's resolved targets. If they report a problem, the step is rejected.
-    fn check(&self, _check: &mut Checker<'_>, _step: &FaultStep<'_>, _fault: &Fault) {}
+    fn check(&self, _step: &FaultStep<'_>, _fault: &Fault, _out: &mut Reporter<'_>) {}
+}
+
+/// The settings of a fault's twins that must be known before the network starts.
+pub(crate) struct TwinRequest<'a> {
+    /// The twins' peers; `None` for those of their validators.
+    pub(crate) peers: Option<&'a At<Selectors>>,
 }
 
 /// The registration of a fault. Create it with [`FaultType::new`] and pass it to `inventory::submit!`.
@@ -34,8 +45,6 @@ pub(crate) struct FaultType {
     /// Examples of the keys in this fault's TOML table, one for each way to inject the fault. They can refer to the
     /// nodes `validator-0` to `validator-3`. `trialnet faults` lists the examples, and the unit tests run them.
     pub(crate) examples: &'static [&'static str],
-    /// The backends on which `trialnet inject` accepts this fault for a network started by `trialnet up`.
-    pub(crate) sessions: Sessions,
     /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
     /// Whether the fault is already over when its step finishes, like `restart`. Such a fault can run in the
@@ -52,15 +61,6 @@ pub(crate) struct FaultType {
 
 inventory::collect!(FaultType);
 
-/// The sessions (networks started by `trialnet up`) in which `trialnet inject` accepts a fault.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sessions {
-    All,
-    /// Only networks on the local backend. On other backends, the fault would expire when `trialnet inject` exits.
-    LocalOnly,
-    None,
-}
-
 /// The description of a fault's TOML table, and the functions that parse it and build its JSON schema.
 #[derive(Clone, Copy)]
 pub(crate) struct Syntax {
@@ -71,13 +71,12 @@ pub(crate) struct Syntax {
 
 impl FaultType {
     /// Returns the default registration for the fault whose TOML table is `T`. The fault's keyword is taken from the
-    /// title of `T`. By default, both `trialnet inject` and `[[chaos.schedule]]` accept the fault.
+    /// title of `T`. By default, `[[chaos.schedule]]` accepts the fault.
     pub(crate) const fn new<T: FaultTable + Table + Fields + 'static>() -> Self {
         Self {
             keyword: keyword_of::<T>(),
             shared_keys: &[],
             examples: &[],
-            sessions: Sessions::All,
             in_schedules: true,
             transient: false,
             duration_key: "for",
@@ -157,7 +156,10 @@ keywords!(impl OnRestart);
 /// The context in which a fault is validated: its type, its step, and the keys that it shares with other faults.
 pub(crate) struct FaultStep<'a> {
     pub(crate) kind: &'static FaultType,
-    pub(crate) ctx: &'a StepContext,
+    pub(crate) ctx: &'a StepContext<'a>,
+    pub(crate) net: &'a CheckedNetwork,
+    /// The state of the nodes before the fault.
+    pub(crate) timeline: &'a Timeline,
     /// The values of the keys that faults have in common. `shared.present` lists every key in the fault's table.
     pub(crate) shared: &'a SharedKeys,
 }

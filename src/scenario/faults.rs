@@ -33,7 +33,8 @@ mod prelude {
     pub(super) use trialnet_model::codes::scenario as code;
     pub(super) use trialnet_model::*;
 
-    pub(super) use crate::fault_type::{FaultStep, FaultTable, FaultType, Lowered, Sessions};
+    pub(super) use crate::fault_type::{FaultStep, FaultTable, FaultType, Lowered};
     pub(super) use crate::raw::{At, OptionalKey as _, Selectors, keywords, tables};
-    pub(super) use crate::validate::Checker;
+    pub(super) use crate::validate::checked::Nodes;
+    pub(super) use crate::validate::reporter::Reporter;
 }

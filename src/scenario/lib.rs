@@ -13,37 +13,25 @@ mod diag;
 mod extension;
 mod fault_type;
 mod faults;
+mod options;
 mod paths;
 mod random;
 mod raw;
-mod select;
 mod source;
 mod validate;
 
-use std::collections::BTreeSet;
-use std::io::{self, Read as _};
 use std::path::Path;
 
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 
+pub use options::Options;
 use toml::de::DeValue;
+use trialnet_model::Plan;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::spec::Capabilities;
-use trialnet_model::{BackendKind, Fault, NodeName, Plan, Step};
 
+use crate::diag::{label_problems, merge_problems};
 use crate::raw::OptionalKey as _;
-use crate::source::Source;
-
-/// The seed and the backend with which a scenario is validated.
-#[derive(Clone, Copy)]
-pub struct Options<'a> {
-    /// The seed to use instead of the scenario's; `None` uses the scenario's seed, or a random one if it sets none.
-    pub seed: Option<u64>,
-    /// The backend that will run the network.
-    pub backend: BackendKind,
-    /// The features that the backend cannot provide. Validation rejects a scenario that uses one.
-    pub capabilities: &'a Capabilities,
-}
+use crate::source::{Source, read_source};
 
 /// One validated run of a scenario file.
 #[derive(Clone, Debug)]
@@ -207,7 +195,7 @@ fn build_plan(
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
     let (mut plan, warnings) = if root.contains_key("networks") {
-        validate::validate_networks(root, source, options, random_seed)?
+        validate::networks::validate_networks(root, source, options, random_seed)?
     } else {
         let mut problems = Vec::new();
         let Some(raw) = raw::read::<raw::Scenario>(root, &mut problems) else {
@@ -227,31 +215,6 @@ fn build_plan(
     Ok((plan, warnings))
 }
 
-/// Adds the problems of the matrix run named `run` to `merged`, which pairs each problem with the runs that have it.
-/// Problems of different runs with the same code and span count as one, even if their messages differ.
-fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, problems: Vec<Problem>) {
-    for problem in problems {
-        let identity = |problem: &Problem| (problem.code, problem.severity, problem.span.clone());
-        let same =
-            |(old, runs): &(Problem, Vec<String>)| runs.last() != Some(run) && identity(old) == identity(&problem);
-        match merged.iter().position(same) {
-            Some(index) => merged[index].1.push(run.clone()),
-            None => merged.push((problem, vec![run.clone()])),
-        }
-    }
-}
-
-/// Returns the problems in `merged`. If only some of the `count` runs or networks have a problem, its message names
-/// them.
-fn label_problems(merged: Vec<(Problem, Vec<String>)>, count: usize) -> impl Iterator<Item = Problem> {
-    merged.into_iter().map(move |(mut problem, names)| {
-        if names.len() < count {
-            problem.message = format!("{} (in {})", problem.message, diag::list(&names, 3));
-        }
-        problem
-    })
-}
-
 /// Returns the file's single run, or an error if it has several.
 fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenario, Diagnostics> {
     if runs.len() == 1 {
@@ -264,51 +227,6 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
     let problem = Problem::new(code::MATRIX, &(0..0), message).label("several runs");
     let text = runs.last().map_or("", |run| run.text.as_str());
     Err(Diagnostics::new(name, text, vec![problem.help("remove `[matrix]`")]))
-}
-
-/// The state of a running network, used to validate a step that is not in its scenario file.
-#[derive(Clone, Debug)]
-pub struct NetworkContext<'a> {
-    /// The plan that the network was created from.
-    pub plan: &'a Plan,
-    /// The nodes that have been started at least once, including those that a fault now keeps down.
-    pub started: &'a BTreeSet<NodeName>,
-    /// The faults that are currently injected into the network.
-    pub active: Vec<ActiveFaultRef<'a>>,
-}
-
-/// An active fault of a running network.
-#[derive(Clone, Debug)]
-pub struct ActiveFaultRef<'a> {
-    /// The definition of the injected fault.
-    pub fault: &'a Fault,
-    /// The nodes on which the fault is still active.
-    pub targets: Vec<NodeName>,
-}
-
-/// Validates one step, written as in a file but without `[[steps]]`, against a running network. `name` is the source
-/// name shown in diagnostics. If `text` sets no ID, the step gets `id` or else an unused ID.
-///
-/// # Errors
-/// All problems in the step.
-pub fn load_step(
-    name: &str,
-    text: &str,
-    id: Option<&str>,
-    context: &NetworkContext<'_>,
-    options: &Options<'_>,
-) -> Result<Step, Diagnostics> {
-    let mut problems = Vec::new();
-    let root = raw::parse_document(text, &mut problems);
-    let Some(step) = root.and_then(|root| raw::read::<raw::Step>(root, &mut problems)) else {
-        return Err(Diagnostics::new(name, text, problems));
-    };
-    let source = Source::new(name, text);
-    let mut check = validate::Checker::for_session(&source, problems, options, context);
-    match check.session_step(&raw::At::new(&(0..text.len()), step), id) {
-        Some(step) if check.problems.is_empty() => Ok(step),
-        _ => Err(Diagnostics::new(name, text, source.locate(check.problems))),
-    }
 }
 
 /// Returns the JSON Schema that editors use to validate scenario files.
@@ -336,23 +254,4 @@ fn schema_of<T: raw::Read + raw::Table>(title: &str) -> serde_json::Value {
     schema["title"] = title.into();
     schema["$defs"] = definitions.into();
     schema
-}
-
-/// The maximum size of a scenario file, in bytes.
-const MAX_FILE_SIZE: u64 = 4 << 20;
-
-/// Reads a file as UTF-8 text.
-fn read_source(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?
-        .take(MAX_FILE_SIZE + 1)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_SIZE {
-        return Err(io::Error::other(format!(
-            "the file exceeds the size limit of {} MiB",
-            MAX_FILE_SIZE >> 20
-        )));
-    }
-    String::from_utf8(bytes)
-        .map_err(|error| io::Error::other(format!("invalid UTF-8 at byte {}", error.utf8_error().valid_up_to())))
 }

@@ -29,7 +29,7 @@ use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 pub(crate) use self::allow::read_allowed_codes;
 use self::outages::{Activity, Cause, Outage, Point};
 use self::sums::{Outlook, QuorumSums};
-use crate::Severity;
+use crate::diag::Severity;
 
 /// The result of the quorum analysis of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,12 +13,12 @@ mod networks;
 mod objects;
 mod overrides;
 mod query;
-mod read;
+pub(crate) mod read;
 mod run;
 mod service;
 mod steps;
-mod table;
-mod value;
+pub(crate) mod table;
+pub(crate) mod value;
 
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Invariant, LinkFaults, Ms, ObserveFrom, Provider, PullPolicy};
@@ -37,10 +37,6 @@ pub(crate) use self::service::*;
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;
-
-/// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"cluster:CONTEXT"`, `"all"` or
-/// `"@id"` (the targets of an earlier fault). A leading `!` excludes the matching nodes.
-pub(crate) type Selectors = Vec<At<String>>;
 
 tables! {
     /// A trialnet scenario: a network, the steps to run against it, and the expected results.
@@ -78,6 +74,9 @@ tables! {
         chaos: Chaos,
         /// Settings for the `run` steps on the host.
         commands: Commands,
+        /// Resources for steps that are sent during the run, with `trialnet inject` or the control API. With this
+        /// table, `steps` may be empty, and need not start the manual nodes.
+        prepare: Prepare,
         /// Settings for a specific backend, such as Kubernetes. Each backend ignores the settings of the others.
         backend: Backend,
         /// Settings for the observer, which polls the nodes.
@@ -85,6 +84,23 @@ tables! {
         /// Runs the scenario once for each combination of values. Takes lists for `seed` and for dotted keys of
         /// `network`, for example version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
         matrix: Matrix,
+    }
+
+    /// The resources that cannot be added to running nodes. The scenario's own steps need no entry here.
+    Prepare "`prepare`" {
+        /// The validators that may get a `twin`.
+        twins: Selectors,
+        /// The nodes that may get `disk_delay`, `disk_errors` or `power_loss`. They run on a FUSE file system.
+        disks: Selectors,
+        /// The nodes that may get `cordon`, `drain` or `node_failure`. Each gets a cluster node of its own.
+        cluster_nodes: Selectors,
+        /// The nodes that may become validators. Only Clique needs this.
+        validators: Selectors,
+        /// Number of accounts that the genesis funds, on chains with accounts: one per `tx` or upgrade proposal, and 64
+        /// per `load`. Default: 0, or 400 with `trialnet up`.
+        senders: u64,
+        /// Whether to turn the nodes' metrics on, for `expect.metric`. Default: false, or true with `trialnet up`.
+        metrics: bool,
     }
 
     /// Backend-specific settings.

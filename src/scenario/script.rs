@@ -17,7 +17,8 @@ use trialnet_model::{Ms, Plan};
 pub use self::document::{PreparedNodes, PreparedResource};
 use self::document::{Settings, StepText};
 use crate::diag::{Diagnostics, Problem, Severity};
-use crate::{LoadedScenario, Options, load_all, load_all_text, paths, raw, read_source};
+use crate::source::read_source;
+use crate::{LoadedScenario, Options, load_all, load_all_text, paths, raw};
 
 /// The source names that diagnostics show for a sent step, and for a scenario that this module has changed.
 const STEP_NAME: &str = "the step";

@@ -3,7 +3,7 @@
 //! The files share one range of byte offsets, as if they were concatenated, so a span also identifies its file.
 
 use std::cell::OnceCell;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ impl Source {
         let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.file.name).ok() == real;
         match self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
             Some(known) => Ok(known),
-            None => Ok(self.append(Self::new(&name, &crate::read_source(path)?))),
+            None => Ok(self.append(Self::new(&name, &read_source(path)?))),
         }
     }
 
@@ -121,6 +121,25 @@ impl Source {
         }
         problems
     }
+}
+
+/// The maximum size of a scenario file, in bytes.
+const MAX_FILE_SIZE: u64 = 4 << 20;
+
+/// Reads a file as UTF-8 text.
+pub(crate) fn read_source(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(MAX_FILE_SIZE + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_SIZE {
+        return Err(io::Error::other(format!(
+            "the file exceeds the size limit of {} MiB",
+            MAX_FILE_SIZE >> 20
+        )));
+    }
+    String::from_utf8(bytes)
+        .map_err(|error| io::Error::other(format!("invalid UTF-8 at byte {}", error.utf8_error().valid_up_to())))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use toml::de::DeValue;
 use super::prelude::*;
 use crate::diag::Problem;
 use crate::raw::{Definitions, Input, Read};
+use crate::validate::fault::impair_links;
 
 tables! {
     /// Limits the bandwidth of all links of some nodes, or of the links between two sets of nodes. Excess traffic is
@@ -19,19 +20,17 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
     examples: &[r#"rate = "1mbit", nodes = ["validator-0"], for = "5s""#],
-    // The local link proxies belong to the local supervisor, which outlives the command.
-    sessions: Sessions::LocalOnly,
     in_schedules: false,
     ..FaultType::new::<Bandwidth>()
 });
 
 impl FaultTable for Bandwidth {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let limit = |Rate(rate)| {
             let description = format!("limit bandwidth to {} on {{links}} each way", format_rate(rate));
             move |links| Lowered::new(Disruption::Link(links, Impairment::Rate(rate)), description)
         };
-        check.impair_links(step, self.rate.value().map(limit))
+        impair_links(step, self.rate.value().map(limit), out)
     }
 }
 

@@ -21,22 +21,21 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"offset = "1m", nodes = ["validator-0"], for = "10s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<Skew>()
 });
 
 impl FaultTable for Skew {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         if !step.has("offset") && !step.has("drift") {
             let (message, help) = ("`clock_skew` requires `offset` or `drift`", "write `offset = \"1m\"`");
-            return check.reject(code::MISSING_KEY, step.span(), message, "no skew", help);
+            return out.reject(code::MISSING_KEY, step.span(), message, "no skew", help);
         }
         let (mut skew, mut parts) = (ClockSkew::default(), Vec::new());
         if let Some(offset) = &self.offset {
             skew.offset_ms = parse_offset(offset).or_else(|| {
                 let message = format!("`offset` must be a duration between 200ms and ten years, found \"{offset}\"");
                 let help = "write \"1m\" for a clock that is ahead, or \"-1m\" for one that is behind";
-                check.reject(code::OUT_OF_RANGE, &offset.at, message, "invalid offset", help)
+                out.reject(code::OUT_OF_RANGE, &offset.at, message, "invalid offset", help)
             })?;
             parts.push(format_offset(skew.offset_ms));
         }
@@ -44,7 +43,7 @@ impl FaultTable for Skew {
             if !(1.0..=50.0).contains(&drift.abs()) {
                 let message = format!("`drift` must be between 1 and 50, or between -1 and -50, found {drift}");
                 let help = "a slower drift cannot be measured; use `offset` for its result";
-                return check.reject(code::OUT_OF_RANGE, &drift.at, message, "out of range", help);
+                return out.reject(code::OUT_OF_RANGE, &drift.at, message, "out of range", help);
             }
             skew.drift_ppm = (drift.value * 10_000.0).round() as i64;
             parts.push(format!("a drift of {:+} %", drift.value));

@@ -11,13 +11,12 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
     examples: &[r#"nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<Cordon>()
 });
 
 impl FaultTable for Cordon {
-    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
         Some(Lowered::new(
             Disruption::KubeNode(KubeNodeAction::Cordon),
             "cordon the cluster node of {targets}",

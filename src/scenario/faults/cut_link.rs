@@ -1,7 +1,7 @@
 //! The `cut_link` fault.
 
 use super::prelude::*;
-use crate::select::Nodes;
+use crate::validate::fault::select_between;
 
 tables! {
     /// Cuts the links between two sets of nodes, in both directions. All other links stay up.
@@ -19,18 +19,19 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for CutLink {
-    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let between = self.between.as_ref()?;
-        let links = check.select_between(between)?;
+        let links = select_between(step, between, out)?;
         // Faults that only degrade links accept overlapping lists, so `select_between` does too.
         if let LinkSet::Between(sets) = &links {
-            let twice: Nodes = check
+            let twice: Nodes = step
+                .net
                 .plan
                 .node_indices(sets[0].iter().filter(|node| sets[1].contains(node)));
             if !twice.is_empty() {
-                let message = format!("nodes in both lists of `between`: {}", check.list(&twice));
+                let message = format!("nodes in both lists of `between`: {}", step.net.list(&twice));
                 let help = "put each node in at most one list; to cut all links of a node, use `isolate`";
-                let problem = check.report(code::PARTITION, &between[1].at, message, "listed again here", help);
+                let problem = out.report(code::PARTITION, &between[1].at, message, "listed again here", help);
                 problem.add_related(&between[0].at, "first listed here");
                 return None;
             }

@@ -8,7 +8,7 @@ use toml::de::DeValue;
 use super::prelude::*;
 use crate::diag::{Problem, Span, did_you_mean, list};
 use crate::raw::{Definitions, Input, Named, Read};
-use crate::select::Nodes;
+use crate::validate::fault::{impair_links, select_link_ends};
 
 tables! {
     /// Adds latency to all links of some nodes, to the links between two sets of nodes, or to the links between
@@ -31,34 +31,34 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Delay {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let latency = self.latency.as_ref()?;
         match (&latency.value, &self.regions) {
             (Latency::Uniform(time), None) => {
-                let time = check.duration_in_range(&latency.with(*time), Ms(1), MAX_LATENCY);
-                let jitter = time.and_then(|time| self.jitter(check, time));
+                let time = out.duration_in_range(&latency.with(*time), Ms(1), MAX_LATENCY);
+                let jitter = time.and_then(|time| self.jitter(time, out));
                 let delay = time
                     .zip(jitter)
                     .map(|(time, jitter)| move |links| lower(links, time, jitter));
-                check.impair_links(step, delay)
+                impair_links(step, delay, out)
             }
             (Latency::ByRegion(table), Some(regions)) => {
                 if let Some((_, at)) = step.shared.present.among(&["nodes", "pick", "between"]).first() {
                     let message = "`regions` cannot be combined with `nodes`, `pick` or `between`";
                     let help = "remove this key; `regions` already selects the nodes";
-                    return reject(check, at, message, help);
+                    return reject(at, message, help, out);
                 }
-                self.between_regions(check, regions, &latency.with(table))
+                self.between_regions(step, regions, &latency.with(table), out)
             }
-            _ if check.step_has_parse_error => None,
+            _ if step.ctx.has_parse_error => None,
             (_, Some(_)) => {
                 let message = "`latency` must be a table when `regions` is set";
                 let help = "for example `latency = { eu-us = \"40ms\" }`";
-                reject(check, &latency.at, message, help)
+                reject(&latency.at, message, help, out)
             }
             (_, None) => {
                 let help = "define the regions: `regions = { eu = [\"validator-0\"], us = [\"validator-1\"] }`";
-                reject(check, &latency.at, "a `latency` table requires `regions`", help)
+                reject(&latency.at, "a `latency` table requires `regions`", help, out)
             }
         }
     }
@@ -90,22 +90,23 @@ fn describe(min: Ms, max: Ms, jitter: Ms) -> String {
 }
 
 impl Delay {
-    fn jitter(&self, check: &mut Checker<'_>, latency: Ms) -> Option<Ms> {
-        check.duration_or(&self.jitter, Ms(0)..=latency, Ms(0))
+    fn jitter(&self, latency: Ms, out: &mut Reporter<'_>) -> Option<Ms> {
+        out.duration_or(&self.jitter, Ms(0)..=latency, Ms(0))
     }
 
     /// Builds the fault for latencies between regions, with one [`Disruption`] for each distinct latency.
     fn between_regions(
         &self,
-        check: &mut Checker<'_>,
+        step: &FaultStep<'_>,
         regions: &At<Named<Selectors>>,
         table: &At<&Named<Ms>>,
+        out: &mut Reporter<'_>,
     ) -> Option<Lowered> {
-        let members = resolve_regions(check, regions);
-        let (latencies, members) = (resolve_latencies(check, regions, table)?, members?);
+        let members = resolve_regions(step, regions, out);
+        let (latencies, members) = (resolve_latencies(regions, table, out)?, members?);
         let region = |node: &NodeName| members.iter().position(|region| region.contains(node));
         let mut links: BTreeMap<Ms, Vec<(NodeName, NodeName)>> = BTreeMap::new();
-        for link in check.plan.links_of(&check.all_nodes()) {
+        for link in step.net.plan.links_of(&step.net.all_nodes()) {
             if let (Some(one), Some(other)) = (region(&link.0), region(&link.1))
                 && let Some(&latency @ Ms(1..)) = latencies.get(&(one.min(other), one.max(other)))
             {
@@ -115,9 +116,9 @@ impl Delay {
         let (Some(&min), Some(&max)) = (links.keys().next(), links.keys().last()) else {
             let message = "there are no links to delay";
             let help = "select nodes that are peers and set a latency above 0; `trialnet plan` lists the links";
-            return check.reject(code::EMPTY_SELECTION, &regions.at, message, "no matching links", help);
+            return out.reject(code::EMPTY_SELECTION, &regions.at, message, "no matching links", help);
         };
-        let jitter = self.jitter(check, min)?;
+        let jitter = self.jitter(min, out)?;
         let delay = |(latency, pairs)| Disruption::Link(LinkSet::Pairs(pairs), Impairment::Delay { latency, jitter });
         Some(Lowered {
             disruptions: links.into_iter().map(delay).collect(),
@@ -128,30 +129,37 @@ impl Delay {
 }
 
 /// Resolves the nodes of each region and checks that the regions are disjoint.
-fn resolve_regions(check: &mut Checker<'_>, regions: &At<Named<Selectors>>) -> Option<Vec<Vec<NodeName>>> {
-    let known_problems = check.problems.len();
+fn resolve_regions(
+    step: &FaultStep<'_>,
+    regions: &At<Named<Selectors>>,
+    out: &mut Reporter<'_>,
+) -> Option<Vec<Vec<NodeName>>> {
+    let known_problems = out.error_count();
     let (mut members, mut assigned) = (Vec::new(), Nodes::new());
     for (name, selectors) in &regions.0 {
-        check.check_name("region name", name, 40);
-        let nodes = check.select(selectors).unwrap_or_default();
+        out.check_name("region name", name, 40);
+        let nodes = select_link_ends(step, selectors, out).unwrap_or_default();
         if !nodes.is_disjoint(&assigned) {
-            let message = format!("nodes in more than one region: {}", check.list(&(&nodes & &assigned)));
+            let message = format!(
+                "nodes in more than one region: {}",
+                step.net.list(&(&nodes & &assigned))
+            );
             let help = "put each node in at most one region; the links of unlisted nodes are not delayed";
-            reject::<()>(check, &selectors.at, &message, help);
+            reject::<()>(&selectors.at, &message, help, out);
         }
-        members.push(check.names(&nodes));
+        members.push(step.net.names(&nodes));
         assigned.extend(nodes);
     }
-    (check.nodes_known && check.problems.len() == known_problems).then_some(members)
+    (step.net.nodes_known && out.error_count() == known_problems).then_some(members)
 }
 
 /// Returns the latency for each pair of regions.
 fn resolve_latencies(
-    check: &mut Checker<'_>,
     regions: &At<Named<Selectors>>,
     table: &At<&Named<Ms>>,
+    out: &mut Reporter<'_>,
 ) -> Option<BTreeMap<RegionPair, Ms>> {
-    let known_problems = check.problems.len();
+    let known_problems = out.error_count();
     let names: Vec<&str> = regions.0.iter().map(|(name, _)| name.as_str()).collect();
     let mut latencies = BTreeMap::new();
     for (key, latency) in &table.0 {
@@ -161,7 +169,7 @@ fn resolve_latencies(
                 let help = did_you_mean(key, known.iter().map(String::as_str));
                 (format!("`{key}` is not a pair of regions"), help)
             }
-            [pair] => match check.duration_in_range(latency, Ms(0), MAX_LATENCY) {
+            [pair] => match out.duration_in_range(latency, Ms(0), MAX_LATENCY) {
                 Some(time) if latencies.insert(*pair, time).is_some() => (
                     format!("duplicate latency for `{key}`"),
                     "latency applies in both directions, so list each pair once".to_owned(),
@@ -173,9 +181,9 @@ fn resolve_latencies(
                 "use region names without dashes".to_owned(),
             ),
         };
-        reject::<()>(check, &key.at, &message, &help);
+        reject::<()>(&key.at, &message, &help, out);
     }
-    if check.problems.len() > known_problems {
+    if out.error_count() > known_problems {
         return None;
     }
     let missing = all_pairs(&names).filter(|(pair, _)| !latencies.contains_key(pair));
@@ -185,11 +193,11 @@ fn resolve_latencies(
     };
     let message = format!("missing latency for these pairs of regions: {}", list(&missing, 6));
     let help = format!("add, for example, `{first} = \"80ms\"`; use \"0ms\" for no delay");
-    reject(check, &table.key, &message, &help)
+    reject(&table.key, &message, &help, out)
 }
 
-fn reject<T>(check: &mut Checker<'_>, at: &Span, message: &str, help: &str) -> Option<T> {
-    check.reject(code::REGIONS, at, message, "invalid region setup", help)
+fn reject<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::REGIONS, at, message, "invalid region setup", help)
 }
 
 /// Returns the region pairs that a key such as `eu-us` can denote. There may be several, because region names can

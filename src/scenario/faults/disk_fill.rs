@@ -1,7 +1,7 @@
 //! The `disk_fill` fault.
 
 use super::prelude::*;
-use crate::validate::parse_bytes;
+use crate::validate::kubernetes::parse_bytes;
 
 tables! {
     /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
@@ -15,15 +15,14 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
     examples: &[r#"percent = 100, nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<DiskFill>()
 });
 
 impl FaultTable for DiskFill {
-    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
-        let percent = u8::try_from(check.number_in_range(&self.percent, "percent", 1, 100)?).ok()?;
-        let size = parse_bytes(check.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?;
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        let percent = u8::try_from(out.number_in_range(&self.percent, "percent", 1, 100)?).ok()?;
+        let size = parse_bytes(step.net.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?;
         let fill = Disruption::Volume(VolumeCondition::Fill(Fill { percent, size }));
         Some(Lowered::new(
             fill,
@@ -32,17 +31,17 @@ impl FaultTable for DiskFill {
     }
 
     /// Checks that the volumes to fill are size-limited, and that their contents fit in the containers' memory limits.
-    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
         let size = fault
             .stressor()
             .and_then(|stress| stress.fill)
             .map_or(0, |fill| fill.size);
-        let limit = |(target, name)| (name, check.plan.resources(target).memory_limit.as_deref());
-        let limits: Vec<_> = check.plan.target_names().enumerate().map(limit).collect();
+        let limit = |(target, name)| (name, step.net.plan.resources(target).memory_limit.as_deref());
+        let limits: Vec<_> = step.net.plan.target_names().enumerate().map(limit).collect();
         let too_small = limits.iter().find_map(|&(name, limit)| {
             (fault.targets.nodes().contains(name) && parse_bytes(limit?)? <= size).then_some((name, limit?))
         });
-        let (message, label, help) = if check.plan.network.persistence != Persistence::Memory {
+        let (message, label, help) = if step.net.plan.network.persistence != Persistence::Memory {
             (
                 "`disk_fill` requires a size-limited volume; the targets' volumes may share the cluster node's disk"
                     .to_owned(),
@@ -68,7 +67,7 @@ impl FaultTable for DiskFill {
         } else {
             return;
         };
-        check.report(code::DISK_FILL, step.span(), message, label, help);
+        out.report(code::DISK_FILL, step.span(), message, label, help);
     }
 }
 

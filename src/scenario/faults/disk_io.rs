@@ -30,21 +30,19 @@ keywords!(impl DiskOperation, DiskError);
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"latency = "50ms", operations = ["sync"], nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<DiskDelay>()
 });
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"percent = 20, nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<DiskErrors>()
 });
 
 impl FaultTable for DiskDelay {
-    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
-        let latency = check.duration_in_range(&self.latency, Ms(1), Ms::secs(2))?;
-        let (operations, names) = select_operations(check, self.operations.as_ref())?;
+    fn lower(&self, _: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        let latency = out.duration_in_range(&self.latency, Ms(1), Ms::secs(2))?;
+        let (operations, names) = select_operations(self.operations.as_ref(), out)?;
         let fault = DiskFault {
             operations,
             latency,
@@ -58,13 +56,13 @@ impl FaultTable for DiskDelay {
 }
 
 impl FaultTable for DiskErrors {
-    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let percent = self
             .percent
             .as_ref()
-            .map_or(Some(100), |percent| check.number_in_range(percent, "percent", 1, 100))?;
+            .map_or(Some(100), |percent| out.number_in_range(percent, "percent", 1, 100))?;
         let error = self.error.value().unwrap_or(DiskError::Io);
-        let (operations, names) = select_operations(check, self.operations.as_ref())?;
+        let (operations, names) = select_operations(self.operations.as_ref(), out)?;
         let description = format!(
             "fail {percent} % of disk {names} of {{targets}} with {}",
             error.as_str()
@@ -80,8 +78,8 @@ impl FaultTable for DiskErrors {
 
 /// Returns the operations of a fault, and their names for its description.
 fn select_operations(
-    check: &mut Checker<'_>,
     given: Option<&At<Vec<At<DiskOperation>>>>,
+    out: &mut Reporter<'_>,
 ) -> Option<(Vec<DiskOperation>, String)> {
     let mut operations = vec![DiskOperation::Read, DiskOperation::Write, DiskOperation::Sync];
     let Some(given) = given else {
@@ -89,7 +87,7 @@ fn select_operations(
     };
     if given.is_empty() {
         let help = "list \"read\", \"write\" or \"sync\", or omit the key for all three";
-        return check.reject(code::NO_EFFECT, &given.at, "`operations` is empty", "no effect", help);
+        return out.reject(code::NO_EFFECT, &given.at, "`operations` is empty", "no effect", help);
     }
     operations.retain(|operation| given.iter().any(|listed| listed.value == *operation));
     let names: Vec<String> = operations

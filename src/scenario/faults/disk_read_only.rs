@@ -10,13 +10,12 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
     examples: &[r#"nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<DiskReadOnly>()
 });
 
 impl FaultTable for DiskReadOnly {
-    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
         Some(Lowered::new(
             Disruption::Volume(VolumeCondition::ReadOnly),
             "start {targets} on a read-only volume",

@@ -17,12 +17,11 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"answer = "servfail", nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<Dns>()
 });
 
 impl FaultTable for Dns {
-    fn lower(&self, check: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let answer = self.answer.as_ref()?;
         let result = match answer.as_str() {
             "servfail" => DnsResult::ServerFailure,
@@ -30,7 +29,7 @@ impl FaultTable for Dns {
             address => DnsResult::Address(address.parse().ok().or_else(|| {
                 let message = format!("invalid value \"{answer}\" for `answer`");
                 let help = "write \"servfail\", \"timeout\", or an IPv4 address such as \"192.0.2.1\"";
-                check.reject(code::UNKNOWN_VALUE, &answer.at, message, "unknown answer", help)
+                out.reject(code::UNKNOWN_VALUE, &answer.at, message, "unknown answer", help)
             })?),
         };
         let mut names = vec!["*".to_owned()];
@@ -41,7 +40,7 @@ impl FaultTable for Dns {
                 .map(|name| &name.at);
             if let Some(at) = invalid.or(given.is_empty().then_some(&given.at)) {
                 let help = "write names such as \"validator-1\" or \"*.example.com\", or omit the key for all names";
-                return check.reject(code::BAD_NAME, at, "`names` must list DNS names", "not a name", help);
+                return out.reject(code::BAD_NAME, at, "`names` must list DNS names", "not a name", help);
             }
             names = given.iter().map(|name| name.to_lowercase()).collect();
         }
@@ -52,10 +51,13 @@ impl FaultTable for Dns {
         Some(Lowered::new(Disruption::Dns(DnsFault { names, result }), description))
     }
 
-    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
-        if let Some(id) = check.active_fault_on(fault.targets.nodes(), |other| other.keyword == fault.keyword) {
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
+        if let Some(id) = step
+            .timeline
+            .active_fault_on(fault.targets.nodes(), |other| other.keyword == fault.keyword)
+        {
             let message = format!("a node can have one DNS fault at a time, and `{id}` may still be active");
-            check.report(
+            out.report(
                 code::UNSUPPORTED,
                 step.span(),
                 message,

@@ -13,13 +13,12 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "wipe", "unsafe_double_sign", "expect_blocked"],
     examples: &[r#"nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<Drain>()
 });
 
 impl FaultTable for Drain {
-    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
         Some(Lowered::new(
             Disruption::KubeNode(KubeNodeAction::Drain),
             "drain the cluster node of {targets}",

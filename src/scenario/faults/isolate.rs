@@ -14,7 +14,7 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Isolate {
-    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
         Some(Lowered::new(
             Disruption::Link(LinkSet::OfTargets, Impairment::Cut),
             "isolate {targets}",

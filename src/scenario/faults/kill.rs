@@ -6,6 +6,7 @@ use toml::de::DeValue;
 use super::prelude::*;
 use crate::diag::{Problem, Span};
 use crate::raw::{Definitions, Input, Read, unknown_value};
+use crate::validate::kubernetes::check_object_name;
 
 tables! {
     /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
@@ -45,18 +46,18 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Kill {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         if self.method.is_none() && step.has("method") {
             return None;
         }
         let method = self.method.value().unwrap_or(Method::Process);
-        self.check_conflicts(check, step, method);
+        self.check_conflicts(step, method, out);
         let (removal, description) = match method {
-            Method::Process => return self.kill_process(check),
+            Method::Process => return self.kill_process(step, out),
             Method::Delete => match &self.grace {
                 Some(grace) => {
                     let description = format!("delete the pod of {{targets}} with a grace period of {grace}");
-                    let grace = Some(grace_period(check, grace)?);
+                    let grace = Some(grace_period(grace, out)?);
                     (Removal::Delete { grace }, description)
                 }
                 None => (Removal::Delete { grace: None }, "delete the pod of {targets}".into()),
@@ -74,9 +75,9 @@ impl FaultTable for Kill {
 
 impl Kill {
     /// Reports the keys of a `kill` that conflict with its `method` or with each other.
-    fn check_conflicts(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, method: Method) {
+    fn check_conflicts(&self, step: &FaultStep<'_>, method: Method, out: &mut Reporter<'_>) {
         let mut forbid =
-            |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(check, key, message, help));
+            |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(key, message, help, out));
         if method == Method::Process {
             let message = "`down` and `restart` exclude each other: the kubelet decides when the node restarts";
             let both = self.restart.key_span().and(self.down.key_span());
@@ -103,14 +104,14 @@ impl Kill {
         }
     }
 
-    fn kill_process(&self, check: &mut Checker<'_>) -> Option<Lowered> {
+    fn kill_process(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let duration = match self.down.value() {
-            Some(Down::For(time)) => FaultDuration::For(check.positive_duration(&self.down.as_ref()?.with(time))?),
+            Some(Down::For(time)) => FaultDuration::For(out.positive_duration(&self.down.as_ref()?.with(time))?),
             None if self.restart.is_some() => FaultDuration::UntilKubeletRestart,
             _ => FaultDuration::UntilHealed,
         };
         let component = match &self.component {
-            Some(name) if !is_whole_node(check, name)? => Some(name.value.clone()),
+            Some(name) if !is_whole_node(step, name, out)? => Some(name.value.clone()),
             _ => None,
         };
         let part = component.as_ref().map(|name| format!("{name} of ")).unwrap_or_default();
@@ -127,36 +128,36 @@ impl Kill {
 
 /// Checks that the nodes have a component (a process or container) called `name`, and returns whether it is their only
 /// one. Returns `None` if there is no such component.
-fn is_whole_node(check: &mut Checker<'_>, name: &At<String>) -> Option<bool> {
+fn is_whole_node(step: &FaultStep<'_>, name: &At<String>, out: &mut Reporter<'_>) -> Option<bool> {
     // The container names of attached pods are only known at run time.
-    if check.plan.has_attached_nodes() {
-        check.check_object_name(name, 63);
+    if step.net.plan.has_attached_nodes() {
+        check_object_name(name, 63, out);
         return Some(false);
     }
-    let known = check.chain?.layout(&check.plan.network).components;
-    check.find_component(Some(name), &known).map(|_| known.len() == 1)
+    let known = step.net.chain?.layout(&step.net.plan.network).components;
+    out.find_component(Some(name), &known).map(|_| known.len() == 1)
 }
 
 /// Validates a deletion's grace period: whole seconds, at least one.
-fn grace_period(check: &mut Checker<'_>, grace: &At<Ms>) -> Option<Ms> {
+fn grace_period(grace: &At<Ms>, out: &mut Reporter<'_>) -> Option<Ms> {
     if grace.value == Ms(0) {
         let help = "to force the deletion, use `method = \"force-delete\"`; two instances of a validator may then run";
         return reject(
-            check,
             &grace.at,
             "a grace period of zero would force-delete the pod",
             help,
+            out,
         );
     }
     if !grace.value.0.is_multiple_of(1000) {
         let message = "`grace` must be a whole number of seconds";
-        return reject(check, &grace.at, message, "for example \"1s\"");
+        return reject(&grace.at, message, "for example \"1s\"", out);
     }
-    check.duration_in_range(grace, Ms::secs(1), Ms::secs(300))
+    out.duration_in_range(grace, Ms::secs(1), Ms::secs(300))
 }
 
-fn reject<T>(check: &mut Checker<'_>, at: &Span, message: &str, help: &str) -> Option<T> {
-    check.reject(code::KILL, at, message, "invalid for this `kill`", help)
+fn reject<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::KILL, at, message, "invalid for this `kill`", help)
 }
 
 keywords! {

@@ -22,25 +22,28 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Misbehave {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
-        if check.chain.is_some_and(|chain| !chain.info().can_misbehave) {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        if step.net.chain.is_some_and(|chain| !chain.info().can_misbehave) {
             let message = "`misbehave` is only supported on devnodes";
             let help = "use `chain = \"devnode\"`, or an external fault such as `isolate`";
-            return check.reject_on_chain(step.span(), message, help);
+            return out.reject_on_chain(step.span(), message, help);
         }
         let behavior = self.behavior.as_ref()?;
         if Misbehaviour::find(name_in(behavior)).is_some_and(Misbehaviour::is_startup_only) {
             let message = "this behavior cannot be enabled on a running devnode";
             let help = format!("set it in the configuration: `config = {{ misbehave = \"{behavior}\" }}`");
-            return check.reject(code::MISBEHAVE, &behavior.at, message, "only applies at startup", help);
+            return out.reject(code::MISBEHAVE, &behavior.at, message, "only applies at startup", help);
         }
-        match is_byzantine(behavior, check.plan.network.nodes.iter().map(|node| node.name.as_str())) {
+        match is_byzantine(
+            behavior,
+            step.net.plan.network.nodes.iter().map(|node| node.name.as_str()),
+        ) {
             Ok(byzantine) => {
                 let description = format!("misbehave {behavior} on {{targets}}");
                 let behavior = behavior.value.clone();
                 Some(Lowered::new(Disruption::Misbehave { behavior, byzantine }, description))
             }
-            Err((message, help)) => check.reject(code::MISBEHAVE, &behavior.at, message, "unknown behavior", help),
+            Err((message, help)) => out.reject(code::MISBEHAVE, &behavior.at, message, "unknown behavior", help),
         }
     }
 }

@@ -16,13 +16,12 @@ keywords!(impl Outage);
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
     examples: &[r#"method = "stop", nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<NodeFailure>()
 });
 
 impl FaultTable for NodeFailure {
-    fn lower(&self, _: &mut Checker<'_>, _: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
         let outage = self.method.value()?;
         let description = match outage {
             Outage::Stop => "stop the cluster node of {targets}",

@@ -1,6 +1,7 @@
 //! The `packet_duplicate`, `packet_corrupt` and `packet_reorder` faults.
 
 use super::prelude::*;
+use crate::validate::fault::impair_links;
 
 tables! {
     /// Duplicates packets on all links of some nodes, or on the links between two sets of nodes. Kubernetes only.
@@ -27,13 +28,12 @@ macro_rules! register {
         inventory::submit!(FaultType {
             shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
             examples: &[r#"percent = 10, nodes = ["validator-0"], for = "5s""#],
-            sessions: Sessions::None,
             ..FaultType::new::<$table>()
         });
 
         impl FaultTable for $table {
-            fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
-                lower(check, step, self.percent.as_ref(), PacketAnomaly::$anomaly, $verb)
+            fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+                lower(step, self.percent.as_ref(), PacketAnomaly::$anomaly, $verb, out)
             }
         }
     };
@@ -44,13 +44,13 @@ register!(PacketCorrupt, Corrupt, "corrupt");
 register!(PacketReorder, Reorder, "reorder");
 
 fn lower(
-    check: &mut Checker<'_>,
     step: &FaultStep<'_>,
     percent: Option<&At<f64>>,
     anomaly: PacketAnomaly,
     verb: &str,
+    out: &mut Reporter<'_>,
 ) -> Option<Lowered> {
-    let percent = percent.and_then(|percent| check.in_range(percent, "percent", 1.0, 50.0));
+    let percent = percent.and_then(|percent| out.in_range(percent, "percent", 1.0, 50.0));
     let on_links = percent.map(|percent| {
         let description = format!("{verb} {percent} % of packets on {{links}} each way");
         move |links| {
@@ -60,5 +60,5 @@ fn lower(
             )
         }
     });
-    check.impair_links(step, on_links)
+    impair_links(step, on_links, out)
 }

@@ -1,6 +1,7 @@
 //! The `packet_loss` fault.
 
 use super::prelude::*;
+use crate::validate::fault::impair_links;
 
 tables! {
     /// Drops packets on all links of some nodes, or on the links between two sets of nodes. Requires a backend with
@@ -14,21 +15,20 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
     examples: &[r#"percent = 10, nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<PacketLoss>()
 });
 
 impl FaultTable for PacketLoss {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let percent = self.percent.as_ref().and_then(|percent| {
             if (1.0..=90.0).contains(&percent.value) {
                 return Some(percent.value);
             }
             let message = format!("`percent` must be between 1 and 90, found {percent}");
             let help = "to drop all packets, use `partition` or `isolate`";
-            check.reject(code::OUT_OF_RANGE, &percent.at, message, "out of range", help)
+            out.reject(code::OUT_OF_RANGE, &percent.at, message, "out of range", help)
         });
-        check.impair_links(step, percent.map(|percent| move |links| lower(links, percent)))
+        impair_links(step, percent.map(|percent| move |links| lower(links, percent)), out)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `partition` fault.
 
 use super::prelude::*;
-use crate::select::Nodes;
+use crate::validate::fault::select_link_ends;
 
 tables! {
     /// Partitions the network by cutting the links between sides.
@@ -27,20 +27,20 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Partition {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let given = self.sides.as_ref()?;
-        let sides = resolve_sides(check, given, self.others.value())?;
+        let sides = resolve_sides(step, given, self.others.value(), out)?;
         let one_way = self.direction.as_ref().filter(|given| given.value == Direction::OneWay);
         if one_way.is_some() && sides.len() != 2 {
             let message = format!("a one-way partition requires exactly two sides, found {}", sides.len());
             let help = "list two sides that cover all nodes, for example with `others = \"with-first\"`";
-            return check.reject(code::PARTITION, &given.at, message, "expected two sides", help);
+            return out.reject(code::PARTITION, &given.at, message, "expected two sides", help);
         }
-        let links = LinkSet::Between(sides.iter().map(|side| check.names(side)).collect());
-        if check.chain.is_some() && effects::linked_nodes(&check.plan, &links).is_empty() {
+        let links = LinkSet::Between(sides.iter().map(|side| step.net.names(side)).collect());
+        if step.net.chain.is_some() && effects::linked_nodes(&step.net.plan, &links).is_empty() {
             let message = "this partition does not cut any links";
             let help = "put nodes that are peers on different sides";
-            return check.reject(code::PARTITION, step.span(), message, "no effect", help);
+            return out.reject(code::PARTITION, step.span(), message, "no effect", help);
         }
         Some(Lowered {
             selected_by: one_way.map(|direction| direction.with(())),
@@ -61,43 +61,44 @@ pub(crate) fn lower(links: LinkSet, one_way: bool) -> Lowered {
 
 /// Resolves the sides of a partition to nodes. The sides must be disjoint and cover every node.
 fn resolve_sides(
-    check: &mut Checker<'_>,
+    step: &FaultStep<'_>,
     given: &At<Vec<At<Selectors>>>,
     others: Option<Others>,
+    out: &mut Reporter<'_>,
 ) -> Option<Vec<Nodes>> {
-    let sides: Vec<Option<Nodes>> = given.iter().map(|side| check.select(side)).collect();
+    let sides: Vec<Option<Nodes>> = given.iter().map(|side| select_link_ends(step, side, out)).collect();
     let mut sides: Vec<Nodes> = sides.into_iter().collect::<Option<_>>()?;
     if sides.is_empty() {
         let message = "a partition requires at least one side";
         let help = "write `sides = [[\"validator-0\"], [\"validator-1\", \"validator-2\"]]`";
-        return check.reject(code::PARTITION, &given.at, message, "no sides", help);
+        return out.reject(code::PARTITION, &given.at, message, "no sides", help);
     }
     let mut disjoint = true;
     for (earlier, later) in (0..sides.len()).flat_map(|later| (0..later).map(move |earlier| (earlier, later))) {
         let twice = &sides[earlier] & &sides[later];
         if !twice.is_empty() {
             disjoint = false;
-            let message = format!("nodes on more than one side: {}", check.list(&twice));
+            let message = format!("nodes on more than one side: {}", step.net.list(&twice));
             let help = "put each node on exactly one side";
-            let problem = check.report(code::PARTITION, &given[later].at, message, "listed again here", help);
+            let problem = out.report(code::PARTITION, &given[later].at, message, "listed again here", help);
             problem.add_related(&given[earlier].at, "first listed here");
         }
     }
     let listed: Nodes = sides.iter().flatten().copied().collect();
-    let rest = &check.all_nodes() - &listed;
+    let rest = &step.net.all_nodes() - &listed;
     match others {
         _ if rest.is_empty() => {}
         Some(Others::Alone) => sides.extend(rest.into_iter().map(|node| Nodes::from([node]))),
         Some(Others::WithFirst) => sides[0].extend(rest),
-        None if check.step_has_parse_error => return None,
+        None if step.ctx.has_parse_error => return None,
         None => {
-            let message = format!("nodes not on any side: {}", check.list(&rest));
+            let message = format!("nodes not on any side: {}", step.net.list(&rest));
             let help = "add them to a side, or set `others = \"alone\"` (each on its own side) or `others = \
                         \"with-first\"`";
-            return check.reject(code::PARTITION, &given.at, message, "does not cover every node", help);
+            return out.reject(code::PARTITION, &given.at, message, "does not cover every node", help);
         }
     }
-    for (twin, validator) in check.plan.twins().filter(|(twin, _)| !listed.contains(twin)) {
+    for (twin, validator) in step.net.plan.twins().filter(|(twin, _)| !listed.contains(twin)) {
         sides.iter_mut().find(|side| side.contains(&validator))?.insert(twin);
     }
     disjoint.then_some(sides)

@@ -11,15 +11,14 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<PowerLoss>()
 });
 
 impl FaultTable for PowerLoss {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
-        if check.plan.network.persistence.is_lost(false) {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        if step.net.plan.network.persistence.is_lost(false) {
             let message = "`power_loss` keeps synced data, but `persistence = \"ephemeral\"` deletes it";
-            return check.reject(
+            return out.reject(
                 code::WIPE,
                 step.span(),
                 message,
@@ -34,10 +33,13 @@ impl FaultTable for PowerLoss {
         })
     }
 
-    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
-        if let Some(id) = check.active_fault_on(fault.targets.nodes(), |other| other.impact().blocks_writes) {
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
+        if let Some(id) = step
+            .timeline
+            .active_fault_on(fault.targets.nodes(), |other| other.impact().blocks_writes)
+        {
             let message = format!("cannot verify a power loss while `{id}` keeps the probe from writing to the disk");
-            check.report(
+            out.report(
                 code::UNSUPPORTED,
                 step.span(),
                 message,

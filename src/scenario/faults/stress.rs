@@ -2,8 +2,7 @@
 
 use super::prelude::*;
 use crate::diag::Problem;
-use crate::select::Nodes;
-use crate::validate::{MEBI, parse_bytes};
+use crate::validate::kubernetes::{MEBI, check_quantity, parse_bytes};
 
 tables! {
     /// Consumes CPU or memory in each container of the target nodes, subject to the container's limits. Set `cpu`,
@@ -20,24 +19,21 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
     examples: &[r#"cpu = 2, memory = "128Mi", nodes = ["validator-0"], for = "5s""#],
-    sessions: Sessions::None,
     in_schedules: false,
     ..FaultType::new::<Stress>()
 });
 
 impl FaultTable for Stress {
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         if !step.has("cpu") && !step.has("memory") {
             let message = "`stress` requires `cpu` or `memory`";
             let help =
                 "set the number of busy threads (`cpu = 2`), the memory to allocate (`memory = \"128Mi\"`), or both";
-            return check.reject(code::STRESS, step.span(), message, "missing `cpu` or `memory`", help);
+            return out.reject(code::STRESS, step.span(), message, "missing `cpu` or `memory`", help);
         }
-        let cpu = u32::try_from(check.number_or(&self.cpu, "cpu", 1..=MAX_THREADS, 0)?).ok()?;
+        let cpu = u32::try_from(out.number_or(&self.cpu, "cpu", 1..=MAX_THREADS, 0)?).ok()?;
         let memory = match &self.memory {
-            Some(memory) => check
-                .check_quantity(memory, "`memory`", MEBI, "1Mi")
-                .and(parse_bytes(memory))?,
+            Some(memory) => check_quantity(memory, "`memory`", MEBI, "1Mi", out).and(parse_bytes(memory))?,
             None => 0,
         };
         let threads = (cpu > 0).then(|| trialnet_model::count(cpu, "thread"));
@@ -49,7 +45,7 @@ impl FaultTable for Stress {
     }
 
     /// Checks that each target's memory limit exceeds the memory that this fault and other active faults may allocate.
-    fn check(&self, check: &mut Checker<'_>, _: &FaultStep<'_>, fault: &Fault) {
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
         let Some(memory) = &self.memory else { return };
         let allocated = |fault: &Fault| {
             fault
@@ -57,7 +53,7 @@ impl FaultTable for Stress {
                 .map_or(0, |stress| stress.memory + stress.fill.map_or(0, |fill| fill.size))
         };
         let by_others = |node: usize| -> u64 {
-            let active = check
+            let active = step
                 .timeline
                 .active_faults()
                 .filter(|tracked| tracked.targets.contains(&node));
@@ -65,21 +61,21 @@ impl FaultTable for Stress {
                 .map(|tracked| allocated(&tracked.fault))
                 .fold(0, u64::saturating_add)
         };
-        let limit = |node: usize| check.plan.resources(node).memory_limit.as_deref();
+        let limit = |node: usize| step.net.plan.resources(node).memory_limit.as_deref();
         let leaves_less_than = |node: &usize, room: u64| {
             let total = by_others(*node).saturating_add(allocated(fault));
             limit(*node)
                 .and_then(parse_bytes)
                 .is_some_and(|limit| limit.saturating_sub(total) < room)
         };
-        let targets: Nodes = check.plan.target_indices(fault.targets.nodes());
+        let targets: Nodes = step.net.plan.target_indices(fault.targets.nodes());
         let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();
         let tight: Nodes = targets
             .into_iter()
             .filter(|node| leaves_less_than(node, MIN_FREE_MEMORY))
             .collect();
         let full: Nodes = tight.iter().copied().filter(|node| leaves_less_than(node, 1)).collect();
-        let (message, label, help) = if check.plan.network.attach.is_some() {
+        let (message, label, help) = if step.net.plan.network.attach.is_some() {
             let message = "cannot stress the memory of attached pods: their limits are unknown, and exceeding them \
                            would kill the nodes";
             (
@@ -88,7 +84,7 @@ impl FaultTable for Stress {
                 "remove `memory` and use `cpu`",
             )
         } else if !unlimited.is_empty() {
-            let names = check.list(&unlimited);
+            let names = step.net.list(&unlimited);
             (
                 format!("memory stress requires a memory limit, but these nodes have none: {names}"),
                 "could exhaust the cluster node's memory",
@@ -99,7 +95,7 @@ impl FaultTable for Stress {
                 0 => String::new(),
                 bytes => format!(" plus {} from earlier faults", format_size(bytes)),
             };
-            let (amount, limit, names) = (&memory.value, limit(first).unwrap_or_default(), check.list(&full));
+            let (amount, limit, names) = (&memory.value, limit(first).unwrap_or_default(), step.net.list(&full));
             (
                 format!("allocating {amount}{earlier} leaves no memory under the nodes' limit of {limit}: {names}"),
                 "reaches the memory limit",
@@ -107,15 +103,15 @@ impl FaultTable for Stress {
             )
         } else {
             if !tight.is_empty() {
-                let (room, names) = (format_size(MIN_FREE_MEMORY), check.list(&tight));
+                let (room, names) = (format_size(MIN_FREE_MEMORY), step.net.list(&tight));
                 let message =
                     format!("less than {room} of `memory_limit` is left for the node and its supervisor: {names}");
                 let problem = Problem::new(code::STRESS, &memory.at, message).label("may cause an OOM kill");
-                check.warn(problem.help("reduce `memory` or raise `memory_limit`"));
+                out.warn(problem.help("reduce `memory` or raise `memory_limit`"));
             }
             return;
         };
-        check.report(code::STRESS, &memory.at, message, label, help);
+        out.report(code::STRESS, &memory.at, message, label, help);
     }
 }
 

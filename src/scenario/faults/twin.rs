@@ -3,7 +3,8 @@
 use trialnet_model::definition::Definition;
 
 use super::prelude::*;
-use crate::fault_type::SharedKeys;
+use crate::fault_type::TwinRequest;
+use crate::validate::twins::{check_twin_targets, require_unsafe_double_sign};
 
 tables! {
     /// Starts a second instance of each target validator, named `VALIDATOR-twin`, with the same consensus key and its
@@ -22,31 +23,31 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
     examples: &[r#"nodes = ["validator-0"], unsafe_double_sign = true, for = "30s""#],
-    sessions: Sessions::None,
     ..FaultType::new::<Twin>()
 });
 
 impl FaultTable for Twin {
-    fn add_nodes(&self, check: &mut Checker<'_>, shared: &SharedKeys) {
-        let candidates = check.twin_candidates(shared.nodes.as_ref());
-        check.add_twins(&candidates, self.peers.as_ref());
+    fn twins(&self) -> Option<TwinRequest<'_>> {
+        Some(TwinRequest {
+            peers: self.peers.as_ref(),
+        })
     }
 
-    fn lower(&self, check: &mut Checker<'_>, step: &FaultStep<'_>) -> Option<Lowered> {
-        check.require_unsafe_double_sign(self.unsafe_double_sign.value()?, step.span())?;
-        let definition = check.chain?.definition(&check.plan.network);
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        require_unsafe_double_sign(self.unsafe_double_sign.value()?, step.span(), out)?;
+        let definition = step.net.chain?.definition(&step.net.plan.network);
         if let Some(from) = &self.from
             && from.value == TwinSource::Data
             && definition.data_files.is_empty()
         {
             let help = "add `data_files` to the chain's definition, or use `from = \"genesis\"`";
-            return check.reject_on_chain(&from.at, "it is unknown which files hold a node's data", help);
+            return out.reject_on_chain(&from.at, "it is unknown which files hold a node's data", help);
         }
         Some(lower(&definition, self.from.value()))
     }
 
-    fn check(&self, check: &mut Checker<'_>, step: &FaultStep<'_>, fault: &Fault) {
-        check.check_twin_targets(step.span(), fault);
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
+        check_twin_targets(step, fault, out);
     }
 }
 

@@ -10,7 +10,11 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
 
-use super::{At, Config, Consensus, Definitions, Input, Named, Queries, Query, Read, keywords, tables, unknown_value};
+use super::network::Consensus;
+use super::query::{Queries, Query};
+use super::read::{At, Input, Read, unknown_value};
+use super::table::{Definitions, keywords, tables};
+use super::value::{Config, Named};
 use crate::diag::Problem;
 
 tables! {

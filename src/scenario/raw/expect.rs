@@ -4,7 +4,9 @@ use serde_json::Value;
 use trialnet_model::Ms;
 use trialnet_model::load::Threshold;
 
-use super::{Advances, Named, QueryKeys, Selectors, tables};
+use super::query::QueryKeys;
+use super::table::tables;
+use super::value::{Advances, Named, Selectors};
 
 tables! {
     /// An expectation: exactly one condition that the network must meet.

@@ -13,7 +13,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::{Definitions, Input, Read, to_json};
+use super::read::{Input, Read};
+use super::table::Definitions;
+use super::value::to_json;
 use crate::diag::{Problem, did_you_mean};
 
 /// Maximum number of runs that a `[matrix]` may expand to.

@@ -3,7 +3,11 @@
 use trialnet_model::command::CommandLine;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
-use super::{Chain, Config, Deploy, Executable, Genesis, Named, Power, ProcessSettings, Selectors, keywords, tables};
+use super::definition::{Chain, Executable};
+use super::objects::Deploy;
+use super::overrides::{Genesis, ProcessSettings};
+use super::table::{keywords, tables};
+use super::value::{Config, Named, Power, Selectors};
 
 tables! {
     /// The initial network.

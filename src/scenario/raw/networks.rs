@@ -9,18 +9,18 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::{At, Input};
+use super::read::{At, Input};
 use crate::diag::Problem;
 
 /// The top-level tables that a network in `[networks]` may replace with its own.
-const OWN_TABLES: [&str; 5] = ["versions", "invariants", "load", "chaos", "outcome"];
+const OWN_TABLES: [&str; 6] = ["versions", "invariants", "load", "chaos", "outcome", "prepare"];
 
 #[allow(
     dead_code,
     reason = "only for the schema: `split_networks` moves the keys before they are parsed"
 )]
 mod schema {
-    use crate::raw::{Chaos, Invariants, Named, Network, Outcome, SteadyLoad, Version, tables};
+    use crate::raw::{Chaos, Invariants, Named, Network, Outcome, Prepare, SteadyLoad, Version, tables};
 
     tables! {
         /// One of several networks. It has the keys of `[network]`, and may replace some top-level tables.
@@ -35,6 +35,8 @@ mod schema {
             chaos: Chaos,
             /// Replaces the top-level `outcome` for this network. A network without an outcome must have no findings.
             outcome: Outcome,
+            /// Replaces the top-level `prepare` for this network.
+            prepare: Prepare,
             ..network: Network,
         }
     }

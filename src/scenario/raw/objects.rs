@@ -3,7 +3,9 @@
 use serde_json::Value;
 use trialnet_model::Ms;
 
-use super::{At, Selectors, tables};
+use super::read::At;
+use super::table::tables;
+use super::value::Selectors;
 
 tables! {
     /// Creates a group's pods from your own manifests, a Helm chart or both, in the run's namespace. The group's

@@ -2,7 +2,9 @@
 
 use trialnet_model::command::CommandLine;
 
-use super::{Config, FileContent, Named, tables};
+use super::definition::FileContent;
+use super::table::tables;
+use super::value::{Config, Named};
 
 tables! {
     /// Additions to the process of a node that serves RPC requests.

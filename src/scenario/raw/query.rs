@@ -5,7 +5,10 @@ use toml::de::DeValue;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
 
-use super::{At, Definitions, FileContent, Input, Named, Read, keywords, tables};
+use super::definition::FileContent;
+use super::read::{At, Input, Read};
+use super::table::{Definitions, keywords, tables};
+use super::value::Named;
 use crate::diag::Problem;
 
 tables! {

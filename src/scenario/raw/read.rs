@@ -7,7 +7,7 @@ use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::Definitions;
+use super::table::Definitions;
 use crate::diag::{Problem, Span, did_you_mean};
 
 /// A value with its source spans.

@@ -3,7 +3,9 @@
 use trialnet_model::Ms;
 use trialnet_model::command::CommandLine;
 
-use super::{Named, WindowKeys, tables};
+use super::expect::WindowKeys;
+use super::table::tables;
+use super::value::Named;
 
 tables! {
     /// Runs a command on the host or inside a node, and expects it to exit with `exit_code`. With `within`, `for` or

@@ -2,7 +2,11 @@
 
 use trialnet_model::service::ServiceStart;
 
-use super::{Component, FileContent, Named, RequestKeys, Resources, Selectors, keywords, tables};
+use super::definition::{Component, FileContent};
+use super::network::Resources;
+use super::query::RequestKeys;
+use super::table::{keywords, tables};
+use super::value::{Named, Selectors};
 
 tables! {
     /// A process or pod that is not a node, such as a relayer, a remote signer or an indexer. Its templates have the

@@ -3,7 +3,12 @@
 use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
-use super::{Apply, At, Config, Expect, Named, Patch, Run, Selectors, UpgradeHeight, keywords, tables};
+use super::expect::Expect;
+use super::objects::{Apply, Patch};
+use super::read::At;
+use super::run::Run;
+use super::table::{keywords, tables};
+use super::value::{Config, Named, Selectors, UpgradeHeight};
 use crate::fault_type::AnyFault;
 
 tables! {

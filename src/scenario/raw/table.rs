@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Input, missing_key, unknown_key};
+use super::read::{Input, missing_key, unknown_key};
 use crate::diag::{Problem, Span};
 
 /// The JSON schemas of all scenario tables by table name, which become the schema's `$defs`.
@@ -117,14 +117,15 @@ macro_rules! tables {
         $(#[doc = $doc])*
         #[derive(Default)]
         pub(crate) struct $name {
-            $(pub(crate) $field: Option<$crate::raw::At<$type>>,)*
+            $(pub(crate) $field: Option<$crate::raw::read::At<$type>>,)*
             $(pub(crate) $group: $group_type,)*
-            pub(crate) present: $crate::raw::PresentKeys,
+            pub(crate) present: $crate::raw::table::PresentKeys,
         }
 
         const _: () = {
             use $crate::diag::Problem;
-            use $crate::raw::{Definitions, Field, Fields, Input, Read, Table, define_table, read_table};
+            use $crate::raw::read::{Input, Read};
+            use $crate::raw::table::{Definitions, Field, Fields, Table, define_table, read_table};
 
             impl Table for $name {
                 const NAME: &str = stringify!($name);
@@ -176,16 +177,16 @@ pub(crate) use tables;
 /// only the latter, for enums of the model.
 macro_rules! keywords {
     (impl $($type:ty),*) => {$(
-        impl $crate::raw::Read for $type {
-            fn read(from: &$crate::raw::Input<'_, '_>, out: &mut Vec<$crate::diag::Problem>) -> Option<Self> {
-                let text = <String as $crate::raw::Read>::read(from, out)?;
+        impl $crate::raw::read::Read for $type {
+            fn read(from: &$crate::raw::read::Input<'_, '_>, out: &mut Vec<$crate::diag::Problem>) -> Option<Self> {
+                let text = <String as $crate::raw::read::Read>::read(from, out)?;
                 let known: Vec<&str> = Self::VARIANTS.iter().map(|(variant, _)| variant.as_str()).collect();
                 let found = known.iter().position(|keyword| *keyword == text);
-                out.extend(found.is_none().then(|| $crate::raw::unknown_value(from, &text, &known)));
+                out.extend(found.is_none().then(|| $crate::raw::read::unknown_value(from, &text, &known)));
                 Some(Self::VARIANTS[found?].0)
             }
 
-            fn schema(_: &mut $crate::raw::Definitions) -> serde_json::Value {
+            fn schema(_: &mut $crate::raw::table::Definitions) -> serde_json::Value {
                 let choices = Self::VARIANTS.iter().map(|(variant, description)| {
                     serde_json::json!({ "const": variant.as_str(), "description": description.trim() })
                 });
@@ -195,7 +196,7 @@ macro_rules! keywords {
     )*};
     ($($(#[$meta:meta])* $visibility:vis enum $name:ident $variants:tt)*) => {
         trialnet_model::keywords! { $($(#[$meta])* $visibility enum $name $variants)* }
-        $crate::raw::keywords!(impl $($name),*);
+        $crate::raw::table::keywords!(impl $($name),*);
     };
 }
 pub(crate) use keywords;

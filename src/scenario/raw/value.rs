@@ -7,7 +7,8 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::load::Threshold;
 
-use super::{At, Definitions, Input, Read};
+use super::read::{At, Input, Read};
+use super::table::Definitions;
 use crate::diag::Problem;
 
 impl Read for String {
@@ -347,6 +348,20 @@ pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
             .collect(),
     }
 }
+
+/// Writes a duration exactly, in the scenario syntax and without quotes.
+#[must_use]
+pub fn write_duration(time: Ms) -> String {
+    if time.0.is_multiple_of(1000) {
+        format!("{}s", time.0 / 1000)
+    } else {
+        format!("{}ms", time.0)
+    }
+}
+
+/// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"cluster:CONTEXT"`, `"all"` or
+/// `"@id"` (the targets of an earlier fault). A leading `!` excludes the matching nodes.
+pub(crate) type Selectors = Vec<At<String>>;
 
 #[cfg(test)]
 mod tests {

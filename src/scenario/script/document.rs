@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use toml_edit::{Array, DocumentMut, InlineTable, Item, Table, Value, value};
 use trialnet_model::{Ms, Plan};
 
+use crate::validate::step_keys::COMMON_KEYS;
 use crate::{LoadedScenario, paths, raw};
 
 const STEP_HEADER: &str = "[[steps]]\n";
-/// The keys of a step that are not actions.
-const MODIFIERS: [&str; 7] = ["id", "name", "network", "when", "continue", "background", "allow"];
 /// The actions that have no default ID.
 const ACTIONS_WITHOUT_ID: [&str; 8] = [
     "expect",
@@ -92,7 +91,7 @@ impl StepText {
         let mut own = raw::keys_of::<raw::Step>()
             .into_iter()
             .filter(|key| self.keys.contains_key(key));
-        own.find(|key| !MODIFIERS.contains(key) && !ACTIONS_WITHOUT_ID.contains(key))
+        own.find(|key| !COMMON_KEYS.contains(key) && !ACTIONS_WITHOUT_ID.contains(key))
     }
 
     /// Adds a key unless the step has it. Returns whether it was added.

@@ -74,7 +74,7 @@ fn check_configuration(running: &Plan, needed: &Plan) -> Result<(), Box<Problem>
             );
             return Err(not_prepared(
                 message,
-                &format!("start the network with `\"{key}\" = {value}` in its `config`"),
+                &format!("start the network with `\"{key}\" = {value}` in the group's `config`"),
             ));
         }
     }

@@ -9,176 +9,186 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, Handshake, Port};
 use trialnet_model::{BackendKind, Corrupt};
 
-use super::Checker;
+use super::reporter::Reporter;
+use super::template::check_template;
 use crate::diag::Span;
 use crate::raw::{self, At, FileContent, Named, OptionalKey as _};
 use crate::source::Source;
 
-impl<'a> Checker<'a> {
-    /// Resolves a path from the directory of the file that contains it, which may be a chain definition.
-    pub(crate) fn resolve_path(&self, path: &At<String>) -> PathBuf {
-        self.source.resolve(path, &path.at)
-    }
+/// Resolves a path from the directory of the file that contains it, which may be a chain definition.
+pub(super) fn resolve_path(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
+    out.source.resolve(path, &path.at)
+}
 
-    /// Reads a text file, so that diagnostics can point into it.
-    pub(crate) fn include(&mut self, path: &At<String>) -> Option<&'a Source> {
-        let (source, resolved) = (self.source, self.resolve_path(path));
-        source.include(&resolved).map_or_else(
-            |error| {
-                let message = format!("cannot read {}: {error}", resolved.display());
-                let help = "a relative path starts at the directory of the file that contains it";
-                self.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
-            },
-            Some,
-        )
-    }
+/// Reads a text file, so that diagnostics can point into it.
+pub(super) fn include_file<'a>(path: &At<String>, out: &mut Reporter<'a>) -> Option<&'a Source> {
+    let source = out.source;
+    let resolved = resolve_path(path, out);
+    source.include(&resolved).map_or_else(
+        |error| {
+            let message = format!("cannot read {}: {error}", resolved.display());
+            let help = "a relative path starts at the directory of the file that contains it";
+            out.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
+        },
+        Some,
+    )
+}
 
-    /// Returns the template of a file, with its span in the file that holds the text.
-    pub(crate) fn file_template(&mut self, content: &At<FileContent>) -> Option<At<String>> {
-        match &content.value {
-            FileContent::Text(text) => Some(content.with(text.clone())),
-            FileContent::From(path) => {
-                let file = self.include(path)?;
-                let span = file.start..file.start + file.text().len();
-                Some(At::new(&span, file.text().to_owned()))
+/// Returns the template of a file, with its span in the file that holds the text.
+pub(super) fn file_template(content: &At<FileContent>, out: &mut Reporter<'_>) -> Option<At<String>> {
+    match &content.value {
+        FileContent::Text(text) => Some(content.with(text.clone())),
+        FileContent::From(path) => {
+            let file = include_file(path, out)?;
+            let span = file.start..file.start + file.text().len();
+            Some(At::new(&span, file.text().to_owned()))
+        }
+    }
+}
+
+/// Validates the paths of a `files` table, and returns the templates by path. See `check_files`.
+pub(super) fn file_templates(
+    files: Option<&At<Named<FileContent>>>,
+    out: &mut Reporter<'_>,
+) -> BTreeMap<String, String> {
+    let mut templates = BTreeMap::new();
+    for (path, content) in files.into_iter().flat_map(|files| &files.value.0) {
+        check_home_path(path, out);
+        templates.extend(file_template(content, out).map(|text| (path.value.clone(), text.value)));
+    }
+    templates
+}
+
+/// Reports a path that leads out of the home directory.
+pub(super) fn check_home_path(path: &At<String>, out: &mut Reporter<'_>) {
+    if !Corrupt::is_path(path) {
+        let message = format!("\"{path}\" is not a path inside the home directory");
+        let help = "use a relative path, for example \"config/genesis.json\"";
+        out.report(code::DEFINITION, &path.at, message, "invalid path", help);
+    }
+}
+
+/// Reports the templates of a `files` table that cannot be rendered with `variables`.
+pub(super) fn check_files(files: Option<&At<Named<FileContent>>>, variables: &Variables, out: &mut Reporter<'_>) {
+    for (_, content) in files.into_iter().flat_map(|files| &files.value.0) {
+        if let Some(template) = file_template(content, out) {
+            check_template(&template.at, variables.render(&template), out);
+        }
+    }
+}
+
+/// Reports the templates of an `env` table that cannot be rendered with `variables`.
+pub(super) fn check_env(env: Option<&At<Named<String>>>, variables: &Variables, out: &mut Reporter<'_>) {
+    for (_, template) in env.into_iter().flat_map(|env| &env.value.0) {
+        check_template(&template.at, variables.render(template), out);
+    }
+}
+
+/// Reports the templates of a component that cannot be rendered with `variables`.
+pub(super) fn check_component(component: &raw::Component, variables: &Variables, out: &mut Reporter<'_>) {
+    if let Some(args) = &component.args {
+        check_template(&args.at, variables.render_args(args), out);
+    }
+    check_env(component.env.as_ref(), variables, out);
+}
+
+/// Validates a component, except for its templates. It may lack a program; see `require_executable`.
+pub(super) fn validate_component(name: &At<String>, component: &raw::Component, out: &mut Reporter<'_>) -> Component {
+    out.check_name("component name", name, 20);
+    let keys = &component.executable;
+    let source = keys.binary.value().or(keys.image.value());
+    let file_name = source.and_then(|source| source.rsplit('/').next().map(str::to_owned));
+    let ports = component.ports.iter().flat_map(|ports| &ports.value.0);
+    let ports = ports.map(|(name, port)| (name.value.clone(), validate_port(name, &port.value.0, out)));
+    Component {
+        ports: ports.collect(),
+        name: name.value.clone(),
+        executable: validate_executable(keys, out),
+        version: (component.version.value().or(file_name)).unwrap_or_else(|| "default".to_owned()),
+        args: component.args.value().unwrap_or_default(),
+        env: Named::to_map(component.env.as_ref()),
+        wildcard_bind: component.wildcard_bind.value().unwrap_or_default(),
+        ..Component::default()
+    }
+}
+
+/// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
+pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>) -> Executable {
+    out.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
+    // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
+    let has_image = (keys.image.as_ref()).is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
+    let uses_image = has_image && out.options.backend == BackendKind::Kubernetes;
+    let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
+        // A name without a slash is looked up on PATH.
+        let path = binary.contains('/').then(|| resolve_path(binary, out));
+        let path = path.and_then(|path| std::path::absolute(path).ok());
+        path.map_or_else(|| binary.value.clone(), |path| path.display().to_string())
+    });
+    let user = out.number_in_range(&keys.user, "user", 1, 2_147_483_647);
+    Executable {
+        binary,
+        image: keys.image.value(),
+        program: keys.program.value(),
+        user: user.and_then(|user| u32::try_from(user).ok()),
+    }
+}
+
+/// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.
+pub(super) fn require_executable(
+    code: &'static str,
+    executable: &Executable,
+    subject: &str,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) {
+    let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
+        (None, Some(_), _) if out.options.backend == BackendKind::Local => (
+            format!("{subject} has only an image, which the local backend cannot run"),
+            "add `binary = \"…\"` with a name on PATH or a path",
+        ),
+        (None, Some(_), None) => (
+            format!("the `image` of {subject} requires `program`"),
+            "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
+        ),
+        (None, None, _) => (
+            format!("{subject} has no binary or image"),
+            "add `binary = \"…\"` with a name on PATH or a path",
+        ),
+        _ => return,
+    };
+    out.report(code, at, message, "nothing to run", help);
+}
+
+fn validate_port(name: &At<String>, port: &raw::PortTable, out: &mut Reporter<'_>) -> Port {
+    // Kubernetes limits port names to 15 characters.
+    out.check_name("port name", name, 15);
+    let number = out.number_in_range(&port.number, name, 1, 65_535);
+    let peer = port.peer.value().unwrap_or(name.value == P2P);
+    if let Some(at) = port.peer.key_span().filter(|_| peer && name.value == RPC) {
+        let message = "`rpc` cannot be a peer port, because clients connect to it without the link proxies";
+        let help = "make the node listen for its peers on a second port, and name that port `p2p`";
+        out.report(code::DEFINITION, at, message, "not allowed on `rpc`", help);
+    }
+    let handshake = port.handshake.as_ref().and_then(|text| {
+        if !peer {
+            let message = "`handshake` only applies to a peer port";
+            let help = "add `peer = true`";
+            return out.reject(code::DEFINITION, &text.key, message, "no effect", help);
+        }
+        match text.strip_prefix("0x").map(hex::decode) {
+            None if text.value == "rlpx" => Some(Handshake::Rlpx),
+            None => Some(Handshake::Bytes(text.as_bytes().to_vec())),
+            Some(Ok(bytes)) => Some(Handshake::Bytes(bytes)),
+            Some(Err(error)) => {
+                let message = format!("invalid hex string \"{text}\": {error}");
+                let help = "write `0x` followed by two hex digits per byte, or plain text without the prefix";
+                out.reject(code::DEFINITION, &text.at, message, "invalid hex data", help)
             }
         }
-    }
-
-    /// Validates the paths of a `files` table, and returns the templates by path. See [`Self::check_files`].
-    pub(crate) fn file_templates(&mut self, files: Option<&At<Named<FileContent>>>) -> BTreeMap<String, String> {
-        let mut templates = BTreeMap::new();
-        for (path, content) in files.into_iter().flat_map(|files| &files.value.0) {
-            self.check_home_path(path);
-            templates.extend(self.file_template(content).map(|text| (path.value.clone(), text.value)));
-        }
-        templates
-    }
-
-    /// Reports a path that leads out of the home directory.
-    pub(crate) fn check_home_path(&mut self, path: &At<String>) {
-        if !Corrupt::is_path(path) {
-            let message = format!("\"{path}\" is not a path inside the home directory");
-            let help = "use a relative path, for example \"config/genesis.json\"";
-            self.report(code::DEFINITION, &path.at, message, "invalid path", help);
-        }
-    }
-
-    /// Reports the templates of a `files` table that cannot be rendered with `variables`.
-    pub(crate) fn check_files(&mut self, files: Option<&At<Named<FileContent>>>, variables: &Variables) {
-        for (_, content) in files.into_iter().flat_map(|files| &files.value.0) {
-            if let Some(template) = self.file_template(content) {
-                self.check_template(&template.at, variables.render(&template));
-            }
-        }
-    }
-
-    /// Reports the templates of an `env` table that cannot be rendered with `variables`.
-    pub(crate) fn check_env(&mut self, env: Option<&At<Named<String>>>, variables: &Variables) {
-        for (_, template) in env.into_iter().flat_map(|env| &env.value.0) {
-            self.check_template(&template.at, variables.render(template));
-        }
-    }
-
-    /// Reports the templates of a component that cannot be rendered with `variables`.
-    pub(crate) fn check_component(&mut self, component: &raw::Component, variables: &Variables) {
-        if let Some(args) = &component.args {
-            self.check_template(&args.at, variables.render_args(args));
-        }
-        self.check_env(component.env.as_ref(), variables);
-    }
-
-    /// Validates a component, except for its templates. It may lack a program; see [`Self::require_executable`].
-    pub(crate) fn component(&mut self, name: &At<String>, component: &raw::Component) -> Component {
-        self.check_name("component name", name, 20);
-        let keys = &component.executable;
-        let source = keys.binary.value().or(keys.image.value());
-        let file_name = source.and_then(|source| source.rsplit('/').next().map(str::to_owned));
-        let ports = component.ports.iter().flat_map(|ports| &ports.value.0);
-        let ports = ports.map(|(name, port)| (name.value.clone(), self.port(name, &port.value.0)));
-        Component {
-            ports: ports.collect(),
-            name: name.value.clone(),
-            executable: self.executable(keys),
-            version: (component.version.value().or(file_name)).unwrap_or_else(|| "default".to_owned()),
-            args: component.args.value().unwrap_or_default(),
-            env: Named::to_map(component.env.as_ref()),
-            wildcard_bind: component.wildcard_bind.value().unwrap_or_default(),
-            ..Component::default()
-        }
-    }
-
-    /// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
-    pub(crate) fn executable(&mut self, keys: &raw::Executable) -> Executable {
-        self.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
-        // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
-        let has_image = (keys.image.as_ref()).is_some_and(|image| !self.source.file_at(&image.at).is_builtin);
-        let uses_image = has_image && self.options.backend == BackendKind::Kubernetes;
-        let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
-            // A name without a slash is looked up on PATH.
-            let path = binary.contains('/').then(|| self.resolve_path(binary));
-            let path = path.and_then(|path| std::path::absolute(path).ok());
-            path.map_or_else(|| binary.value.clone(), |path| path.display().to_string())
-        });
-        let user = self.number_in_range(&keys.user, "user", 1, 2_147_483_647);
-        Executable {
-            binary,
-            image: keys.image.value(),
-            program: keys.program.value(),
-            user: user.and_then(|user| u32::try_from(user).ok()),
-        }
-    }
-
-    /// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.
-    pub(crate) fn require_executable(&mut self, code: &'static str, executable: &Executable, subject: &str, at: &Span) {
-        let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
-            (None, Some(_), _) if self.options.backend == BackendKind::Local => (
-                format!("{subject} has only an image, which the local backend cannot run"),
-                "add `binary = \"…\"` with a name on PATH or a path",
-            ),
-            (None, Some(_), None) => (
-                format!("the `image` of {subject} requires `program`"),
-                "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
-            ),
-            (None, None, _) => (
-                format!("{subject} has no binary or image"),
-                "add `binary = \"…\"` with a name on PATH or a path",
-            ),
-            _ => return,
-        };
-        self.report(code, at, message, "nothing to run", help);
-    }
-
-    fn port(&mut self, name: &At<String>, port: &raw::PortTable) -> Port {
-        // Kubernetes limits port names to 15 characters.
-        self.check_name("port name", name, 15);
-        let number = self.number_in_range(&port.number, name, 1, 65_535);
-        let peer = port.peer.value().unwrap_or(name.value == P2P);
-        if let Some(at) = port.peer.key_span().filter(|_| peer && name.value == RPC) {
-            let message = "`rpc` cannot be a peer port, because clients connect to it without the link proxies";
-            let help = "make the node listen for its peers on a second port, and name that port `p2p`";
-            self.report(code::DEFINITION, at, message, "not allowed on `rpc`", help);
-        }
-        let handshake = port.handshake.as_ref().and_then(|text| {
-            if !peer {
-                let (message, help) = ("`handshake` only applies to a peer port", "add `peer = true`");
-                return self.reject(code::DEFINITION, &text.key, message, "no effect", help);
-            }
-            match text.strip_prefix("0x").map(hex::decode) {
-                None if text.value == "rlpx" => Some(Handshake::Rlpx),
-                None => Some(Handshake::Bytes(text.as_bytes().to_vec())),
-                Some(Ok(bytes)) => Some(Handshake::Bytes(bytes)),
-                Some(Err(error)) => {
-                    let message = format!("invalid hex string \"{text}\": {error}");
-                    let help = "write `0x` followed by two hex digits per byte, or plain text without the prefix";
-                    self.reject(code::DEFINITION, &text.at, message, "invalid hex data", help)
-                }
-            }
-        });
-        Port {
-            number: number.and_then(|number| u16::try_from(number).ok()).unwrap_or_default(),
-            peer,
-            handshake,
-        }
+    });
+    Port {
+        number: number.and_then(|number| u16::try_from(number).ok()).unwrap_or_default(),
+        peer,
+        handshake,
     }
 }

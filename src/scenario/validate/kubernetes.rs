@@ -2,385 +2,388 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, AttachGroup, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, ObserveFrom, PullSecret, Resources, Step,
-    SyncMode, labels,
+    Action, Attach, AttachGroup, BackendKind, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
+    PullSecret, Resources, Step, SyncMode, labels,
 };
 
-use super::{Checker, StepContext};
-use crate::diag::Span;
+use super::checked::CheckedNetwork;
+use super::context::StepContext;
+use super::query::{describe_query_needing_host, find_port};
+use super::reporter::Reporter;
+use super::support::forbid_attached;
+use super::timeline::Timeline;
 use crate::raw::{self, At, Named, OptionalKey as _};
-
-/// The keys that apply only to nodes that trialnet creates.
-const CONFIGURATION_KEYS: [&str; 14] = [
-    "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
-    "deploy", "context",
-];
 
 /// The largest network that is observed from the host by default.
 const MAX_OBSERVED_FROM_HOST: usize = 20;
 
-impl Checker<'_> {
-    pub(super) fn kubernetes(&mut self, raw: &raw::Scenario) {
-        let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
-            return;
-        };
-        self.require_non_empty(&[&table.context, &table.cluster, &table.node_image, &table.agent_image]);
-        if let Some(name) = &table.storage_class {
-            self.check_object_name(name, 253);
-        }
-        let storage = table
-            .storage
-            .as_ref()
-            .filter(|size| self.check_quantity(size, "`storage`", MEBI, "1Mi").is_some());
-        self.plan.kubernetes = Kubernetes {
-            provider: table.provider.value(),
-            context: table.context.value(),
-            cluster: table.cluster.value(),
-            node_image: table.node_image.value(),
-            storage_class: table.storage_class.value(),
-            storage: storage.map(|size| size.value.clone()),
-            pull_policy: table.pull_policy.value(),
-            agent_image: table.agent_image.value(),
-            pull_secrets: self.pull_secrets(table.pull_secrets.as_ref().map_or(&[], |list| list.as_slice())),
-            quota: self.quota(table.quota.as_ref()),
-            ..Kubernetes::default()
-        };
-        if let Some(method) = &table.link_faults {
-            let attached = raw.network.as_ref().is_some_and(|network| {
-                let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
-                network.attach.is_some() || groups.any(|(_, group)| group.deploy.is_some())
-            });
-            self.link_faults(method, attached);
-        }
+/// Validates `[backend.kubernetes]`.
+pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -> Kubernetes {
+    let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
+        return Kubernetes::default();
+    };
+    out.require_non_empty(&[&table.context, &table.cluster, &table.node_image, &table.agent_image]);
+    if let Some(name) = &table.storage_class {
+        check_object_name(name, 253, out);
     }
-
-    fn link_faults(&mut self, method: &At<LinkFaults>, attached: bool) -> Option<()> {
-        if method.value == LinkFaults::Packets {
-            self.require_capability("packet-links", "link_faults = \"packets\"", &method.at)?;
-        } else if attached {
-            let help = "remove `link_faults`: link faults on attached pods always act on packets";
-            let message = "`link_faults = \"proxies\"` is not supported on attached pods, which run no proxies";
-            let label = "not supported with `attach` or `deploy`";
-            return self.reject(code::KUBERNETES, &method.at, message, label, help);
-        }
-        self.plan.kubernetes.link_faults = method.value;
-        Some(())
+    let storage = table
+        .storage
+        .as_ref()
+        .filter(|size| check_quantity(size, "`storage`", MEBI, "1Mi", out).is_some());
+    let mut kubernetes = Kubernetes {
+        provider: table.provider.value(),
+        context: table.context.value(),
+        cluster: table.cluster.value(),
+        node_image: table.node_image.value(),
+        storage_class: table.storage_class.value(),
+        storage: storage.map(|size| size.value.clone()),
+        pull_policy: table.pull_policy.value(),
+        agent_image: table.agent_image.value(),
+        pull_secrets: validate_pull_secrets(table.pull_secrets.as_ref().map_or(&[], |list| list.as_slice()), out),
+        quota: validate_quota(table.quota.as_ref(), out),
+        ..Kubernetes::default()
+    };
+    if let Some(method) = &table.link_faults {
+        let attached = raw.network.as_ref().is_some_and(|network| {
+            let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
+            network.attach.is_some() || groups.any(|(_, group)| group.deploy.is_some())
+        });
+        kubernetes.link_faults = validate_link_faults(method, attached, out).unwrap_or_default();
     }
+    kubernetes
+}
 
-    /// Validates `[observe]`. Must be called after `[network]` is validated, because it depends on `attach`.
-    pub(super) fn observe(&mut self, raw: &raw::Scenario) {
-        let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
-            if self.prefers_cluster_observer() {
-                self.plan.kubernetes.observe = ObserveFrom::Cluster;
-            }
-            return;
-        };
-        self.plan.kubernetes.observe = from.value;
-        if from.value == ObserveFrom::Cluster
-            && self
-                .require_capability("observe-cluster", "observe.from = \"cluster\"", &from.at)
-                .is_some()
-        {
-            let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
-            let help = "use `from = \"host\"`, which leaves the namespace unchanged";
-            self.forbid_attached(&from.at, message, help);
-            if let Some(message) = self.describe_query_needing_host() {
-                self.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
-            }
+fn validate_link_faults(method: &At<LinkFaults>, attached: bool, out: &mut Reporter<'_>) -> Option<LinkFaults> {
+    if method.value == LinkFaults::Packets {
+        out.require_capability("packet-links", "link_faults = \"packets\"", &method.at)?;
+    } else if attached {
+        let help = "remove `link_faults`: link faults on attached pods always act on packets";
+        let message = "`link_faults = \"proxies\"` is not supported on attached pods, which run no proxies";
+        let label = "not supported with `attach` or `deploy`";
+        return out.reject(code::KUBERNETES, &method.at, message, label, help);
+    }
+    Some(method.value)
+}
+
+/// Validates `[observe]`, and returns where the observer runs.
+pub(super) fn validate_observe(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) -> ObserveFrom {
+    let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
+        if prefers_cluster_observer(net) {
+            return ObserveFrom::Cluster;
+        }
+        return ObserveFrom::default();
+    };
+    if from.value == ObserveFrom::Cluster
+        && out
+            .require_capability("observe-cluster", "observe.from = \"cluster\"", &from.at)
+            .is_some()
+    {
+        let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
+        let help = "use `from = \"host\"`, which leaves the namespace unchanged";
+        forbid_attached(net, &from.at, message, help, out);
+        if let Some(message) = describe_query_needing_host(net) {
+            out.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
         }
     }
+    from.value
+}
 
-    /// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
-    fn prefers_cluster_observer(&self) -> bool {
-        let plan = &self.plan;
-        // The agent may lack the chains of a test binary.
-        !trialnet_chain::Registry::has_own_chains()
-            && plan.backend == BackendKind::Kubernetes
-            && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
-            && plan.network.attach.is_none()
-            && plan.kubernetes.contexts.is_empty()
-            && self.describe_query_needing_host().is_none()
-    }
+/// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
+fn prefers_cluster_observer(net: &CheckedNetwork) -> bool {
+    let plan = &net.plan;
+    // The agent may lack the chains of a test binary.
+    !trialnet_chain::Registry::has_own_chains()
+        && plan.backend == BackendKind::Kubernetes
+        && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
+        && plan.network.attach.is_none()
+        && plan.kubernetes.contexts.is_empty()
+        && describe_query_needing_host(net).is_none()
+}
 
-    pub(super) fn api_outage(&mut self, ctx: &StepContext, time: &At<Ms>) -> Option<Action> {
-        self.require_capability("kube-nodes", "api_outage", &ctx.key)?;
-        let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
-        let help = "remove `attach`, so that trialnet creates the nodes";
-        self.forbid_attached(&ctx.key, message, help)?;
-        let duration = self.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
-        let unjoined = self.unjoined_steps().next().map(|step| step.index + 1);
-        let active = self.timeline.active_faults().next();
-        let (message, help) = if self.plan.kubernetes.observe != ObserveFrom::Cluster {
-            let message =
-                "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
-            (message.to_owned(), "add `from = \"cluster\"` under [observe]")
-        } else if self
-            .plan
-            .network
-            .definition
-            .as_ref()
-            .is_some_and(|chain| chain.blocks_need_txs)
-        {
-            let message = "with `empty_blocks = false`, trialnet needs the API server to send transactions";
-            (message.to_owned(), "remove this step")
-        } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
-            let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
-            (message, "heal the fault before this step")
-        } else if let Some(number) = unjoined {
-            let message = format!("background step {number} may still be running during the API outage");
-            (message, "add a `join` step for it before this step")
+pub(super) fn validate_api_outage(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    time: &At<Ms>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    out.require_capability("kube-nodes", "api_outage", &ctx.key)?;
+    let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
+    let help = "remove `attach`, so that trialnet creates the nodes";
+    forbid_attached(ctx.net, &ctx.key, message, help, out)?;
+    let duration = out.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
+    let unjoined = ctx.unjoined_steps().next().map(|step| step.index + 1);
+    let active = timeline.active_faults().next();
+    let (message, help) = if ctx.plan.kubernetes.observe != ObserveFrom::Cluster {
+        let message = "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
+        (message.to_owned(), "add `from = \"cluster\"` under [observe]")
+    } else if ctx
+        .plan
+        .network
+        .definition
+        .as_ref()
+        .is_some_and(|chain| chain.blocks_need_txs)
+    {
+        let message = "with `empty_blocks = false`, trialnet needs the API server to send transactions";
+        (message.to_owned(), "remove this step")
+    } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
+        let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
+        (message, "heal the fault before this step")
+    } else if let Some(number) = unjoined {
+        let message = format!("background step {number} may still be running during the API outage");
+        (message, "add a `join` step for it before this step")
+    } else {
+        ctx.advance_time(timeline, duration);
+        return Some(Action::ApiOutage(duration));
+    };
+    out.reject(code::API_OUTAGE, &ctx.key, message, "needs the API server", help)
+}
+
+/// Validates pull secrets. They are copied into one namespace, so their names must be unique.
+fn validate_pull_secrets(list: &[At<String>], out: &mut Reporter<'_>) -> Vec<PullSecret> {
+    let mut secrets: Vec<PullSecret> = Vec::new();
+    for text in list {
+        let secret = PullSecret::of(text);
+        // Leave room for the prefix that is added to the copy's name.
+        if !is_object_name(&secret.namespace, 63) || !is_object_name(&secret.name, 240) {
+            let message = format!("invalid Secret name \"{text}\"");
+            let help = "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case \
+                        letters, digits and dashes";
+            out.report(code::KUBERNETES, &text.at, message, "invalid name", help);
+        } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
+            let message = format!("{secret} and {other} would have the same name in the run's namespace");
+            let help = "copy one of the two Secrets to a different name, and list the copy instead";
+            out.report(code::KUBERNETES, &text.at, message, "duplicate name", help);
         } else {
-            self.advance_time(ctx, duration);
-            return Some(Action::ApiOutage(duration));
-        };
-        self.reject(code::API_OUTAGE, &ctx.key, message, "needs the API server", help)
+            secrets.push(secret);
+        }
+    }
+    secrets
+}
+
+fn validate_quota(quota: Option<&At<Named<String>>>, out: &mut Reporter<'_>) -> BTreeMap<String, String> {
+    for (name, amount) in quota.into_iter().flat_map(|quota| &quota.0) {
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+        if name.is_empty() || !name.chars().all(plain) {
+            let message = format!("invalid quota resource name \"{name}\"");
+            let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
+            out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
+        }
+        check_quantity(amount, &format!("`{name}`"), 0.0, "0", out);
+    }
+    Named::to_map(quota)
+}
+
+/// Validates a group's resource requests and limits.
+pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &mut Reporter<'_>) -> Resources {
+    let Some(resources) = resources else {
+        return Resources::default();
+    };
+
+    // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
+    for (request, limit, name, least, shown) in [
+        (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
+        (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
+    ] {
+        let mut parse =
+            |text: &Option<At<String>>, name: String| check_quantity(text.as_ref()?, &name, least, shown, out);
+        let requested = parse(request, format!("`{name}`"));
+        if let (Some(requested), Some(max), Some(at)) = (requested, parse(limit, format!("`{name}_limit`")), request)
+            && requested > max
+        {
+            let message = format!("`{name}` is greater than `{name}_limit`");
+            let help = "lower the request, or raise the limit";
+            out.report(code::KUBERNETES, &at.at, message, "exceeds the limit", help);
+        }
     }
 
-    /// Validates pull secrets. They are copied into one namespace, so their names must be unique.
-    fn pull_secrets(&mut self, list: &[At<String>]) -> Vec<PullSecret> {
-        let mut secrets: Vec<PullSecret> = Vec::new();
-        for text in list {
-            let secret = PullSecret::of(text);
-            // Leave room for the prefix that is added to the copy's name.
-            if !is_object_name(&secret.namespace, 63) || !is_object_name(&secret.name, 240) {
-                let message = format!("invalid Secret name \"{text}\"");
-                let help = "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case \
-                            letters, digits and dashes";
-                self.report(code::KUBERNETES, &text.at, message, "invalid name", help);
-            } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
-                let message = format!("{secret} and {other} would have the same name in the run's namespace");
-                let help = "copy one of the two Secrets to a different name, and list the copy instead";
-                self.report(code::KUBERNETES, &text.at, message, "duplicate name", help);
-            } else {
-                secrets.push(secret);
+    Resources {
+        cpu: resources.cpu.value(),
+        memory: resources.memory.value(),
+        cpu_limit: resources.cpu_limit.value(),
+        memory_limit: resources.memory_limit.value(),
+    }
+}
+
+/// Validates `attach`, which selects existing pods.
+pub(super) fn validate_attach(attach: &At<raw::Attach>, out: &mut Reporter<'_>) -> Option<Attach> {
+    out.require_capability("attach", "attach", &attach.key)?;
+    if let Some(namespace) = &attach.namespace {
+        check_object_name(namespace, 63, out);
+    }
+    if let Some(selector) = &attach.selector {
+        check_label_selector(selector, out);
+    }
+    let rpc_port = match &attach.rpc_port {
+        Some(port) => Some(u16::try_from(out.number_in_range(port, "rpc_port", 1, 65_535)?).ok()?),
+        None => None,
+    };
+    let mut ports = std::collections::BTreeMap::new();
+    for (name, number) in attach.ports.iter().flat_map(|ports| &ports.0) {
+        let number = out.number_in_range(number, name, 1, 65_535)?;
+        ports.insert(name.value.clone(), u16::try_from(number).ok()?);
+    }
+    Some(Attach {
+        ports,
+        namespace: attach.namespace.value()?,
+        selector: attach.selector.value().unwrap_or_default(),
+        rpc_port,
+        parts: Vec::new(),
+    })
+}
+
+/// Checks that the chain has the ports that `attach.ports` names.
+pub(super) fn check_attached_ports(
+    net: &CheckedNetwork,
+    attach: Option<&At<raw::Attach>>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let ports = attach?.ports.as_ref()?;
+    let layout = net.chain?.layout(&net.plan.network);
+    ports
+        .0
+        .iter()
+        .try_for_each(|(name, _)| find_port(name, &layout, out).map(drop))
+}
+
+pub(super) fn check_label_selector(text: &At<String>, out: &mut Reporter<'_>) {
+    let message = match labels::parse(text) {
+        Ok(_) if !text.trim().is_empty() => return,
+        Ok(_) => "the label selector must not be empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let help = "use Kubernetes label selector syntax, for example \"app=node,tier!=seed\"";
+    out.report(code::KUBERNETES, &text.at, message, "invalid label selector", help);
+}
+
+/// Validates the groups' pod selectors. Either every group has one, or none does and `attach.selector` is set.
+pub(super) fn validate_group_selectors(
+    net: &CheckedNetwork,
+    attach: Option<&At<raw::Attach>>,
+    groups: &Named<raw::Group>,
+    out: &mut Reporter<'_>,
+) -> Vec<AttachGroup> {
+    let selector = |group: &At<raw::Group>| group.selector.clone();
+    let Some(attach) = attach else {
+        let own_pods = groups.0.iter().filter(|(_, group)| !group.present.has("deploy"));
+        for text in own_pods.filter_map(|(_, group)| selector(group)) {
+            let message = "`selector` requires `attach` or `deploy`, because it selects your own pods".to_owned();
+            let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
+            out.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
+        }
+        return Vec::new();
+    };
+    let mut parts = Vec::new();
+    let mut without = None;
+    for (name, group) in &groups.0 {
+        match selector(group) {
+            Some(text) => {
+                check_label_selector(&text, out);
+                let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
+                parts.push(AttachGroup {
+                    selector: text.value,
+                    nodes: members.map(|node| node.name.clone()).collect(),
+                });
             }
-        }
-        secrets
-    }
-
-    fn quota(&mut self, quota: Option<&At<Named<String>>>) -> BTreeMap<String, String> {
-        for (name, amount) in quota.into_iter().flat_map(|quota| &quota.0) {
-            let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-            if name.is_empty() || !name.chars().all(plain) {
-                let message = format!("invalid quota resource name \"{name}\"");
-                let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
-                self.report(code::KUBERNETES, &name.at, message, "invalid name", help);
-            }
-            self.check_quantity(amount, &format!("`{name}`"), 0.0, "0");
-        }
-        Named::to_map(quota)
-    }
-
-    /// Validates a group's resource requests and limits.
-    pub(super) fn resources(&mut self, resources: Option<&At<raw::Resources>>) -> Resources {
-        let Some(resources) = resources else {
-            return Resources::default();
-        };
-
-        // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
-        for (request, limit, name, least, shown) in [
-            (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
-            (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
-        ] {
-            let mut parse =
-                |text: &Option<At<String>>, name: String| self.check_quantity(text.as_ref()?, &name, least, shown);
-            let requested = parse(request, format!("`{name}`"));
-            if let (Some(requested), Some(max), Some(at)) =
-                (requested, parse(limit, format!("`{name}_limit`")), request)
-                && requested > max
-            {
-                let message = format!("`{name}` is greater than `{name}_limit`");
-                let help = "lower the request, or raise the limit";
-                self.report(code::KUBERNETES, &at.at, message, "exceeds the limit", help);
-            }
-        }
-
-        Resources {
-            cpu: resources.cpu.value(),
-            memory: resources.memory.value(),
-            cpu_limit: resources.cpu_limit.value(),
-            memory_limit: resources.memory_limit.value(),
+            None => without = without.or(Some(name)),
         }
     }
-
-    /// Validates `attach`, which selects existing pods.
-    pub(super) fn attach(&mut self, attach: &At<raw::Attach>) -> Option<Attach> {
-        self.require_capability("attach", "attach", &attach.key)?;
-        if let Some(namespace) = &attach.namespace {
-            self.check_object_name(namespace, 63);
+    match without {
+        Some(name) if !parts.is_empty() => {
+            let message = format!("group `{name}` has no `selector`, but other groups do");
+            let help = "set `selector` on every group, or on none to assign the pods by name";
+            out.report(code::KUBERNETES, &name.at, message, "missing `selector`", help);
         }
-        if let Some(selector) = &attach.selector {
-            self.label_selector(selector);
+        Some(_) if !attach.present.has("selector") => {
+            let message = "`attach` requires a `selector`".to_owned();
+            let help = "add `selector = \"app=node\"`, or set one on every group";
+            out.report(code::KUBERNETES, &attach.key, message, "missing `selector`", help);
         }
-        let rpc_port = match &attach.rpc_port {
-            Some(port) => Some(u16::try_from(self.number_in_range(port, "rpc_port", 1, 65_535)?).ok()?),
-            None => None,
-        };
-        let mut ports = std::collections::BTreeMap::new();
-        for (name, number) in attach.ports.iter().flat_map(|ports| &ports.0) {
-            let number = self.number_in_range(number, name, 1, 65_535)?;
-            ports.insert(name.value.clone(), u16::try_from(number).ok()?);
-        }
-        Some(Attach {
-            ports,
-            namespace: attach.namespace.value()?,
-            selector: attach.selector.value().unwrap_or_default(),
-            rpc_port,
-            parts: Vec::new(),
-        })
+        _ => {}
     }
+    parts
+}
 
-    /// Checks that the chain has the ports that `attach.ports` names.
-    pub(super) fn check_attached_ports(&mut self, attach: Option<&At<raw::Attach>>) -> Option<()> {
-        let (ports, layout) = (attach?.ports.as_ref()?, self.chain?.layout(&self.plan.network));
-        ports
-            .0
-            .iter()
-            .try_for_each(|(name, _)| self.find_port(name, &layout).map(drop))
+/// Returns the kubeconfig context of each node whose group has `context`.
+pub(super) fn validate_group_contexts(
+    net: &CheckedNetwork,
+    groups: &Named<raw::Group>,
+    out: &mut Reporter<'_>,
+) -> BTreeMap<NodeName, String> {
+    let mut contexts = BTreeMap::new();
+    for (name, group) in &groups.0 {
+        let Some(context) = &group.context else { continue };
+        out.require_capability("clusters", "context", &context.key);
+        out.require_non_empty(&[&group.context]);
+        let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
+        contexts.extend(members.map(|node| (node.name.clone(), context.value.clone())));
     }
+    contexts
+}
 
-    pub(super) fn label_selector(&mut self, text: &At<String>) {
-        let message = match labels::parse(text) {
-            Ok(_) if !text.trim().is_empty() => return,
-            Ok(_) => "the label selector must not be empty".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let help = "use Kubernetes label selector syntax, for example \"app=node,tier!=seed\"";
-        self.report(code::KUBERNETES, &text.at, message, "invalid label selector", help);
+/// Rejects the features that do not work across clusters, if a group has `context`. Call it after all steps.
+pub(super) fn check_across_clusters(net: &CheckedNetwork, groups: &Named<raw::Group>, out: &mut Reporter<'_>) {
+    let Some(context) = groups.0.iter().find_map(|(_, group)| group.context.as_ref()) else {
+        return;
+    };
+    let plan = &net.plan;
+    let syncs_state = plan.network.nodes.iter().any(|node| node.sync == SyncMode::State);
+    let uses_objects = |step: &Step| step.change.is_some() || matches!(step.action, Action::Resource(_));
+    let features = [
+        (
+            plan.steps.iter().any(uses_objects),
+            "`apply`, `patch` or `expect.resource`",
+        ),
+        (!net.networks.all.is_empty(), "`[networks]`"),
+        (!plan.kubernetes.deployed.is_empty(), "a group with `deploy`"),
+        (!plan.services.is_empty(), "`[services]`"),
+        (syncs_state, "state sync"),
+        (
+            plan.kubernetes.observe == ObserveFrom::Cluster,
+            "an in-cluster observer",
+        ),
+        (plan.has_packet_links(), "`link_faults = \"packets\"`"),
+        (plan.agent_requirements().any(), "a fault that needs the node agents"),
+        (!plan.dedicated_nodes().is_empty(), "a fault on a cluster node"),
+    ];
+    if let Some((_, feature)) = features.into_iter().find(|(is_used, _)| *is_used) {
+        let message = format!("a network whose groups name their clusters cannot have {feature}");
+        let help = "remove `context` from the groups, or test that feature in another scenario";
+        out.report(code::CLUSTERS, &context.key, message, "names a cluster", help);
     }
+}
 
-    /// Validates the groups' pod selectors. Either every group has one, or none does and `attach.selector` is set.
-    pub(super) fn group_selectors(&mut self, attach: Option<&At<raw::Attach>>, groups: &Named<raw::Group>) {
-        let selector = |group: &At<raw::Group>| group.selector.clone();
-        let Some(attach) = attach else {
-            let own_pods = groups.0.iter().filter(|(_, group)| !group.present.has("deploy"));
-            for text in own_pods.filter_map(|(_, group)| selector(group)) {
-                let message = "`selector` requires `attach` or `deploy`, because it selects your own pods".to_owned();
-                let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
-                self.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
-            }
-            return;
-        };
-        let mut parts = Vec::new();
-        let mut without = None;
-        for (name, group) in &groups.0 {
-            match selector(group) {
-                Some(text) => {
-                    self.label_selector(&text);
-                    let members = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
-                    parts.push(AttachGroup {
-                        selector: text.value,
-                        nodes: members.map(|node| node.name.clone()).collect(),
-                    });
-                }
-                None => without = without.or(Some(name)),
-            }
-        }
-        match without {
-            Some(name) if !parts.is_empty() => {
-                let message = format!("group `{name}` has no `selector`, but other groups do");
-                let help = "set `selector` on every group, or on none to assign the pods by name";
-                self.report(code::KUBERNETES, &name.at, message, "missing `selector`", help);
-            }
-            Some(_) if !attach.present.has("selector") => {
-                let message = "`attach` requires a `selector`".to_owned();
-                let help = "add `selector = \"app=node\"`, or set one on every group";
-                self.report(code::KUBERNETES, &attach.key, message, "missing `selector`", help);
-            }
-            _ => {}
-        }
-        if let Some(attach) = &mut self.plan.network.attach {
-            attach.parts = parts;
-        }
+pub(crate) fn check_object_name(name: &At<String>, longest: usize, out: &mut Reporter<'_>) {
+    if !is_object_name(name, longest) {
+        let message = format!("invalid Kubernetes object name \"{name}\"");
+        let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
+        out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
     }
+}
 
-    /// Assigns the nodes of each group with `context` to that cluster.
-    pub(super) fn group_contexts(&mut self, groups: &Named<raw::Group>) {
-        for (name, group) in &groups.0 {
-            let Some(context) = &group.context else { continue };
-            self.require_capability("clusters", "context", &context.key);
-            self.require_non_empty(&[&group.context]);
-            let members = self.plan.network.nodes.iter().filter(|node| node.group == name.value);
-            (self.plan.kubernetes.contexts).extend(members.map(|node| (node.name.clone(), context.value.clone())));
-        }
-    }
-
-    /// Rejects the features that do not work across clusters, if a group has `context`. Call it after all steps.
-    pub(super) fn check_across_clusters(&mut self, groups: &Named<raw::Group>) {
-        let Some(context) = groups.0.iter().find_map(|(_, group)| group.context.as_ref()) else {
-            return;
-        };
-        let plan = &self.plan;
-        let syncs_state = plan.network.nodes.iter().any(|node| node.sync == SyncMode::State);
-        let uses_objects = |step: &Step| step.change.is_some() || matches!(step.action, Action::Resource(_));
-        let features = [
-            (
-                plan.steps.iter().any(uses_objects),
-                "`apply`, `patch` or `expect.resource`",
-            ),
-            (!self.networks.all.is_empty(), "`[networks]`"),
-            (!plan.kubernetes.deployed.is_empty(), "a group with `deploy`"),
-            (!plan.services.is_empty(), "`[services]`"),
-            (syncs_state, "state sync"),
-            (
-                plan.kubernetes.observe == ObserveFrom::Cluster,
-                "an in-cluster observer",
-            ),
-            (plan.has_packet_links(), "`link_faults = \"packets\"`"),
-            (plan.agent_requirements().any(), "a fault that needs the node agents"),
-            (!plan.dedicated_nodes().is_empty(), "a fault on a cluster node"),
-        ];
-        if let Some((_, feature)) = features.into_iter().find(|(is_used, _)| *is_used) {
-            let message = format!("a network whose groups name their clusters cannot have {feature}");
-            let help = "remove `context` from the groups, or test that feature in another scenario";
-            self.report(code::CLUSTERS, &context.key, message, "names a cluster", help);
-        }
-    }
-
-    /// Rejects a feature if the network uses attached pods.
-    pub(crate) fn forbid_attached(&mut self, at: &Span, message: &str, help: &str) -> Option<()> {
-        match self.plan.network.attach {
-            Some(_) => self.reject(code::ATTACH, at, message, "not supported with `attach`", help),
-            None => Some(()),
-        }
-    }
-
-    /// Rejects the keys of the network, a group or a version that configure nodes, if those are attached pods.
-    pub(super) fn forbid_configuring_attached(&mut self, keys: &raw::PresentKeys) {
-        for (key, at) in keys.among(&CONFIGURATION_KEYS) {
-            let help = format!("remove `{key}`; attached pods keep their existing configuration");
-            self.forbid_attached(at, "trialnet cannot configure attached pods", &help);
-        }
-    }
-
-    pub(crate) fn check_object_name(&mut self, name: &At<String>, longest: usize) {
-        if !is_object_name(name, longest) {
-            let message = format!("invalid Kubernetes object name \"{name}\"");
-            let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
-            self.report(code::KUBERNETES, &name.at, message, "invalid name", help);
-        }
-    }
-
-    /// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`;
-    /// `shown` is that minimum as text for the error message.
-    pub(crate) fn check_quantity(&mut self, text: &At<String>, name: &str, least: f64, shown: &str) -> Option<f64> {
-        let problem = match parse_quantity(text) {
-            Some(value) if value >= least => return Some(value),
-            Some(_) => (
-                format!("{name} must be at least {shown}, found {text}"),
-                "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
-            ),
-            None => (
-                format!("invalid quantity \"{text}\""),
-                "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
-            ),
-        };
-        self.report(code::KUBERNETES, &text.at, problem.0, "invalid quantity", problem.1);
-        None
-    }
+/// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`;
+/// `shown` is that minimum as text for the error message.
+pub(crate) fn check_quantity(
+    text: &At<String>,
+    name: &str,
+    least: f64,
+    shown: &str,
+    out: &mut Reporter<'_>,
+) -> Option<f64> {
+    let problem = match parse_quantity(text) {
+        Some(value) if value >= least => return Some(value),
+        Some(_) => (
+            format!("{name} must be at least {shown}, found {text}"),
+            "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
+        ),
+        None => (
+            format!("invalid quantity \"{text}\""),
+            "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
+        ),
+    };
+    out.report(code::KUBERNETES, &text.at, problem.0, "invalid quantity", problem.1);
+    None
 }
 
 /// Returns whether `name` is a valid object name (RFC 1123): a DNS label if `longest` is at most 63, otherwise a DNS

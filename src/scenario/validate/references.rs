@@ -2,23 +2,13 @@
 
 use trialnet_model::codes::scenario as code;
 
-use super::Checker;
-use super::steps::ACTIONS;
+use super::context::{NamedStep, StepContext};
+use super::owner::require_own_step;
+use super::reporter::Reporter;
+use super::step_keys::ACTIONS;
 use crate::diag::{Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, OptionalKey as _};
-
-/// A step with an ID by which other steps can refer to it.
-#[derive(Clone, Debug)]
-pub(super) struct NamedStep {
-    pub(super) id: String,
-    /// The byte range of the step's `id` value, or of its action key if the step has no `id`.
-    pub(super) at: Span,
-    pub(super) index: usize,
-    /// The TOML key of the step's action, such as `kill` or `expect`.
-    pub(super) action: String,
-    pub(super) background: bool,
-}
 
 /// The kind of step that a reference must name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,122 +29,129 @@ pub(crate) enum RefKind {
     Snapshot,
 }
 
-impl Checker<'_> {
-    /// Collects all step IDs up front, to distinguish forward references from unknown IDs.
-    pub(super) fn collect_ids(&mut self, steps: &[At<raw::Step>]) {
-        for (index, step) in steps.iter().enumerate() {
-            let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
-                continue;
-            };
-            let referable = FaultType::find(keyword).is_some()
-                || ["load", "tx", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
-                || ["scale", "apply", "patch"].contains(&keyword);
-            let (id, at) = match &step.id {
-                Some(id) => {
-                    self.check_name("ID", id, 40);
-                    (id.value.clone(), id.at.clone())
-                }
-                None if referable => (format!("step-{}", index + 1), key.clone()),
-                None => continue,
-            };
-            let background = step.background.value() == Some(true);
-            if let Some(first) = self.id_span(&id) {
-                self.report_duplicate_id(&at, format!("duplicate step ID `{id}`"), Some(first));
+/// Collects all step IDs up front, to distinguish forward references from unknown IDs.
+pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Vec<NamedStep> {
+    let mut ids = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
+            continue;
+        };
+        let referable = FaultType::find(keyword).is_some()
+            || ["load", "tx", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
+            || ["scale", "apply", "patch"].contains(&keyword);
+        let (id, at) = match &step.id {
+            Some(id) => {
+                out.check_name("ID", id, 40);
+                (id.value.clone(), id.at.clone())
             }
-            self.ids.push(NamedStep {
-                id,
-                at,
-                index,
-                action: keyword.to_owned(),
-                background,
-            });
+            None if referable => (format!("step-{}", index + 1), key.clone()),
+            None => continue,
+        };
+        let background = step.background.value() == Some(true);
+        if let Some(first) = id_span(&ids, &id) {
+            report_duplicate_id(&at, format!("duplicate step ID `{id}`"), Some(first), out);
         }
+        ids.push(NamedStep {
+            id,
+            at,
+            index,
+            action: keyword.to_owned(),
+            background,
+        });
     }
+    ids
+}
 
-    /// Returns where the first step with this ID is defined.
-    pub(super) fn id_span(&self, id: &str) -> Option<Span> {
-        self.ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
-    }
+/// Returns where the first step with this ID is defined.
+pub(super) fn id_span(ids: &[NamedStep], id: &str) -> Option<Span> {
+    ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
+}
 
-    /// Reports that the ID at `at` is already in use. `first` is its first definition, if known.
-    pub(super) fn report_duplicate_id(&mut self, at: &Span, message: String, first: Option<Span>) {
-        let help = "give one of them a different `id`";
-        let problem = self.report(code::DUPLICATE_ID, at, message, "redefined here", help);
-        problem
-            .related
-            .extend(first.map(|first| (first, "first defined here".into())));
-    }
+/// Reports that the ID at `at` is already in use. `first` is its first definition, if known.
+pub(super) fn report_duplicate_id(at: &Span, message: String, first: Option<Span>, out: &mut Reporter<'_>) {
+    let help = "give one of them a different `id`";
+    let problem = out.report(code::DUPLICATE_ID, at, message, "redefined here", help);
+    problem
+        .related
+        .extend(first.map(|first| (first, "first defined here".into())));
+}
 
-    /// Resolves an ID to the index of an earlier step of the required kind.
-    pub(crate) fn resolve_ref(&mut self, id: &At<String>, expected: RefKind) -> Option<usize> {
-        let current = self.current;
-        let what = match expected {
-            RefKind::Fault => "a fault",
-            RefKind::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
-            RefKind::Healable => "a fault that can be healed",
-            RefKind::Tx => "a `tx` step",
-            RefKind::Background => "a step with `background = true`",
-            RefKind::BackgroundUpgrade => "an `upgrade` with `background = true`",
-            RefKind::BackgroundLoad => "a `load` with `background = true`",
-            RefKind::AnyUpgrade => "an `upgrade`",
-            RefKind::Snapshot => "a `snapshot`",
-        };
-        let is_fault = |id: &str| self.plan.faults().any(|(_, fault)| fault.id == id);
-        let kind = |known: &NamedStep| FaultType::find(&known.action);
-        let fits = |known: &NamedStep| match expected {
-            // `scale` is a fault only if it stops nodes.
-            RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
-            // `apply` and `patch` are faults only if they replace or remove pods.
-            RefKind::Fault => {
-                kind(known).is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id)
-            }
-            // Moving a key does not change voting power.
-            RefKind::HaltCause if self.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
-            RefKind::HaltCause => kind(known).is_some() || known.action == "validators" || is_fault(&known.id),
-            RefKind::Healable => kind(known).is_some_and(|kind| !kind.transient),
-            RefKind::Tx => known.action == "tx",
-            RefKind::Background => known.background,
-            RefKind::BackgroundUpgrade => known.background && known.action == "upgrade",
-            RefKind::BackgroundLoad => known.background && known.action == "load",
-            RefKind::AnyUpgrade => known.action == "upgrade",
-            RefKind::Snapshot => known.action == "snapshot",
-        };
-        let earlier = self.ids.iter().filter(|known| fits(known) && known.index < current);
-        let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
-        let help = if earlier.is_empty() {
-            format!("no earlier step is {what}")
-        } else {
-            did_you_mean(&id.value, earlier)
-        };
-        let Some(known) = self.ids.iter().find(|known| known.id == id.value).cloned() else {
-            let message = format!("unknown step ID `{id}`: expected {what}");
-            return self.reject(code::UNKNOWN_ID, &id.at, message, "not found", help);
-        };
-        if known.index >= current {
-            let message = format!("step `{id}` does not run before this step");
-            let help = "reorder the steps; they run in file order";
-            let problem = self.report(code::LATE_REFERENCE, &id.at, message, "refers to a later step", help);
-            problem.add_related(&known.at, "defined here");
-            return None;
-        }
-        let fits = fits(&known);
-        self.require_own_step(id, known.index)?;
-        if fits {
-            return Some(known.index);
-        }
-        let action = &known.action;
-        let article = if action.starts_with(['a', 'e', 'i', 'o', 'u']) {
-            "an"
-        } else {
-            "a"
-        };
-        let message = format!("step `{id}` is {article} `{action}`, but {what} is required");
-        let label = match (expected, kind(&known)) {
-            (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
-            _ => "wrong kind of step".into(),
-        };
-        let problem = self.report(code::WRONG_KIND, &id.at, message, &label, help);
-        problem.add_related(&known.at, format!("`{id}`"));
-        None
+/// Resolves an ID to the index of an earlier step of the required kind.
+pub(super) fn resolve_ref(
+    ctx: &StepContext<'_>,
+    id: &At<String>,
+    expected: RefKind,
+    out: &mut Reporter<'_>,
+) -> Option<usize> {
+    let current = ctx.index;
+    let what = match expected {
+        RefKind::Fault => "a fault",
+        RefKind::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
+        RefKind::Healable => "a fault that can be healed",
+        RefKind::Tx => "a `tx` step",
+        RefKind::Background => "a step with `background = true`",
+        RefKind::BackgroundUpgrade => "an `upgrade` with `background = true`",
+        RefKind::BackgroundLoad => "a `load` with `background = true`",
+        RefKind::AnyUpgrade => "an `upgrade`",
+        RefKind::Snapshot => "a `snapshot`",
+    };
+    let is_fault = |id: &str| ctx.plan.faults().any(|(_, fault)| fault.id == id);
+    let kind = |known: &NamedStep| FaultType::find(&known.action);
+    let fits = |known: &NamedStep| match expected {
+        // `scale` is a fault only if it stops nodes.
+        RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
+        // `apply` and `patch` are faults only if they replace or remove pods.
+        RefKind::Fault => kind(known).is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id),
+        // Moving a key does not change voting power.
+        RefKind::HaltCause if ctx.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
+        RefKind::HaltCause => kind(known).is_some() || known.action == "validators" || is_fault(&known.id),
+        RefKind::Healable => kind(known).is_some_and(|kind| !kind.transient),
+        RefKind::Tx => known.action == "tx",
+        RefKind::Background => known.background,
+        RefKind::BackgroundUpgrade => known.background && known.action == "upgrade",
+        RefKind::BackgroundLoad => known.background && known.action == "load",
+        RefKind::AnyUpgrade => known.action == "upgrade",
+        RefKind::Snapshot => known.action == "snapshot",
+    };
+    let earlier = ctx
+        .steps
+        .ids
+        .iter()
+        .filter(|known| fits(known) && known.index < current);
+    let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
+    let help = if earlier.is_empty() {
+        format!("no earlier step is {what}")
+    } else {
+        did_you_mean(&id.value, earlier)
+    };
+    let Some(known) = ctx.steps.ids.iter().find(|known| known.id == id.value).cloned() else {
+        let message = format!("unknown step ID `{id}`: expected {what}");
+        return out.reject(code::UNKNOWN_ID, &id.at, message, "not found", help);
+    };
+    if known.index >= current {
+        let message = format!("step `{id}` does not run before this step");
+        let help = "reorder the steps; they run in file order";
+        let problem = out.report(code::LATE_REFERENCE, &id.at, message, "refers to a later step", help);
+        problem.add_related(&known.at, "defined here");
+        return None;
     }
+    let fits = fits(&known);
+    require_own_step(ctx.net, id, known.index, out)?;
+    if fits {
+        return Some(known.index);
+    }
+    let action = &known.action;
+    let article = if action.starts_with(['a', 'e', 'i', 'o', 'u']) {
+        "an"
+    } else {
+        "a"
+    };
+    let message = format!("step `{id}` is {article} `{action}`, but {what} is required");
+    let label = match (expected, kind(&known)) {
+        (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
+        _ => "wrong kind of step".into(),
+    };
+    let problem = out.report(code::WRONG_KIND, &id.at, message, &label, help);
+    problem.add_related(&known.at, format!("`{id}`"));
+    None
 }

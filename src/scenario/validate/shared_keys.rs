@@ -1,86 +1,94 @@
 //! Validates `signs_for`, by which several nodes sign for one validator.
 
-use trialnet_model::Role;
-use trialnet_model::codes::scenario as code;
+use std::collections::BTreeMap;
 
-use super::Checker;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{NodeName, Role};
+
+use super::checked::CheckedNetwork;
+use super::reporter::Reporter;
+use super::select::resolve_node;
 use crate::raw::{self, At, Named, OptionalKey as _};
 
-impl Checker<'_> {
-    /// Adds each group's `signs_for` to the plan. Must be called once all nodes are known.
-    pub(super) fn shared_keys(&mut self, groups: &At<Named<raw::Group>>) {
-        for (name, group) in &groups.0 {
-            let Some(validator) = self.signed_validator(group) else {
-                continue;
-            };
-            let network = &mut self.plan.network;
-            for node in network.nodes.iter().filter(|node| node.group == name.value) {
-                network.signs_for.insert(node.name.clone(), validator.clone());
-            }
-        }
-    }
-
-    /// Returns the group's `signs_for`, if it has a valid one.
-    fn signed_validator(&mut self, group: &raw::Group) -> Option<String> {
-        let validator = group.signs_for.as_ref()?;
-        let index = self.resolve_node(validator)?;
-        let network = &self.plan.network;
-        let has_own_setup = network.definition.is_some() || network.attach.is_some() || group.deploy.is_some();
-        let has_signer_port = self
-            .chain?
-            .layout(network)
-            .ports
-            .iter()
-            .any(|port| port.name == "signer");
-        let (message, help) = if group.role.value()? != Role::Full {
-            (
-                "a validator signs with its own key".to_owned(),
-                "set `role = \"full\"` on this group",
-            )
-        } else if network.nodes[index].role != Role::Validator {
-            (
-                format!("`{validator}` is not a validator"),
-                "name the node whose key is in the genesis",
-            )
-        } else if !has_own_setup && !has_signer_port {
-            (
-                format!("these nodes have no remote signer, so they cannot use the key of `{validator}`"),
-                "on CometBFT and the Cosmos SDK, add `config = { priv_validator_laddr = true }` and a signer service",
-            )
-        } else {
-            return Some(validator.value.clone());
+/// Returns the validator for which each node of a group with `signs_for` signs.
+pub(super) fn validate_shared_keys(
+    net: &CheckedNetwork,
+    groups: &At<Named<raw::Group>>,
+    out: &mut Reporter<'_>,
+) -> BTreeMap<NodeName, NodeName> {
+    let mut signs_for = BTreeMap::new();
+    for (name, group) in &groups.0 {
+        let Some(validator) = signed_validator(net, group, out) else {
+            continue;
         };
-        self.reject(code::POWER, &validator.at, message, "invalid `signs_for`", help)
-    }
-
-    /// Rejects steps after which a group's `signs_for` would no longer be true. Must be called after the steps.
-    pub(super) fn check_shared_keys_stay(&mut self, groups: &At<Named<raw::Group>>) {
-        for (name, group) in &groups.0 {
-            let Some(validator) = &group.signs_for else { continue };
-            let members = self.names(&self.nodes_where(|node| node.group == name.value));
-            let promotions = (self.plan.power_changes())
-                .filter(|(_, node, _)| members.contains(node))
-                .map(|(step, ..)| step.index);
-            let moves = self.plan.upgrades().filter_map(|(step, upgrade)| {
-                let keys = upgrade.keys.as_ref()?;
-                [&keys.from, &keys.to].contains(&&validator.value).then_some(step.index)
-            });
-            let Some(step) = promotions.chain(moves).min() else {
-                continue;
-            };
-            let message = format!(
-                "step {} needs a different key on a node that signs for `{validator}`",
-                step + 1
-            );
-            let help = "use another node in that step, or remove `signs_for`";
-            self.report(
-                code::VALIDATORS,
-                &validator.at,
-                message,
-                "applies to the whole run",
-                help,
-            );
+        let network = &net.plan.network;
+        for node in network.nodes.iter().filter(|node| node.group == name.value) {
+            signs_for.insert(node.name.clone(), validator.clone());
         }
+    }
+    signs_for
+}
+
+/// Returns the group's `signs_for`, if it has a valid one.
+fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter<'_>) -> Option<String> {
+    let validator = group.signs_for.as_ref()?;
+    let index = resolve_node(net, validator, out)?;
+    let network = &net.plan.network;
+    let has_own_setup = network.definition.is_some() || network.attach.is_some() || group.deploy.is_some();
+    let has_signer_port = net
+        .chain?
+        .layout(network)
+        .ports
+        .iter()
+        .any(|port| port.name == "signer");
+    let (message, help) = if group.role.value()? != Role::Full {
+        (
+            "a validator signs with its own key".to_owned(),
+            "set `role = \"full\"` on this group",
+        )
+    } else if network.nodes[index].role != Role::Validator {
+        (
+            format!("`{validator}` is not a validator"),
+            "name the node whose key is in the genesis",
+        )
+    } else if !has_own_setup && !has_signer_port {
+        (
+            format!("these nodes have no remote signer, so they cannot use the key of `{validator}`"),
+            "on CometBFT and the Cosmos SDK, add `config = { priv_validator_laddr = true }` and a signer service",
+        )
+    } else {
+        return Some(validator.value.clone());
+    };
+    out.reject(code::POWER, &validator.at, message, "invalid `signs_for`", help)
+}
+
+/// Rejects steps after which a group's `signs_for` would no longer be true. Must be called after the steps.
+pub(super) fn check_shared_keys_stay(net: &CheckedNetwork, groups: &At<Named<raw::Group>>, out: &mut Reporter<'_>) {
+    for (name, group) in &groups.0 {
+        let Some(validator) = &group.signs_for else { continue };
+        let members = net.names(&net.nodes_where(|node| node.group == name.value));
+        let promotions = (net.plan.power_changes())
+            .filter(|(_, node, _)| members.contains(node))
+            .map(|(step, ..)| step.index);
+        let moves = net.plan.upgrades().filter_map(|(step, upgrade)| {
+            let keys = upgrade.keys.as_ref()?;
+            [&keys.from, &keys.to].contains(&&validator.value).then_some(step.index)
+        });
+        let Some(step) = promotions.chain(moves).min() else {
+            continue;
+        };
+        let message = format!(
+            "step {} needs a different key on a node that signs for `{validator}`",
+            step + 1
+        );
+        let help = "use another node in that step, or remove `signs_for`";
+        out.report(
+            code::VALIDATORS,
+            &validator.at,
+            message,
+            "applies to the whole run",
+            help,
+        );
     }
 }
 

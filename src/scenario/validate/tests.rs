@@ -203,3 +203,24 @@ fn the_quorum_analysis_uses_the_quorum_of_a_definition() {
         assert!(problems.contains(expected), "{problems}");
     }
 }
+
+#[test]
+fn a_chaos_schedule_cannot_select_the_targets_of_a_step() {
+    let text = scenario(
+        r#"
+[[steps]]
+id = "victim"
+pause = { nodes = ["full-0"], for = "1s" }
+[[steps]]
+wait = "10s"
+[chaos]
+schedule = [{ at = "5s", pause = { nodes = ["@victim"], for = "1s" } }]
+"#,
+    );
+    let diagnostics = load(&text).unwrap_err();
+    assert_eq!(
+        diagnostics.problems()[0].code,
+        "scenario/late-reference",
+        "{diagnostics}"
+    );
+}

@@ -10,92 +10,106 @@ use trialnet_model::quorum::{ConsensusModel, Effect};
 use trialnet_model::topology::outlying_nodes;
 use trialnet_model::{Network, Node, Role, Start};
 
-use super::Checker;
+use super::checked::{CheckedNetwork, Nodes};
+use super::reporter::Reporter;
+use super::select::{Selectable, select_in_network};
 use crate::diag::Span;
 use crate::raw::{self, At, Named, Selectors, Topology};
-use crate::select::Nodes;
 
 /// Pairs of node indices.
 type Pairs = BTreeSet<(usize, usize)>;
 
-impl Checker<'_> {
-    /// Replaces the network's links, which are the chain's default topology, if a group chooses its peers.
-    pub(super) fn topology(&mut self, chain: &dyn Chain, groups: &Named<raw::Group>) -> Option<()> {
-        let (mut pairs, mut defaults, mut keys, mut valid) = (Pairs::new(), self.all_nodes(), Vec::new(), true);
-        for (name, group) in &groups.0 {
-            let members = self.nodes_where(|node| node.group == name.value);
-            if group.peers.is_some() || group.topology.is_some() {
-                defaults = &defaults - &members;
-            }
-            if let Some(topology) = &group.topology {
-                let closing = members.first().filter(|_| topology.value == Topology::Ring);
-                let successors = members.iter().skip(1).chain(closing);
-                pairs.extend(members.iter().copied().zip(successors.copied()));
-                keys.push(&topology.key);
-            }
-            // With an empty list, only other groups name the group's peers.
-            if let Some(peers) = group.peers.as_ref().filter(|peers| !peers.is_empty()) {
-                let peers = self.select(peers);
-                valid &= peers.is_some();
-                pairs.extend(combine(&members, &peers.unwrap_or_default()));
-            }
-            valid &= (group.seeds.iter()).all(|seeds| self.add_seeds(chain, &members, seeds).is_some());
-            keys.extend(group.peers.iter().chain(&group.seeds).map(|list| &list.key));
+/// Replaces the network's links, which are the chain's default topology, if a group chooses its peers.
+pub(super) fn apply_topology(
+    net: &mut CheckedNetwork,
+    chain: &dyn Chain,
+    groups: &Named<raw::Group>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let mut pairs = Pairs::new();
+    let mut defaults = net.all_nodes();
+    let mut keys = Vec::new();
+    let mut valid = true;
+    for (name, group) in &groups.0 {
+        let members = net.nodes_where(|node| node.group == name.value);
+        if group.peers.is_some() || group.topology.is_some() {
+            defaults = &defaults - &members;
         }
-        let key = *keys.first().filter(|_| valid)?;
-        if self.plan.network.links.is_empty() {
-            let message = "the nodes cannot have peers: there is only one, or the chain has no peer port";
-            let help = "remove `peers`, `topology` and `seeds`";
-            return self.reject(code::TOPOLOGY, key, message, "no effect", help);
+        if let Some(topology) = &group.topology {
+            let closing = members.first().filter(|_| topology.value == Topology::Ring);
+            let successors = members.iter().skip(1).chain(closing);
+            pairs.extend(members.iter().copied().zip(successors.copied()));
+            keys.push(&topology.key);
         }
-        link_nodes(&mut self.plan.network, chain, &defaults, pairs);
-        self.require_routes(key)
+        // With an empty list, only other groups name the group's peers.
+        if let Some(peers) = group.peers.as_ref().filter(|peers| !peers.is_empty()) {
+            let peers = select_in_network(net, peers, Selectable::NODES, out);
+            valid &= peers.is_some();
+            pairs.extend(combine(&members, &peers.unwrap_or_default()));
+        }
+        valid &= (group.seeds.iter()).all(|seeds| add_seeds(net, chain, &members, seeds, out).is_some());
+        keys.extend(group.peers.iter().chain(&group.seeds).map(|list| &list.key));
     }
+    let key = *keys.first().filter(|_| valid)?;
+    if net.plan.network.links.is_empty() {
+        let message = "the nodes cannot have peers: there is only one, or the chain has no peer port";
+        let help = "remove `peers`, `topology` and `seeds`";
+        return out.reject(code::TOPOLOGY, key, message, "no effect", help);
+    }
+    link_nodes(&mut net.plan.network, chain, &defaults, pairs);
+    require_routes(net, key, out)
+}
 
-    fn add_seeds(&mut self, chain: &dyn Chain, members: &Nodes, selectors: &At<Selectors>) -> Option<()> {
-        let Some(exchange) = chain.info().peer_exchange_key else {
-            let help = "remove `seeds`; seed nodes are available on CometBFT and Cosmos SDK chains";
-            return self.reject_on_chain(&selectors.key, "this chain does not support seed nodes", help);
-        };
-        let (seeds, off) = (self.select(selectors)?, false.into());
-        let shared = self.plan.network.config.get(exchange);
-        let no_pex = &(members | &seeds) & &self.nodes_where(|node| node.config.get(exchange).or(shared) == Some(&off));
-        let unfit = &seeds & &self.nodes_where(|node| node.role != Role::Full || node.start != Start::Auto);
-        let (problem, nodes) = if !unfit.is_empty() {
-            ("a seed node must be a full node that starts with the network", unfit)
-        } else if !no_pex.is_empty() {
-            ("`seeds` requires peer exchange, but `config` turns it off", no_pex)
-        } else {
-            self.plan.network.discovery.seeds.extend(combine(members, &seeds));
-            return Some(());
-        };
-        let help = format!("change these nodes, or remove `seeds`: {}", self.list(&nodes));
-        self.reject(code::TOPOLOGY, &selectors.at, problem, "these seed nodes", help)
-    }
+fn add_seeds(
+    net: &mut CheckedNetwork,
+    chain: &dyn Chain,
+    members: &Nodes,
+    selectors: &At<Selectors>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let Some(exchange) = chain.info().peer_exchange_key else {
+        let help = "remove `seeds`; seed nodes are available on CometBFT and Cosmos SDK chains";
+        return out.reject_on_chain(&selectors.key, "this chain does not support seed nodes", help);
+    };
+    let seeds = select_in_network(net, selectors, Selectable::NODES, out)?;
+    let off = false.into();
+    let shared = net.plan.network.config.get(exchange);
+    let no_pex = &(members | &seeds) & &net.nodes_where(|node| node.config.get(exchange).or(shared) == Some(&off));
+    let unfit = &seeds & &net.nodes_where(|node| node.role != Role::Full || node.start != Start::Auto);
+    let (problem, nodes) = if !unfit.is_empty() {
+        ("a seed node must be a full node that starts with the network", unfit)
+    } else if !no_pex.is_empty() {
+        ("`seeds` requires peer exchange, but `config` turns it off", no_pex)
+    } else {
+        net.plan.network.discovery.seeds.extend(combine(members, &seeds));
+        return Some(());
+    };
+    let help = format!("change these nodes, or remove `seeds`: {}", net.list(&nodes));
+    out.reject(code::TOPOLOGY, &selectors.at, problem, "these seed nodes", help)
+}
 
-    /// Checks that every node can get blocks from the validators: at the start, and once all nodes have started.
-    fn require_routes(&mut self, at: &Span) -> Option<()> {
-        let net = net_of(&self.plan, self.plan.network.consensus);
-        let seeds = self.plan.network.discovery.seed_nodes();
-        let late = &self.nodes_where(|node| node.start == Start::Manual) | &seeds;
-        for (absent, when) in [(seeds, ""), (late, " until a later `start` step")] {
-            let outlying = outlying_nodes(&net, &[Effect::Down(absent)]);
-            if !outlying.is_empty() {
-                let message = format!("not connected to the other nodes{when}: {}", self.list(&outlying));
-                let help = "add a connected node to their `peers`; a group with `peers` or `topology` has no default \
-                            links, and seed nodes do not count because they do not relay blocks reliably";
-                return self.reject(code::TOPOLOGY, at, message, "the network is split", help);
-            }
+/// Checks that every node can get blocks from the validators: at the start, and once all nodes have started.
+fn require_routes(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let model = net_of(&net.plan, net.plan.network.consensus);
+    let seeds = net.plan.network.discovery.seed_nodes();
+    let late = &net.nodes_where(|node| node.start == Start::Manual) | &seeds;
+    for (absent, when) in [(seeds, ""), (late, " until a later `start` step")] {
+        let outlying = outlying_nodes(&model, &[Effect::Down(absent)]);
+        if !outlying.is_empty() {
+            let message = format!("not connected to the other nodes{when}: {}", net.list(&outlying));
+            let help = "add a connected node to their `peers`; a group with `peers` or `topology` has no default \
+                        links, and seed nodes do not count because they do not relay blocks reliably";
+            return out.reject(code::TOPOLOGY, at, message, "the network is split", help);
         }
-        let members = self.nodes_where(|node| node.power > 0 && net.consensus == ConsensusModel::Raft);
-        let is_missing = |pair: &(usize, usize)| pair.0 < pair.1 && !net.links.contains(pair);
-        if let Some(pair) = combine(&members, &members).into_iter().find(is_missing) {
-            let message = format!("Raft members are not peers: {}", self.list(&[pair.0, pair.1].into()));
-            let help = "Raft members do not relay messages, so each must be a peer of all others";
-            return self.reject(code::TOPOLOGY, at, message, "not a full mesh", help);
-        }
-        Some(())
     }
+    let members = net.nodes_where(|node| node.power > 0 && model.consensus == ConsensusModel::Raft);
+    let is_missing = |pair: &(usize, usize)| pair.0 < pair.1 && !model.links.contains(pair);
+    if let Some(pair) = combine(&members, &members).into_iter().find(is_missing) {
+        let message = format!("Raft members are not peers: {}", net.list(&[pair.0, pair.1].into()));
+        let help = "Raft members do not relay messages, so each must be a peer of all others";
+        return out.reject(code::TOPOLOGY, at, message, "not a full mesh", help);
+    }
+    Some(())
 }
 
 /// Sets the network's links: the chain's default topology among `defaults`, and links for the `pairs` and seed nodes.

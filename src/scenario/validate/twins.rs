@@ -5,269 +5,223 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
 use trialnet_model::query::BuiltinClient;
-use trialnet_model::{Condition, Fault, Node, Role, Start, SyncMode, quorum};
+use trialnet_model::{Condition, Fault, Node, NodeName, Role, Start, SyncMode, quorum};
 
-use super::Checker;
+use super::checked::{CheckedNetwork, Nodes};
+use super::context::StepContext;
+use super::reporter::Reporter;
+use super::select::{Selectable, select, select_in_network};
+use super::support::{forbid_attached, require_known_keys};
+use super::timeline::Timeline;
 use crate::diag::Span;
+use crate::fault_type::FaultStep;
 use crate::random::SeededRng;
 use crate::raw::{self, At, OptionalKey as _, Selectors};
-use crate::select::Nodes;
 
-impl Checker<'_> {
-    /// Adds the nodes that the scenario's faults start. Their addresses and links must exist before the first step.
-    pub(super) fn add_fault_nodes(&mut self, raw: &raw::Scenario) {
-        if !self.nodes_known || self.plan.network.attach.is_some() {
-            return;
-        }
-        let steps = raw.steps.iter().flat_map(|steps| steps.iter());
-        let steps = steps.filter(|step| self.is_own_step(step)).map(|step| &step.fault.0);
-        let schedule = raw
-            .chaos
-            .iter()
-            .flat_map(|chaos| &chaos.schedule)
-            .flat_map(|entries| entries.iter());
-        let faults: Vec<_> = steps.chain(schedule.map(|entry| &entry.fault.0)).flatten().collect();
-        for fault in faults {
-            fault.table.add_nodes(self, &fault.shared);
-        }
-        if let Some(chaos) = &raw.chaos {
-            let validators = self.chaos_twin_validators(chaos);
-            self.add_twins(&validators, None);
-        }
-        self.link_twins();
-        self.reset_node_state();
+/// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
+pub(super) fn twin_candidates(net: &CheckedNetwork, selectors: Option<&At<Selectors>>, out: &Reporter<'_>) -> Nodes {
+    let mut unreported = Reporter::new(out.source, out.options);
+    let selected =
+        selectors.and_then(|selectors| select_in_network(net, selectors, Selectable::NODES, &mut unreported));
+    selected.unwrap_or_else(|| net.nodes_where(|node| node.power > 0))
+}
+
+/// Returns the validators that a generated schedule may twin. They are the same for the whole run, because a
+/// validator that has double-signed still counts against the fault tolerance after its twin has stopped.
+pub(super) fn chaos_twin_validators(net: &CheckedNetwork, chaos: &raw::Chaos, out: &Reporter<'_>) -> Nodes {
+    if chaos.kinds.as_ref().and_then(|kinds| kinds.twin.value()).unwrap_or(0) == 0 {
+        return Nodes::new();
     }
-
-    /// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
-    pub(crate) fn twin_candidates(&mut self, selectors: Option<&At<Selectors>>) -> Nodes {
-        let known = self.problems.len();
-        let selected = selectors.and_then(|selectors| self.select(selectors));
-        self.problems.truncate(known);
-        selected.unwrap_or_else(|| self.nodes_where(|node| node.power > 0))
-    }
-
-    /// Returns the validators that a generated schedule may twin. They are the same for the whole run, because a
-    /// validator that has double-signed still counts against the fault tolerance after its twin has stopped.
-    pub(super) fn chaos_twin_validators(&mut self, chaos: &raw::Chaos) -> Nodes {
-        if chaos.kinds.as_ref().and_then(|kinds| kinds.twin.value()).unwrap_or(0) == 0 {
-            return Nodes::new();
-        }
-        let voting = self.nodes_where(|node| node.power > 0 && node.start == Start::Auto);
-        let candidates = &self.twin_candidates(chaos.nodes.as_ref()) & &voting;
-        let (net, mut chosen) = (net_of(&self.plan, self.plan.network.consensus), Vec::new());
-        for node in SeededRng::new(self.plan.seed, "[twins]").shuffled(&candidates) {
-            chosen.push(node);
-            if !quorum::tolerates_byzantine(&net, &chosen) {
-                chosen.pop();
-            }
-        }
-        chosen.into_iter().collect()
-    }
-
-    /// Adds a twin for each of `validators` that has none.
-    pub(crate) fn add_twins(&mut self, validators: &Nodes, peers: Option<&At<Selectors>>) {
-        for &index in validators {
-            let validator = self.plan.network.nodes[index].clone();
-            let name = Node::twin_name(&validator.name);
-            if let Some(peers) = peers {
-                self.twin_peers.push((name.clone(), peers.clone()));
-            }
-            if self.plan.node_index(&name).is_some() {
-                continue;
-            }
-            if let Some(context) = self.plan.kubernetes.contexts.get(&validator.name).cloned() {
-                self.plan.kubernetes.contexts.insert(name.clone(), context);
-            }
-            self.plan.network.nodes.push(Node {
-                name,
-                role: Role::Full,
-                power: 0,
-                start: Start::Manual,
-                sync: SyncMode::Blocks,
-                signs_as: Some(validator.name.clone()),
-                twin_of: Some(validator.name.clone()),
-                ..validator
-            });
+    let voting = net.nodes_where(|node| node.power > 0 && node.start == Start::Auto);
+    let candidates = &twin_candidates(net, chaos.nodes.as_ref(), out) & &voting;
+    let model = net_of(&net.plan, net.plan.network.consensus);
+    let mut chosen = Vec::new();
+    for node in SeededRng::new(net.plan.seed, "[twins]").shuffled(&candidates) {
+        chosen.push(node);
+        if !quorum::tolerates_byzantine(&model, &chosen) {
+            chosen.pop();
         }
     }
+    chosen.into_iter().collect()
+}
 
-    /// Links each twin to its `peers`, or else to its validator's peers and their twins.
-    fn link_twins(&mut self) -> Option<()> {
-        let (mut links, mut own_peers) = (BTreeSet::new(), BTreeMap::new());
-        for (name, selectors) in std::mem::take(&mut self.twin_peers) {
-            let twin = self.plan.node_index(&name)?;
-            let peers = &self.with_twins(true, |check| check.select(&selectors))? - &[twin].into();
-            if own_peers
-                .insert(twin, peers.clone())
-                .is_some_and(|earlier| earlier != peers)
-                || peers.is_empty()
-            {
-                let help = "a twin keeps its peers for the whole run; list the same other nodes in each `twin` step";
-                return self.reject(
-                    code::TWIN,
-                    &selectors.at,
-                    format!("invalid peers for `{name}`"),
-                    "invalid peers",
-                    help,
-                );
-            }
-            for peer in peers {
-                // The chain decides which of two peers dials the other.
-                let pair = [peer.min(twin), peer.max(twin)];
-                let dials = self
-                    .chain?
-                    .topology(&pair.map(|node| self.plan.network.nodes[node].clone()));
-                links.extend(dials.into_iter().map(|(from, to)| (pair[from], pair[to])));
-            }
+/// Adds a twin for each of `validators` that has none.
+pub(super) fn add_twins(net: &mut CheckedNetwork, validators: &Nodes) {
+    for &index in validators {
+        let validator = net.plan.network.nodes[index].clone();
+        let name = Node::twin_name(&validator.name);
+        if net.plan.node_index(&name).is_some() {
+            continue;
         }
-        let twins: Vec<_> = self
-            .plan
-            .twins()
-            .filter(|(twin, _)| !own_peers.contains_key(twin))
-            .collect();
-        let twin_of = |node| {
-            twins
-                .iter()
-                .find_map(|&(twin, validator)| (validator == node).then_some(twin))
-        };
-        for &(from, to) in &self.plan.network.links {
-            let (from_twin, to_twin) = (twin_of(from), twin_of(to));
-            links.extend(
-                [from_twin.zip(Some(to)), Some(from).zip(to_twin), from_twin.zip(to_twin)]
-                    .iter()
-                    .flatten(),
+        if let Some(context) = net.plan.kubernetes.contexts.get(&validator.name).cloned() {
+            net.plan.kubernetes.contexts.insert(name.clone(), context);
+        }
+        net.plan.network.nodes.push(Node {
+            name,
+            role: Role::Full,
+            power: 0,
+            start: Start::Manual,
+            sync: SyncMode::Blocks,
+            signs_as: Some(validator.name.clone()),
+            twin_of: Some(validator.name.clone()),
+            ..validator
+        });
+    }
+}
+
+/// Links each twin to its entries in `twin_peers`, or else to its validator's peers and their twins.
+pub(super) fn link_twins(
+    net: &mut CheckedNetwork,
+    twin_peers: Vec<(NodeName, &At<Selectors>)>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let mut links = BTreeSet::new();
+    let mut own_peers = BTreeMap::new();
+    for (name, selectors) in twin_peers {
+        let twin = net.plan.node_index(&name)?;
+        let peers = &select_in_network(net, selectors, Selectable::WITH_TWINS, out)? - &[twin].into();
+        if own_peers
+            .insert(twin, peers.clone())
+            .is_some_and(|earlier| earlier != peers)
+            || peers.is_empty()
+        {
+            let help = "a twin keeps its peers for the whole run; list the same other nodes in each `twin` step";
+            return out.reject(
+                code::TWIN,
+                &selectors.at,
+                format!("invalid peers for `{name}`"),
+                "invalid peers",
+                help,
             );
         }
-        self.plan.network.links.extend(links);
-        Some(())
-    }
-
-    /// Runs `select`, whose selectors may name twins if `allowed` is set.
-    pub(crate) fn with_twins<T>(&mut self, allowed: bool, select: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut self.allows_twins, allowed);
-        let selected = select(self);
-        self.allows_twins = before;
-        selected
-    }
-
-    /// Rejects a selection that has a twin, except inside [`Self::with_twins`].
-    pub(crate) fn forbid_twins(&mut self, selected: &Nodes, at: &Span) -> Option<()> {
-        let Some(&twin) = selected
-            .iter()
-            .find(|node| self.plan.is_twin(**node) && !self.allows_twins)
-        else {
-            return Some(());
-        };
-        let message = format!("the twin `{}` cannot be selected here", self.name(twin));
-        let help = "link faults and expectations can select a twin; to stop it, heal its `twin` fault";
-        self.reject(code::TWIN, at, message, "selects a twin", help)
-    }
-
-    /// Checks that a fault may be running each twin among `nodes`.
-    pub(crate) fn require_running_twins(&mut self, nodes: &Nodes, at: &Span) -> Option<()> {
-        let stopped = nodes
-            .iter()
-            .find(|node| self.plan.is_twin(**node) && !self.is_twin_active(&self.name(**node)));
-        let Some(&twin) = stopped.filter(|_| !self.may_have_rejected(&["twin"])) else {
-            return Some(());
-        };
-        let message = format!("`{}` is not running at this step", self.name(twin));
-        let help = "move this step between the `twin` step and its `heal`";
-        self.reject(code::TWIN, at, message, "not running", help)
-    }
-
-    fn is_twin_active(&self, twin: &String) -> bool {
-        (self.timeline.active_faults()).any(|tracked| tracked.fault.twins().contains(twin))
-    }
-
-    pub(crate) fn require_unsafe_double_sign(&mut self, is_set: bool, at: &Span) -> Option<()> {
-        if is_set {
-            return Some(());
+        for peer in peers {
+            // The chain decides which of two peers dials the other.
+            let pair = [peer.min(twin), peer.max(twin)];
+            let dials = net
+                .chain?
+                .topology(&pair.map(|node| net.plan.network.nodes[node].clone()));
+            links.extend(dials.into_iter().map(|(from, to)| (pair[from], pair[to])));
         }
-        let message = "a twin makes its validator double-sign";
-        let help = "set `unsafe_double_sign = true` to test this deliberately";
-        self.reject(code::TWIN, at, message, "needs confirmation", help)
     }
-
-    pub(super) fn require_key_files(&mut self, at: &Span) -> Option<()> {
-        if !self.chain?.definition(&self.plan.network).key_files.is_empty() {
-            return Some(());
-        }
-        let message = format!(
-            "cannot start a twin on {}: the chain has no `key_files`",
-            self.plan.network.chain_name()
+    let twins: Vec<_> = net
+        .plan
+        .twins()
+        .filter(|(twin, _)| !own_peers.contains_key(twin))
+        .collect();
+    let twin_of = |node| {
+        twins
+            .iter()
+            .find_map(|&(twin, validator)| (validator == node).then_some(twin))
+    };
+    for &(from, to) in &net.plan.network.links {
+        let from_twin = twin_of(from);
+        let to_twin = twin_of(to);
+        links.extend(
+            [from_twin.zip(Some(to)), Some(from).zip(to_twin), from_twin.zip(to_twin)]
+                .iter()
+                .flatten(),
         );
-        let help = "list the files of a validator's key in `key_files` of the chain definition; on devnodes, use \
-                    `misbehave`";
-        self.reject_on_chain(at, message, help)
     }
+    net.plan.network.links.extend(links);
+    Some(())
+}
 
-    /// Checks that each target of a `twin` fault can get a twin at the current step.
-    pub(crate) fn check_twin_targets(&mut self, at: &Span, fault: &Fault) -> Option<()> {
-        self.require_key_files(at)?;
-        for name in fault.targets.nodes() {
-            let (problem, help) = if self.powers[self.plan.node_index(name)?] == 0 {
-                ("is not a validator at this step", "select validators in `nodes`")
-            } else if self.is_twin_active(&Node::twin_name(name)) {
-                ("may still have a twin", "heal the earlier `twin` fault first")
-            } else if self
-                .plan
-                .upgrades()
-                .any(|(_, upgrade)| upgrade.nodes().any(|node| node == name))
-            {
-                (
-                    "was upgraded, but its twin would run the initial version",
-                    "move this step before the upgrade",
-                )
-            } else {
-                continue;
-            };
-            return self.reject(code::TWIN, at, format!("`{name}` {problem}"), "invalid target", help);
-        }
-        Some(())
+pub(crate) fn require_unsafe_double_sign(is_set: bool, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if is_set {
+        return Some(());
     }
+    let message = "a twin makes its validator double-sign";
+    let help = "set `unsafe_double_sign = true` to test this deliberately";
+    out.reject(code::TWIN, at, message, "needs confirmation", help)
+}
 
-    /// Whether trialnet can read the evidence of double signs from the chain's blocks.
-    pub(super) fn reads_evidence(&self) -> bool {
-        let reads_cometbft = (self.plan.network.queries())
-            .is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
-        reads_cometbft || self.chain.is_some_and(|chain| chain.info().commits_evidence)
+pub(super) fn require_key_files(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if !net.chain?.definition(&net.plan.network).key_files.is_empty() {
+        return Some(());
     }
+    let message = format!(
+        "cannot start a twin on {}: the chain has no `key_files`",
+        net.plan.network.chain_name()
+    );
+    let help = "list the files of a validator's key in `key_files` of the chain definition; on devnodes, use \
+                `misbehave`";
+    out.reject_on_chain(at, message, help)
+}
 
-    /// Validates the condition of an `expect.evidence`.
-    pub(super) fn evidence_condition(&mut self, raw: &At<raw::Evidence>) -> Option<Condition> {
-        if !self.reads_evidence() {
-            let message = "trialnet can read evidence only from CometBFT's blocks";
-            return self.reject_on_chain(&raw.key, message, "use `expect.rpc` or `expect.log` instead");
-        }
-        self.forbid_attached(
-            &raw.key,
-            "the keys of attached pods are unknown",
-            "use `expect.rpc` instead",
-        )?;
-        self.require_known_keys(&raw.key)?;
-        let selectors = raw.against.as_ref()?;
-        let validators = self.select(selectors)?;
-        for &index in &validators {
-            let node = &self.plan.network.nodes[index];
-            if !self.plan.ever_validates(node) {
-                let message = format!("`{}` is not a validator, so it signs nothing", node.name);
-                return self.reject(
-                    code::BOUNDS,
-                    &selectors.at,
-                    message,
-                    "not a validator",
-                    "select validators",
-                );
-            }
-            if self.plan.network.jails {
-                self.powers[index] = 0;
-            }
-        }
-        Some(Condition::Evidence {
-            against: self.names(&validators),
-        })
+/// Checks that each target of a `twin` fault can get a twin at the current step.
+pub(crate) fn check_twin_targets(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) -> Option<()> {
+    let at = step.span();
+    require_key_files(step.net, at, out)?;
+    for name in fault.targets.nodes() {
+        let (problem, help) = if step.timeline.powers[step.net.plan.node_index(name)?] == 0 {
+            ("is not a validator at this step", "select validators in `nodes`")
+        } else if step.timeline.is_twin_active(&Node::twin_name(name)) {
+            ("may still have a twin", "heal the earlier `twin` fault first")
+        } else if step
+            .net
+            .plan
+            .upgrades()
+            .any(|(_, upgrade)| upgrade.nodes().any(|node| node == name))
+        {
+            (
+                "was upgraded, but its twin would run the initial version",
+                "move this step before the upgrade",
+            )
+        } else {
+            continue;
+        };
+        return out.reject(code::TWIN, at, format!("`{name}` {problem}"), "invalid target", help);
     }
+    Some(())
+}
+
+/// Whether trialnet can read the evidence of double signs from the chain's blocks.
+pub(super) fn reads_evidence(net: &CheckedNetwork) -> bool {
+    let reads_cometbft = (net.plan.network.queries())
+        .is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
+    reads_cometbft || net.chain.is_some_and(|chain| chain.info().commits_evidence)
+}
+
+/// Validates the condition of an `expect.evidence`.
+pub(super) fn evidence_condition(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    raw: &At<raw::Evidence>,
+    out: &mut Reporter<'_>,
+) -> Option<Condition> {
+    if !reads_evidence(ctx.net) {
+        let message = "trialnet can read evidence only from CometBFT's blocks";
+        return out.reject_on_chain(&raw.key, message, "use `expect.rpc` or `expect.log` instead");
+    }
+    forbid_attached(
+        ctx.net,
+        &raw.key,
+        "the keys of attached pods are unknown",
+        "use `expect.rpc` instead",
+        out,
+    )?;
+    require_known_keys(ctx.net, &raw.key, out)?;
+    let selectors = raw.against.as_ref()?;
+    let validators = select(ctx, timeline, selectors, Selectable::NODES, out)?;
+    for &index in &validators {
+        let node = &ctx.plan.network.nodes[index];
+        if !ctx.plan.ever_validates(node) {
+            let message = format!("`{}` is not a validator, so it signs nothing", node.name);
+            return out.reject(
+                code::BOUNDS,
+                &selectors.at,
+                message,
+                "not a validator",
+                "select validators",
+            );
+        }
+        if ctx.plan.network.jails {
+            timeline.powers[index] = 0;
+        }
+    }
+    Some(Condition::Evidence {
+        against: ctx.net.names(&validators),
+    })
 }
 
 #[cfg(test)]

@@ -5,33 +5,22 @@ use std::ops::RangeInclusive;
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
-use super::Checker;
-use crate::diag::{Problem, Span, did_you_mean};
-use crate::raw::At;
+use super::reporter::Reporter;
+use crate::diag::{Problem, did_you_mean};
+use crate::raw::read::At;
 
 /// The longest duration that any key accepts.
 pub(super) const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
 
-impl Checker<'_> {
-    /// Resolves an exact node name to its index.
-    pub(crate) fn resolve_node(&mut self, name: &At<String>) -> Option<usize> {
-        if !self.nodes_known {
-            return None;
-        }
-        let found = self.plan.node_index(name);
-        if found.is_none() {
-            let known = self.plan.network.nodes.iter().map(|node| node.name.as_str());
-            let help = did_you_mean(name, known);
-            let message = format!("unknown node `{name}`");
-            let label = "expected the name of a single node";
-            self.report(code::UNKNOWN_NODE, &name.at, message, label, help);
-        }
-        self.forbid_twins(&found.into_iter().collect(), &name.at)?;
-        found
-    }
+/// Maximum voting power of a node. The sum over all nodes stays below the chains' integer limits.
+pub(super) const MAX_POWER: u64 = 1_000_000_000_000;
 
+/// Default voting power of a validator, the same as in genesis files that CometBFT generates.
+pub(super) const DEFAULT_POWER: u64 = 10;
+
+impl Reporter<'_> {
     /// Returns `name` if it is one of `known`, and otherwise reports an unknown `what`.
-    pub(super) fn find_name<'k>(
+    pub(crate) fn find_name<'k>(
         &mut self,
         code: &'static str,
         what: &str,
@@ -41,7 +30,8 @@ impl Checker<'_> {
         if known.clone().any(|known| known == name.value) {
             return Some(name.value.clone());
         }
-        let (message, help) = (format!("unknown {what} `{name}`"), did_you_mean(name, known));
+        let message = format!("unknown {what} `{name}`");
+        let help = did_you_mean(name, known);
         self.reject(code, &name.at, message, "not defined", help)
     }
 
@@ -54,9 +44,10 @@ impl Checker<'_> {
     }
 
     /// Reports each of `texts` that is given, but blank.
-    pub(super) fn require_non_empty(&mut self, texts: &[&Option<At<String>>]) {
+    pub(crate) fn require_non_empty(&mut self, texts: &[&Option<At<String>>]) {
         for text in texts.iter().copied().flatten().filter(|text| text.trim().is_empty()) {
-            let (message, help) = ("this value must not be empty", "set a value, or remove the key");
+            let message = "this value must not be empty";
+            let help = "set a value, or remove the key";
             self.report(code::OUT_OF_RANGE, &text.at, message, "empty", help);
         }
     }
@@ -97,8 +88,7 @@ impl Checker<'_> {
             return Some(given.value);
         }
         let message = format!("`{name}` must be between {min} and {max}, found {given}");
-        self.problems
-            .push(Problem::new(code::OUT_OF_RANGE, &given.at, message).label("out of range"));
+        self.push(Problem::new(code::OUT_OF_RANGE, &given.at, message).label("out of range"));
         None
     }
 
@@ -149,37 +139,6 @@ impl Checker<'_> {
     /// Checks that a duration is between 1 ms and one day.
     pub(crate) fn positive_duration<'k>(&mut self, time: impl Into<Option<&'k At<Ms>>>) -> Option<Ms> {
         self.duration_in_range(time, Ms(1), MAX_DURATION)
-    }
-
-    /// Checks a timeout, and warns if `timeouts.run` expires first.
-    pub(super) fn check_timeout<'k>(&mut self, time: impl Into<Option<&'k At<Ms>>>) -> Option<Ms> {
-        let time = time.into()?;
-        let limit = self.positive_duration(time)?;
-        let (run, passed) = (self.plan.timeouts.run, self.timeline.elapsed);
-        // Steps that already exceed the run timeout are reported separately.
-        if passed + limit > run && passed <= run {
-            let subject = format!("this timeout expires {} after the network is ready", passed + limit);
-            let help = "shorten this timeout, or increase `run` under [timeouts]";
-            self.warn(self.run_timeout_problem(&time.at, &subject, help));
-        }
-        Some(limit)
-    }
-
-    /// Validates the timeout `time` and returns it. If it is absent, returns `timeouts.start`.
-    pub(super) fn timeout_or_start(&mut self, time: &Option<At<Ms>>) -> Option<Ms> {
-        time.as_ref()
-            .map_or(Some(self.plan.timeouts.start), |time| self.check_timeout(time))
-    }
-
-    /// Returns the error for exceeding `timeouts.run`. `subject` starts the message, as in "the chaos schedule takes
-    /// 5m".
-    pub(super) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
-        let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
-        let mut problem = Problem::new(code::RUN_TIMEOUT, at, message).label("exceeds the run timeout");
-        if let Some(limit) = &self.run_limit {
-            problem.add_related(limit, "run timeout set here");
-        }
-        problem.help(help)
     }
 }
 

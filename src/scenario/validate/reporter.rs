@@ -1,0 +1,140 @@
+//! Collects the errors and warnings of validation.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::codes::scenario as code;
+
+use crate::diag::{Problem, Severity, Span, line_column};
+use crate::options::Options;
+use crate::source::Source;
+
+/// The problems found so far. They are only ever added.
+pub(crate) struct Reporter<'a> {
+    /// The files that spans point into.
+    pub(super) source: &'a Source,
+    /// The backend whose missing features are reported.
+    pub(super) options: &'a Options<'a>,
+    errors: Vec<Problem>,
+    warnings: Vec<Problem>,
+    /// The byte offset of each error that the parser reported.
+    parse_errors: Vec<usize>,
+    /// The nodes already reported for being used before they start. They are not reported again as never started.
+    pub(super) used_before_start: BTreeSet<usize>,
+}
+
+impl<'a> Reporter<'a> {
+    pub(super) fn new(source: &'a Source, options: &'a Options<'a>) -> Self {
+        Self {
+            source,
+            options,
+            errors: Vec::new(),
+            warnings: Vec::new(),
+            parse_errors: Vec::new(),
+            used_before_start: BTreeSet::new(),
+        }
+    }
+
+    /// Records an error.
+    pub(super) fn push(&mut self, problem: Problem) {
+        self.errors.push(problem);
+    }
+
+    /// Records the errors of the parser, which leaves the keys with an invalid value empty.
+    pub(super) fn add_parse_errors(&mut self, errors: Vec<Problem>) {
+        self.parse_errors
+            .extend(errors.iter().map(|problem| problem.span.start));
+        self.errors.extend(errors);
+    }
+
+    /// Records an error at the span `at` of the scenario file. Returns the error, so that callers can add to it.
+    pub(crate) fn report(
+        &mut self,
+        code: &'static str,
+        at: &Span,
+        message: impl Into<String>,
+        label: &str,
+        help: impl Into<String>,
+    ) -> &mut Problem {
+        let index = self.error_count();
+        self.push(Problem::new(code, at, message).label(label).help(help));
+        &mut self.errors[index]
+    }
+
+    /// Reports an error. Always returns `None`, so that callers can return the result.
+    pub(crate) fn reject<T>(
+        &mut self,
+        code: &'static str,
+        at: &Span,
+        message: impl Into<String>,
+        label: &str,
+        help: impl Into<String>,
+    ) -> Option<T> {
+        self.report(code, at, message, label, help);
+        None
+    }
+
+    /// Rejects a feature that the chain does not support.
+    pub(crate) fn reject_on_chain<T>(&mut self, at: &Span, message: impl Into<String>, help: &str) -> Option<T> {
+        self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
+    }
+
+    /// Rejects the setting at `at` if the backend lacks `capability`. `shown` is the setting's name in the message.
+    pub(crate) fn require_capability(&mut self, capability: &str, shown: &str, at: &Span) -> Option<()> {
+        let capabilities = self.options.capabilities;
+        let Some(reason) = capabilities.unsupported.get(capability) else {
+            return Some(());
+        };
+        let message = format!("the {} backend does not support `{shown}`", capabilities.backend);
+        self.reject(code::UNSUPPORTED, at, message, "not supported", *reason)
+    }
+
+    /// Records `problem` as a warning, which does not keep the scenario from running.
+    pub(crate) fn warn(&mut self, problem: Problem) {
+        let severity = Severity::Warning;
+        self.warnings.push(Problem { severity, ..problem });
+    }
+
+    /// Returns the text of the span `at`, which may be in an included file.
+    pub(crate) fn text(&self, at: &Span) -> &'a str {
+        self.source.slice(at)
+    }
+
+    /// Returns the 1-based line of the scenario file at which the span `at` starts.
+    pub(crate) fn line(&self, at: &Span) -> usize {
+        line_column(self.source.text(), at.start).0
+    }
+
+    pub(super) fn errors(&self) -> &[Problem] {
+        &self.errors
+    }
+
+    pub(crate) fn error_count(&self) -> usize {
+        self.errors.len()
+    }
+
+    pub(super) fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    pub(super) fn has_parse_errors(&self) -> bool {
+        !self.parse_errors.is_empty()
+    }
+
+    pub(super) fn has_parse_error_in(&self, span: &Span) -> bool {
+        self.parse_errors.iter().any(|at| span.contains(at))
+    }
+
+    /// Returns the errors, followed by the warnings.
+    pub(super) fn into_problems(mut self) -> Vec<Problem> {
+        self.errors.append(&mut self.warnings);
+        self.errors
+    }
+}
+
+impl Extend<Problem> for Reporter<'_> {
+    fn extend<I: IntoIterator<Item = Problem>>(&mut self, problems: I) {
+        for problem in problems {
+            self.push(problem);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Validates the settings of the whole run: timeouts, invariants, the observer and the expected outcome.
+
+use std::path::PathBuf;
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Invariants, Ms, Outcome, Timeouts};
+
+use super::checked::{CheckedNetwork, CheckedSettings};
+use super::finality::{finality_timeout, validate_max_finality_stall};
+use super::kubernetes::validate_observe;
+use super::reporter::Reporter;
+use super::select::resolve_node_or_twin;
+use super::values::MAX_DURATION;
+use crate::diag::nearest;
+use crate::raw::{self, At, OptionalKey as _};
+
+/// The default `timeouts.settle`, the time that nodes get to catch up, is at least this many block times.
+const SETTLE_BLOCKS: u64 = 5;
+
+/// The time that a node may take to load each MiB of a genesis file.
+const LOAD_TIME_PER_MIB: Ms = Ms::secs(3);
+
+/// The limit for the whole file. With the default start timeout of 2 minutes, this makes one hour.
+const MAX_LOAD_TIME: Ms = Ms::secs(58 * 60);
+
+/// The settings phase. Most defaults depend on the network.
+pub(super) fn validate_settings(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) -> CheckedSettings {
+    let known_errors = out.error_count();
+    let timeouts = validate_timeouts(net, raw.timeouts.as_ref(), out);
+    let invariants = validate_invariants(net, raw.invariants.as_ref(), out);
+    let can_analyze = out.error_count() == known_errors;
+    let run_limit = raw.timeouts.as_ref().and_then(|timeouts| timeouts.run.as_ref());
+    let mut directory = PathBuf::from(".");
+    directory.extend(raw.commands.as_ref().and_then(|commands| commands.directory.value()));
+    CheckedSettings {
+        timeouts,
+        run_limit: run_limit.map(|limit| limit.at.clone()),
+        invariants,
+        observe: validate_observe(net, raw, out),
+        outcome: validate_outcome(net, raw.outcome.as_ref(), out),
+        directory,
+        steady_rate: raw.load.as_ref().map(|load| load.rate.value().unwrap_or(f64::INFINITY)),
+        can_analyze,
+    }
+}
+
+fn validate_timeouts(net: &CheckedNetwork, raw: Option<&At<raw::Timeouts>>, out: &mut Reporter<'_>) -> Timeouts {
+    // Each node loads the genesis before it responds.
+    let genesis = net.plan.network.overrides.genesis_source.as_ref();
+    let size = genesis.map_or(0, |source| source.size);
+    let loading = (LOAD_TIME_PER_MIB * (size >> 20)).min(MAX_LOAD_TIME);
+    let start = Ms::secs(120) + loading;
+    let run = Ms::secs(600) + loading;
+    // After the last step every node has to see a few more blocks.
+    let blocks = net.plan.network.block_time * SETTLE_BLOCKS;
+    let settle = Ms::secs(30).max(blocks).max(finality_timeout(net).unwrap_or_default());
+    let Some(raw) = raw else {
+        return Timeouts { start, run, settle };
+    };
+    let second = Ms::secs(1);
+    let hour = Ms::secs(3600);
+    Timeouts {
+        start: out.duration_in_range(&raw.start, second, hour).unwrap_or(start),
+        run: out.duration_in_range(&raw.run, second, MAX_DURATION).unwrap_or(run),
+        settle: out.duration_in_range(&raw.settle, second, hour).unwrap_or(settle),
+    }
+}
+
+fn validate_invariants(net: &CheckedNetwork, raw: Option<&At<raw::Invariants>>, out: &mut Reporter<'_>) -> Invariants {
+    let mut invariants = Invariants::default();
+    if let Some(chain) = net.chain
+        && net.nodes_known
+    {
+        let (max_stall, max_lag) = chain.default_invariants(&net.plan.network);
+        invariants.max_stall = max_stall;
+        invariants.max_lag = max_lag;
+    }
+    let no_keys = raw::Invariants::default();
+    let raw = raw.map_or(&no_keys, |raw| &raw.value);
+    let block_time = net.plan.network.block_time;
+    if let Some(stall) = out.duration_in_range(&raw.max_stall, block_time.max(Ms(1)), Ms::secs(3600)) {
+        invariants.max_stall = stall;
+    }
+    if let Some(lag) = out.number_in_range(&raw.max_lag, "max_lag", 1, 1_000_000) {
+        invariants.max_lag = lag;
+    }
+    invariants.disabled = raw::values(raw.disabled.as_ref()).into_iter().collect();
+    invariants.continue_on_failure = raw.r#continue.value() == Some(true);
+    invariants.max_finality_stall = validate_max_finality_stall(net, raw.max_finality_stall.as_ref(), &invariants, out);
+    invariants.disabled.extend(net.plan.network.uncheckable_invariants());
+    invariants
+}
+
+fn validate_outcome(net: &CheckedNetwork, raw: Option<&At<raw::Outcome>>, out: &mut Reporter<'_>) -> Option<Outcome> {
+    let raw = raw?;
+    let allowed = raw.allowed_codes.iter().flat_map(|codes| codes.iter());
+    let named = raw.code.iter().chain(allowed);
+    for finding in named.filter(|finding| trialnet_model::codes::find(finding).is_none()) {
+        let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _, _)| *code).collect();
+        let help = nearest(finding, &known).map_or_else(
+            || "`trialnet explain` lists all codes".to_owned(),
+            |near| format!("did you mean `{near}`?"),
+        );
+        let message = format!("unknown finding code \"{finding}\"");
+        out.report(code::UNKNOWN_VALUE, &finding.at, message, "unknown code", help);
+    }
+    if let Some(node) = raw.node.as_ref().filter(|node| net.plan.service(node).is_none()) {
+        resolve_node_or_twin(net, node, out);
+    }
+    let only = raw.allowed_codes.is_some() || raw.only.value() == Some(true);
+    raw.verdict.value().map(|verdict| Outcome {
+        verdict,
+        code: raw.code.value(),
+        node: raw.node.value(),
+        message_contains: raw.message_contains.value(),
+        allowed_codes: only.then(|| raw::values(raw.allowed_codes.as_ref())),
+    })
+}

@@ -1,0 +1,198 @@
+//! Tracks the state of the nodes from one step to the next. It is the only state that a step's validation changes.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
+use trialnet_model::quorum::Effect;
+use trialnet_model::service::ServiceStart;
+use trialnet_model::topology::disconnected_nodes;
+use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Repeat, Start, Targets};
+
+use super::checked::{CheckedNetwork, Nodes};
+use crate::diag::list;
+
+/// What validation knows about the network before a step: its started nodes, its faults and the elapsed time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Timeline {
+    /// The nodes that have been started at least once.
+    pub(super) started: Nodes,
+    /// The target indices of the services that have been started at least once.
+    pub(super) services: Nodes,
+    /// A lower bound on the time from when the network is ready until the current step.
+    pub(super) elapsed: Ms,
+    /// The faults of all steps validated so far, including those that have ended.
+    pub(super) faults: Vec<TrackedFault>,
+    /// The later injections of the faults that repeat.
+    pub(super) repeats: Vec<Repeat>,
+    /// The voting power of each node, by node index.
+    pub(super) powers: Vec<u64>,
+    /// The jailed validators, by node index, each with its voting power before jailing.
+    pub(super) jailed: BTreeMap<usize, u64>,
+    /// The version that each node runs, by node index.
+    pub(super) versions: Vec<String>,
+}
+
+/// A fault from an earlier step, with the state that validation tracks for it.
+#[derive(Clone, Debug)]
+pub(crate) struct TrackedFault {
+    pub(crate) fault: Fault,
+    /// The fault's targets, except those that a later `start` step has started again.
+    pub(crate) targets: Nodes,
+    /// Nodes that this fault makes unhealthy. Later steps that omit `nodes` do not select them.
+    pub(super) impaired: Nodes,
+    /// The value of [`Timeline::elapsed`] at the step that injects the fault.
+    pub(super) since: Ms,
+    /// For a repeated fault, the longest possible time from its first injection to its last; otherwise zero.
+    pub(super) repeat_span: Ms,
+    /// Whether an earlier `heal`, `start` or `expect.recovery` step guarantees that the fault has ended.
+    pub(super) ended: bool,
+    /// The maximum time that Kubernetes may take to restart the targets; `None` if Kubernetes does not restart them.
+    pub(super) restart_timeout: Option<Ms>,
+}
+
+impl TrackedFault {
+    /// Returns whether the fault keeps its targets down in such a way that a `start` step can bring them back.
+    pub(super) fn is_ended_by_start(&self) -> bool {
+        self.fault.impact().keeps_dead && self.restart_timeout.is_none()
+    }
+
+    fn may_be_active(&self, now: Ms) -> bool {
+        !self.ended
+            && match self.fault.duration {
+                FaultDuration::For(time) => now.since(self.since) < time + self.repeat_span,
+                FaultDuration::UntilKubeletRestart => self
+                    .restart_timeout
+                    .is_none_or(|limit| now.since(self.since) < limit + self.repeat_span),
+                FaultDuration::UntilHealed => true,
+                FaultDuration::Immediate => false,
+            }
+    }
+
+    /// Returns whether the fault keeps its targets down until another step ends it.
+    fn keeps_down(&self) -> bool {
+        let impact = self.fault.impact();
+        !self.ended
+            && self.restart_timeout.is_none()
+            && matches!(
+                self.fault.duration,
+                FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
+            )
+            && (impact.keeps_dead || impact.pauses || impact.terminates_processes && impact.blocks_writes)
+            && matches!(self.fault.targets, Targets::Nodes(_))
+    }
+}
+
+impl Timeline {
+    /// Returns the state before the first step.
+    pub(super) fn new(net: &CheckedNetwork) -> Self {
+        let nodes = &net.plan.network.nodes;
+        let services = net.plan.services.iter().enumerate();
+        Self {
+            started: net.nodes_where(|node| node.start == Start::Auto),
+            services: services
+                .filter(|(_, service)| service.start != ServiceStart::Manual)
+                .map(|(index, _)| nodes.len() + index)
+                .collect(),
+            powers: nodes.iter().map(|node| node.power).collect(),
+            versions: nodes.iter().map(|node| node.version.clone()).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the faults that may be active.
+    pub(crate) fn active_faults(&self) -> impl Iterator<Item = &TrackedFault> {
+        self.faults.iter().filter(|tracked| tracked.may_be_active(self.elapsed))
+    }
+
+    /// Returns the started nodes, except those that a fault may be making unhealthy at this step.
+    pub(super) fn healthy_nodes(&self) -> Nodes {
+        let impaired = self.active_faults().flat_map(|tracked| &tracked.impaired);
+        &self.started - &impaired.copied().collect()
+    }
+
+    /// Returns the started nodes and services, except those that a `kill` or `stop` may still be keeping down.
+    pub(super) fn running_nodes(&self) -> Nodes {
+        let dead = self.active_faults().filter(|tracked| tracked.is_ended_by_start());
+        &(&self.started | &self.services) - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
+    }
+
+    /// Returns whether a fault without a duration makes the node unhealthy, and no step has healed that fault yet.
+    pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
+        let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.duration == FaultDuration::UntilHealed;
+        self.faults
+            .iter()
+            .filter(stays)
+            .any(|tracked| tracked.impaired.contains(&node))
+    }
+
+    /// Returns the fault that definitely keeps a node down, or paused if `or_paused` is set.
+    pub(super) fn fault_keeping_down(&self, node: usize, or_paused: bool) -> Option<&TrackedFault> {
+        self.faults
+            .iter()
+            .filter(|tracked| or_paused || !tracked.fault.impact().pauses)
+            .find(|tracked| tracked.keeps_down() && tracked.targets.contains(&node))
+    }
+
+    /// Returns the ID of an active fault that targets one of these nodes and matches the predicate.
+    pub(crate) fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<String> {
+        let applies = |fault: &&Fault| matches(fault) && nodes.iter().any(|node| fault.targets.nodes().contains(node));
+        let mut active = self.active_faults().map(|tracked| &tracked.fault);
+        active.find(applies).map(|fault| fault.id.clone())
+    }
+
+    pub(crate) fn list_active_faults(&self) -> String {
+        let active = self.active_faults();
+        let ids: Vec<String> = active.map(|tracked| format!("`{}`", tracked.fault.id)).collect();
+        if ids.is_empty() { "none".into() } else { list(&ids, 6) }
+    }
+
+    pub(crate) fn is_twin_active(&self, twin: &String) -> bool {
+        (self.active_faults()).any(|tracked| tracked.fault.twins().contains(twin))
+    }
+
+    /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
+    pub(crate) fn quorum_effects(&self, net: &CheckedNetwork) -> Vec<Effect> {
+        let of_fault =
+            |tracked: &TrackedFault| effects_of(&net.plan, &tracked.fault, &Vec::from_iter(tracked.targets.clone()));
+        let missing = &net.all_nodes() - &self.started;
+        let missing = (!missing.is_empty()).then_some(Effect::Down(missing));
+        self.active_faults().flat_map(of_fault).chain(missing).collect()
+    }
+
+    /// Records that `fault` is active on `targets` from the current step on. `repeat_span` is the longest time from its
+    /// first injection to its last, or zero if it does not repeat.
+    pub(crate) fn track_fault(&mut self, net: &CheckedNetwork, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
+        let (targets, impact): (Nodes, _) = (net.plan.target_indices(targets), fault.impact());
+        let mut impaired = match cut_off_nodes(&net.plan, fault, &self.powers) {
+            _ if impact.only_degrades() || impact.restarts => Nodes::new(),
+            Some(cut_off) => &targets & &cut_off,
+            None => net.plan.nodes_down_with(&Vec::from_iter(targets.clone())),
+        };
+        if !impact.restarts {
+            // A node also falls behind if the fault takes away its last route to the quorum.
+            let mut model = net_of(&net.plan, net.plan.network.consensus);
+            model.powers.clone_from(&self.powers);
+            let mut effects = self.quorum_effects(net);
+            let before = disconnected_nodes(&model, &effects);
+            effects.extend(effects_of(&net.plan, fault, &Vec::from_iter(targets.clone())));
+            impaired.extend(&disconnected_nodes(&model, &effects) - &before);
+        }
+        self.faults.push(TrackedFault {
+            fault: fault.clone(),
+            targets,
+            impaired,
+            since: self.elapsed,
+            repeat_span,
+            ended: false,
+            restart_timeout: net.plan.auto_restarts(fault).then_some(net.plan.timeouts.start),
+        });
+    }
+
+    /// Records that the nodes and services with these target indices have been started.
+    pub(crate) fn mark_started(&mut self, net: &CheckedNetwork, targets: &Nodes) {
+        let mut nodes = targets.clone();
+        let services = nodes.split_off(&net.plan.network.nodes.len());
+        self.services.extend(services);
+        self.started.extend(nodes);
+    }
+}
