@@ -30,7 +30,8 @@ pub(crate) fn start_block_txs(network: &Arc<Network>) -> watch::Receiver<Sent> {
         .as_ref()
         .is_some_and(|chain| chain.blocks_need_txs)
     {
-        let (cause, detail) = (RpcFailure::Timeout, "no response".to_owned());
+        let cause = RpcFailure::Timeout;
+        let detail = "no response".to_owned();
         first.send_modify(|first| *first = Err(RpcError::Failed { cause, detail }));
         network.spawn(send_block_txs(Arc::clone(network), first));
     }
@@ -40,7 +41,8 @@ pub(crate) fn start_block_txs(network: &Arc<Network>) -> watch::Receiver<Sent> {
 async fn send_block_txs(network: Arc<Network>, first: watch::Sender<Sent>) {
     let mut tick = tokio::time::interval(network.plan.network.block_time.duration());
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (mut sending, mut reached) = (JoinSet::new(), Instant::now());
+    let mut sending = JoinSet::new();
+    let mut reached = Instant::now();
     let nodes: Arc<[_]> = network.rpc.values().cloned().map(Mutex::new).collect();
     for number in 0.. {
         tick.tick().await;
@@ -66,7 +68,8 @@ async fn send_block_txs(network: Arc<Network>, first: watch::Sender<Sent>) {
 /// Offers a transaction to the nodes in turn until one accepts it. Each transaction starts at the next node.
 /// Returns `None` if every node is still busy with an earlier one.
 async fn send_block_tx(network: Arc<Network>, number: usize, nodes: Arc<[Mutex<Rpc>]>) -> Option<Sent> {
-    let (bytes, mut errors) = (load_tx(network.plan.seed, "blocks", number as u64, 0), Vec::new());
+    let bytes = load_tx(network.plan.seed, "blocks", number as u64, 0);
+    let mut errors = Vec::new();
     for offset in 0..nodes.len() {
         // One request per node keeps a halted network from being flooded with connections.
         let Ok(rpc) = nodes[(number + offset) % nodes.len()].try_lock() else {

@@ -111,8 +111,10 @@ impl<'a> ClosingAudit<'a> {
 
     /// Asks `node` again for these transactions of the step `id`, except pruned ones, and records the result.
     async fn recheck_commits(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
-        let (rpc, mut unanswered) = (&self.network.rpc[&node], txs.len() as u64);
-        let (mut confirmed, mut lost) = (0, Vec::new());
+        let rpc = &self.network.rpc[&node];
+        let mut unanswered = txs.len() as u64;
+        let mut confirmed = 0;
+        let mut lost = Vec::new();
         for (hash, height) in txs {
             match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
                 Ok(Some(tx)) if tx.height == height => confirmed += 1,

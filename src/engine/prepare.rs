@@ -361,7 +361,7 @@ pub(crate) fn observer_config(
         targets,
         interval: plan.poll_interval(),
         timeout: Ms::secs(2),
-        validators: validators(plan, keys),
+        validators: validators(plan, chain, keys),
         depth: effects::finality_depth(plan),
         initial_height: plan.network.initial_height,
         tested: plan.steps.iter().filter_map(tested_query).collect(),
@@ -381,7 +381,7 @@ pub(crate) const fn tested_query(step: &Step) -> Option<Query> {
 }
 
 /// Returns the node names by validator address, in upper-case hex.
-pub(crate) fn validators(plan: &Plan, keys: &ExternalKeys) -> BTreeMap<String, NodeName> {
+pub(crate) fn validators(plan: &Plan, chain: &dyn Chain, keys: &ExternalKeys) -> BTreeMap<String, NodeName> {
     if !plan.network.knows_keys() {
         return BTreeMap::new();
     }

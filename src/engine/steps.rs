@@ -216,10 +216,8 @@ impl StepRunner {
                 && failure.is_infra()
             {
                 // If the node is unreachable for the observer too, report that rather than the failed request.
-                let (node, since) = (
-                    tx.node.clone(),
-                    self.network.engine.call(|dispatcher| dispatcher.last).await,
-                );
+                let node = tx.node.clone();
+                let since = self.network.engine.call(|dispatcher| dispatcher.last).await;
                 let is_resolved = move |judge: &Judge| judge.is_failure_resolved(&node, since);
                 self.network.engine.wait_until(REACHABILITY_TIMEOUT, is_resolved).await;
             }
@@ -285,17 +283,12 @@ impl StepRunner {
             Action::Start { nodes } => {
                 let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));
                 let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
-                let specs = try_join(
-                    state_sync_specs(network, nodes),
-                    self.services.service_specs(network, nodes),
-                )
-                .await;
-                let specs = specs.map_err(|error| failed(FaultError::from(error)))?;
-                network
-                    .faults
-                    .start(nodes.clone(), [specs.0, specs.1].concat())
-                    .await
-                    .map_err(failed)?;
+                let node_specs = state_sync_specs(network, nodes);
+                let service_specs = self.services.service_specs(network, nodes);
+                let specs = try_join(node_specs, service_specs).await;
+                let (node_specs, service_specs) = specs.map_err(|error| failed(FaultError::from(error)))?;
+                let specs = [node_specs, service_specs].concat();
+                network.faults.start(nodes.clone(), specs).await.map_err(failed)?;
             }
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));
@@ -313,8 +306,8 @@ impl StepRunner {
                     self.expect_blocked_eviction(step, node, *drain).await?;
                 }
             }
-            Action::CorruptFiles(corrupt) => corrupt(network, corrupt).await?,
-            Action::Snapshot(snapshot) => snapshot(network, snapshot).await?,
+            Action::CorruptFiles(files) => corrupt(network, files).await?,
+            Action::Snapshot(request) => snapshot(network, request).await?,
             Action::ApiOutage(time) => {
                 let outage = async { network.ops.cluster()?.pause_api_server(*time).await };
                 let expected = format!("the API server is unavailable for {time} and then recovers");
@@ -344,22 +337,16 @@ impl StepRunner {
     /// Tries to evict a node's pod, and expects its `PodDisruptionBudget` to block the eviction. With `drain`, does so
     /// by draining the pod's cluster node, which is uncordoned afterwards.
     async fn expect_blocked_eviction(&self, step: &Step, node: &NodeName, drain: bool) -> Result<(), StepFailure> {
+        let ops = &self.network.ops;
         let id = format!("refused-{}", step.index + 1);
         let (action, evicted, restored) = if drain {
             let nodes = std::slice::from_ref(node);
             let disruption = KubeNodeDisruption::Drain(BLOCKED_DRAIN_TIME);
-            let drained = async {
-                self.network
-                    .ops
-                    .cluster()?
-                    .disrupt_kube_nodes(&id, nodes, disruption)
-                    .await
-            }
-            .await;
-            let restored = async { self.network.ops.cluster()?.restore_kube_nodes(&id).await }.await;
+            let drained = async { ops.cluster()?.disrupt_kube_nodes(&id, nodes, disruption).await }.await;
+            let restored = async { ops.cluster()?.restore_kube_nodes(&id).await }.await;
             (format!("drain of {node} for {BLOCKED_DRAIN_TIME}"), drained, restored)
         } else {
-            let evicted = async { self.network.ops.pods()?.remove_pod(node, Removal::Evict).await }.await;
+            let evicted = async { ops.pods()?.remove_pod(node, Removal::Evict).await }.await;
             (format!("eviction of {node}"), evicted, Ok(()))
         };
         let expected = format!("the disruption budget blocks the {action}");

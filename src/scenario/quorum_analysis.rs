@@ -442,7 +442,7 @@ impl<'a> Analyzer<'a> {
             if step.allows(code) {
                 return;
             }
-            help += &format!("\nto overrule the analysis, add `allow = [\"{code}\"]` to this step");
+            help = format!("{help}\nto overrule the analysis, add `allow = [\"{code}\"]` to this step");
         }
         self.problems.push(Problem {
             step,

@@ -1,7 +1,7 @@
 //! Validates a parsed scenario and builds its plan. Contains every check that involves more than one value.
 //!
-//! [`check_scenario`] runs the phases. Each reads the results of the earlier ones, returns its own, and adds problems to
-//! a [`Reporter`]. A phase continues after an error, so that all problems are reported at once.
+//! [`check_scenario`] runs the phases. Each reads the results of the earlier ones, returns its own, and adds problems
+//! to a [`Reporter`]. A phase continues after an error, so that all problems are reported at once.
 
 mod chaos;
 pub(crate) mod checked;

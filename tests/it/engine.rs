@@ -221,11 +221,10 @@ async fn run_with_chain(
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> EndedRun {
-    Box::pin(run_with_control(Control::default(), chain, plan, tamper, during)).await
+    Box::pin(run_with_driver(trialnet_engine::run, chain, plan, tamper, during)).await
 }
 
-async fn run_with_control(
-    control: Control,
+async fn run_with_driver(driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
     chain: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
@@ -241,7 +240,7 @@ async fn run_with_control(
             records.lock().unwrap().push(stamped);
         }
     };
-    let finished = trialnet_engine::run(Setup {
+    let finished = driver(Setup {
         plan,
         run: "test".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -249,8 +248,7 @@ async fn run_with_control(
         events,
         chain,
         cancel: cancel.clone(),
-        control,
-        sink: &mut sink,
+        control: Control::default(), sink: &mut sink,
         keep: Keep::Never,
     })
     .await;

@@ -42,8 +42,8 @@ fn every_key_depends_on_the_secret_unless_the_scenario_opts_out() {
     ] {
         let render = |network: &str, secret| {
             let plan = launch(network, secret);
-            let addresses = placeholder_addresses(&plan);
-            let variables = NetworkVariables::new(&plan, &addresses, &JobOutputs::new()).of_node(0);
+            let addresses = placeholder_addresses(chain_by_name(&plan.network.chain), &plan);
+            let variables = NetworkVariables::new(chain_by_name(&plan.network.chain), &plan, &addresses, &JobOutputs::new()).of_node(0);
             variables.render(&format!("{{{{ {variable} }}}}")).unwrap()
         };
         assert_ne!(render(network, 1), render(network, 2), "{variable}");
@@ -60,10 +60,10 @@ fn genesis_fields_have_the_addresses_of_the_run() {
         &format!("{common}\nchain = 'cosmos-sdk'\nversion = 'a'\n[versions.a]\nbinary = 'simd'"),
         1,
     );
-    let config = render_config_templates(&plan).unwrap();
+    let config = render_config_templates(chain_by_name(&plan.network.chain), &plan).unwrap();
     assert_eq!(
         config["genesis.app_state.admin"],
-        describe_accounts(&plan)[0]["address"]
+        describe_accounts(chain_by_name(&plan.network.chain), &plan)[0]["address"]
     );
 
     let definition = r#"
@@ -74,7 +74,7 @@ fn genesis_fields_have_the_addresses_of_the_run() {
         files."genesis.json" = '{ "app_state": { "admin": "", "funded": "{{ accounts.alice.address }}" } }'
     "#;
     let plan = launch(&format!("{common}{definition}"), 1);
-    let addresses = placeholder_addresses(&plan);
+    let addresses = placeholder_addresses(chain_by_name(&plan.network.chain), &plan);
     let rendered = render_network(
         chain_by_name(&plan.network.chain),
         &plan,
@@ -84,7 +84,7 @@ fn genesis_fields_have_the_addresses_of_the_run() {
     .unwrap();
     let file = &rendered.nodes[0].components[0].files[0];
     let genesis: Value = serde_json::from_slice(file.content.inline_bytes()).unwrap();
-    assert_eq!(genesis["app_state"]["admin"], describe_accounts(&plan)[0]["address"]);
+    assert_eq!(genesis["app_state"]["admin"], describe_accounts(chain_by_name(&plan.network.chain), &plan)[0]["address"]);
 }
 
 #[test]

@@ -13,10 +13,12 @@ use crate::network::Network;
 /// would take down more nodes than the chain tolerates is recorded as skipped.
 pub(crate) async fn run_chaos(network: &Network) {
     let Some(chaos) = &network.plan.chaos else { return };
-    let (mut ready, mut restarts) = (Instant::now(), Vec::new());
+    let mut ready = Instant::now();
+    let mut restarts = Vec::new();
     for ScheduledFault { at, fault } in &chaos.schedule {
         tokio::time::sleep_until(ready + at.duration()).await;
-        let (id, targets) = (fault.id.clone(), fault.targets.nodes().to_vec());
+        let id = fault.id.clone();
+        let targets = fault.targets.nodes().to_vec();
         if let Some(reason) = network
             .engine
             .query(move |judge| judge.view().budget_conflict(&id))

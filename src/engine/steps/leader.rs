@@ -54,7 +54,8 @@ pub(super) async fn resolve_targets(
 async fn proposer(network: &Network) -> Result<String, LeaderError> {
     let request = |rpc: Rpc| async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await };
     let mut responses: FuturesUnordered<_> = network.rpc.values().cloned().map(request).collect();
-    let (mut reports, mut error) = (Vec::new(), LeaderError::Unknown);
+    let mut reports = Vec::new();
+    let mut error = LeaderError::Unknown;
     while let Some(response) = responses.next().await {
         match response {
             Ok(Ok(leader)) => reports.push(leader),
@@ -91,7 +92,8 @@ mod tests {
         };
         let majority =
             |reports: &[Leader]| agreed_proposer(reports).map(|(leader, votes)| (leader.address.clone(), votes));
-        let (old, now) = (report(5, 3, "OLD"), report(90, 0, "NOW"));
+        let old = report(5, 3, "OLD");
+        let now = report(90, 0, "NOW");
         assert_eq!(majority(&[]), None);
         assert_eq!(
             majority(&[old.clone(), now.clone(), now.clone()]),

@@ -197,7 +197,8 @@ impl Generator<'_> {
 
     fn record_counts(&self) {
         let mut current = lock(&self.counts);
-        let (id, counts) = (self.load.id.clone(), current.clone());
+        let id = self.load.id.clone();
+        let counts = current.clone();
         current.error = None;
         self.network.engine.record(Record::Load { id, counts });
     }

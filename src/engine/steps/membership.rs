@@ -124,7 +124,8 @@ impl ValidatorSet {
             // Leftover votes would re-add a validator that is removed later.
             self.discard_votes(network, membership, change).await;
             let Some(height) = height else {
-                let (within, change) = (membership.within, describe_change(change));
+                let within = membership.within;
+                let change = describe_change(change);
                 let expected = format!("within {within}, the chain's validator set shows that {change}");
                 let validators = network.engine.query(|judge| judge.view().describe_validators()).await;
                 let height = network.quorum_height().await;
@@ -222,7 +223,8 @@ impl ValidatorSet {
         change: &PowerChange,
     ) -> Result<Request, Refusal> {
         self.wait_for_pending_power(network, &change.validator).await?;
-        let (mut refusal, is_defined) = (Refusal::NoNode, network.plan.network.has_set_validator());
+        let mut refusal = Refusal::NoNode;
+        let is_defined = network.plan.network.has_set_validator();
         let mut targets: Vec<_> = request_targets(network, membership).collect();
         if is_defined {
             // The request may build on the node's validator set, which is outdated on a node that lags.
@@ -291,7 +293,8 @@ impl ValidatorSet {
         change: &PowerChange,
     ) -> Result<Vec<NodeName>, Refusal> {
         let account = self.key_of(network, &change.validator)?.address.to_lowercase();
-        let (mut through, mut refusal) = (Vec::new(), Refusal::NoNode);
+        let mut through = Vec::new();
+        let mut refusal = Refusal::NoNode;
         for (node, rpc) in request_targets(network, membership) {
             match votes.propose(rpc, &account, change.power > 0).await {
                 Ok(()) => through.push(node.clone()),

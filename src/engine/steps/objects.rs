@@ -76,12 +76,10 @@ impl Objects {
 
     /// Makes a change, and waits until the pod of each of the fault's targets is replaced and responds.
     async fn roll_out(&self, network: &Network, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
-        let (engine, prober, id, nodes) = (
-            &network.engine,
-            &network.faults.prober,
-            &fault.id,
-            fault.targets.nodes(),
-        );
+        let engine = &network.engine;
+        let prober = &network.faults.prober;
+        let id = &fault.id;
+        let nodes = fault.targets.nodes();
         let version = change.expect_version.as_deref();
         let reporting = version.map(|version| format!(" and report version {version}"));
         let expected = format!(
@@ -115,11 +113,9 @@ impl Objects {
             Ok(evidence)
         });
         let evidence = all.await.map_err(failed)?;
-        network
-            .ops
-            .objects
-            .iter()
-            .for_each(|objects| objects.set_replacing(nodes, false));
+        if let Some(objects) = &network.ops.objects {
+            objects.set_replacing(nodes, false);
+        }
         engine.record_fault(id, FaultState::Reverted, nodes, "");
         engine.record_evidence(id, FaultState::RevertVerified, nodes, evidence);
         Ok(())
@@ -140,14 +136,14 @@ impl Objects {
         let evidence = responded
             .map_err(|failure| rollout_failure(expected, &failure))?
             .concat();
-        network
-            .ops
-            .objects
-            .iter()
-            .for_each(|objects| objects.set_replacing(nodes, false));
+        if let Some(objects) = &network.ops.objects {
+            objects.set_replacing(nodes, false);
+        }
         network.faults.set_present(nodes, true);
         for fault in find_ended_removals(&network.plan.steps, step) {
-            let (engine, id, targets) = (&network.engine, &fault.id, fault.targets.nodes());
+            let engine = &network.engine;
+            let id = &fault.id;
+            let targets = fault.targets.nodes();
             engine.record_fault(id, FaultState::Reverted, targets, "");
             engine.record_evidence(id, FaultState::RevertVerified, targets, evidence.clone());
         }
@@ -156,12 +152,10 @@ impl Objects {
 
     /// Makes a change, and waits until the processes of the fault's targets are gone.
     async fn remove_pods(&self, network: &Network, fault: &Fault, change: &StepChange) -> Result<(), StepFailure> {
-        let (engine, prober, id, nodes) = (
-            &network.engine,
-            &network.faults.prober,
-            &fault.id,
-            fault.targets.nodes(),
-        );
+        let engine = &network.engine;
+        let prober = &network.faults.prober;
+        let id = &fault.id;
+        let nodes = fault.targets.nodes();
         let expected = format!("the pods of {} are gone within {}", nodes.join(", "), change.within);
         engine.record_fault(id, FaultState::Planned, nodes, "");
         network.faults.set_present(nodes, false);

@@ -10,7 +10,7 @@ use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::query::Request;
-use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, parse_number};
+use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Condition, Expect, Ms, NodeName};
 

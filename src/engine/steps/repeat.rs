@@ -79,7 +79,8 @@ impl RepeatedFaults {
         last: &mut String,
         healed: &CancellationToken,
     ) -> bool {
-        let (previous, max_delay) = (last.clone(), network.plan.max_repeat_delay(fault));
+        let previous = last.clone();
+        let max_delay = network.plan.max_repeat_delay(fault);
         let late = format!(
             "the revert of {previous:?} was not verified within {max_delay} after {:?} was due",
             fault.id

@@ -74,7 +74,8 @@ impl Commands {
         for (name, template) in &run.env {
             env.insert(name.clone(), variables.render(template)?);
         }
-        let (args, timeout) = (variables.render_args(&run.command)?, run.timeout);
+        let args = variables.render_args(&run.command)?;
+        let timeout = run.timeout;
         Ok(Exec {
             args,
             env,

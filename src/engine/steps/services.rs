@@ -56,7 +56,8 @@ impl Services {
         network: &Network,
         starting: &[NodeName],
     ) -> Result<Vec<NodeSpec>, InfraError> {
-        let (present, mut specs) = (network.faults.started_nodes(), Vec::new());
+        let present = network.faults.started_nodes();
+        let mut specs = Vec::new();
         for service in &network.plan.services {
             if starting.contains(&service.name) && !present.contains(&service.name) {
                 specs.extend(self.render_replacement(network, service).await?);

@@ -37,7 +37,8 @@ pub(super) async fn restore_snapshot(
     name: &str,
     keep_signing_state: bool,
 ) -> Result<(), InfraError> {
-    let (volumes, name) = (network.ops.volumes()?, name.to_owned());
+    let volumes = network.ops.volumes()?;
+    let name = name.to_owned();
     let mut files = network.chain.definition(&network.plan.network).signing_state;
     files.retain(|_| keep_signing_state);
     // A path is either a file or a directory.

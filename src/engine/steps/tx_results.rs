@@ -45,7 +45,8 @@ pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
     }
     report_if_malformed(network, id, &tx.log);
     if !is_malformed(network, &tx.log) {
-        let (id, reason) = (id.to_owned(), tx.describe_failure());
+        let id = id.to_owned();
+        let reason = tx.describe_failure();
         let event = TxEvent::Failed { reason };
         network.engine.record(Record::Tx { id, event });
     }

@@ -91,7 +91,8 @@ impl Transactions {
         );
         // One task per node, so that a node that does not respond delays no other.
         for (node, rpc) in network.clients_without_twins() {
-            let (node, rpc) = (node.clone(), rpc.clone());
+            let node = node.clone();
+            let rpc = rpc.clone();
             network.spawn(track_tx(Arc::clone(network), tx.id.clone(), hash.clone(), node, rpc));
         }
         Ok(())
@@ -133,7 +134,8 @@ impl Transactions {
         let component = network.chain.layout(&network.plan.network).components.remove(0);
         let output = network.ops.nodes.exec(&tx.node, &component, &exec).await?;
         if output.exit != Exit::Code(0) {
-            let (exit, cause) = (output.exit.describe(exec.timeout), output.explain());
+            let exit = output.exit.describe(exec.timeout);
+            let cause = output.explain();
             let message = format!("the chain's binary cannot encode the message: it {exit}{cause}");
             return Err(InfraError::new(InfraCode::InvalidTx, message));
         }
@@ -168,7 +170,8 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         .network
         .queries()
         .is_some_and(|queries| queries.tx.is_some());
-    let (mut committed, mut unusable_since) = (None, None);
+    let mut committed = None;
+    let mut unusable_since = None;
     let mut is_failing = false;
     loop {
         let node = node.clone();

@@ -123,10 +123,11 @@ impl Upgrades {
             }
             done.push(batch);
             match Box::pin(self.run_batch(network, upgrade, batch, halt, false)).await {
-                Ok(()) => upgrade
-                    .keys
-                    .iter()
-                    .for_each(|keys| self.validators.swap_known_keys(network, keys)),
+                Ok(()) => {
+                    if let Some(keys) = &upgrade.keys {
+                        self.validators.swap_known_keys(network, keys);
+                    }
+                }
                 Err(failure) if !failure.is_infra() && upgrade.on_failure != OnFailure::Stop => {
                     // Stop at the first failed rollback, because taking more nodes down could cost the quorum.
                     for batch in done.iter().rev() {
@@ -261,14 +262,8 @@ impl Upgrades {
 /// is three times the block time for each remaining block, plus `timeouts.start`.
 pub(super) async fn expect_halt(network: &Network, height: u64, configured: bool) -> ExpectedHalt {
     let blocks = height.saturating_sub(network.quorum_height().await);
-    let within = Ms(network
-        .plan
-        .network
-        .block_time
-        .0
-        .saturating_mul(blocks)
-        .saturating_mul(3))
-        + network.plan.timeouts.start;
+    let block_time = network.plan.network.block_time;
+    let within = Ms(block_time.0.saturating_mul(blocks).saturating_mul(3)) + network.plan.timeouts.start;
     ExpectedHalt {
         height,
         within,
@@ -285,7 +280,8 @@ async fn replace_batch(
     gate: Gate,
 ) -> Result<(), BatchError> {
     // Wait for nodes that concurrent faults keep down.
-    let (names, timeout) = (fault.targets.nodes().to_vec(), network.plan.timeouts.start);
+    let names = fault.targets.nodes().to_vec();
+    let timeout = network.plan.timeouts.start;
     let unaffected = names.clone();
     let are_free = move |judge: &Judge| judge.view().are_free(&unaffected);
     if !network.engine.wait_until(timeout, are_free).await {
@@ -306,7 +302,8 @@ async fn replace_batch(
 
 /// Checks that a node whose genesis was changed reports the new one.
 async fn check_genesis(network: &Network, node: &NodeUpgrade) -> Option<FailedCheck> {
-    let (configured, rpc) = (node.genesis.as_ref()?, network.rpc.get(&node.node)?);
+    let configured = node.genesis.as_ref()?;
+    let rpc = network.rpc.get(&node.node)?;
     let reports = network.chain.capabilities().genesis_reports?;
     let observed = match poll_until(network.plan.timeouts.start, || reports.reported_genesis(rpc)).await {
         Ok(reported_genesis) if reported_genesis == *configured => {
@@ -323,7 +320,8 @@ async fn check_genesis(network: &Network, node: &NodeUpgrade) -> Option<FailedCh
 /// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
 /// blocks. Returns the height that a quorum of validators has then reached.
 async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
-    let (id, from) = (fault.id.clone(), network.quorum_height().await);
+    let id = fault.id.clone();
+    let from = network.quorum_height().await;
     let status = move |judge: &Judge| judge.view().gate_status(&id, from.saturating_add(blocks));
     let current = status.clone();
     let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));

@@ -17,8 +17,8 @@ pub(super) fn report_other_format(format: &At<u64>, out: &mut Reporter<'_>) {
     out.report(code::FORMAT, &format.at, message, "unsupported format", help);
 }
 
-/// Returns whether `format` is newer than the supported one. The keys of such a file are unknown, so the parser's errors
-/// about them would mislead.
+/// Returns whether `format` is newer than the supported one. The keys of such a file are unknown, so the parser's
+/// errors about them would mislead.
 pub(super) fn is_newer_format(format: Option<&At<u64>>) -> bool {
     format.is_some_and(|format| format.value > u64::from(FORMAT))
 }

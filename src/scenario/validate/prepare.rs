@@ -2,7 +2,7 @@
 //!
 //! | Function | Called | Adds |
 //! |---|---|---|
-//! | [`prepare_config_keys`] | before the network's templates | the configuration keys of upgrades, which may add ports |
+//! | [`prepare_config_keys`] | before the network's templates | the `config` keys of upgrades, which may add ports |
 //! | [`prepare_for_sent_steps`] | when the nodes are known | the resources that `[prepare]` lists |
 //! | [`prepare_twins`] | when the links are known | twins and their links |
 //! | [`prepare_for_step`] | before each step | built-in versions, and metrics for `expect.metric` |
@@ -125,8 +125,8 @@ pub(super) fn prepare_twins(net: &mut CheckedNetwork, raw: &raw::Scenario, out: 
     link_twins(net, twin_peers, out);
 }
 
-/// Adds the built-in version that `step` moves nodes to. If the step reads the chain's metrics, turns them on unless the
-/// scenario configures them.
+/// Adds the built-in version that `step` moves nodes to. If the step reads the chain's metrics, turns them on unless
+/// the scenario configures them.
 pub(super) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
     if !is_own_step(net, step) {
         return;

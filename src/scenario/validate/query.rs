@@ -58,25 +58,7 @@ pub(super) fn validate_queries(
     let before = out.error_count();
     let none = raw::Queries::default();
     let (at, raw) = raw.map_or((at, &none), |raw| (&raw.key, &raw.value));
-    if client.is_none() && !raw.present.has("height") && !out.has_parse_errors() {
-        let message = "trialnet cannot read the nodes' height without `client` or a `height` query";
-        let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
-        out.report(code::QUERY, at, message, "missing `height` query", help);
-    }
-    if let Some(client) = client.filter(|client| client.value == BuiltinClient::EthereumPos)
-        && !scope.layout.ports.iter().any(|port| port.name == BEACON)
-    {
-        let message = "no component has a port named `beacon`";
-        let help = "add the port of the Beacon API to the beacon node, for example `ports = { beacon = 5052 }`";
-        out.report(code::DEFINITION, &client.at, message, "needs the Beacon API", help);
-    }
-    let lacks_finalized = !raw.present.has("finalized")
-        && client.is_none_or(|client| matches!(client.value, BuiltinClient::Cometbft | BuiltinClient::Ethereum));
-    if lacks_finalized && net.plan.network.consensus.builds_without_quorum() {
-        let message = "`consensus = \"gasper\"` requires the nodes' finalized height";
-        let help = "add a `finalized` query to `[queries]`";
-        out.report(code::QUERY, at, message, "missing `finalized` query", help);
-    }
+    check_required_queries(net, client, raw, at, scope.layout, out);
     let scope = RequestScope {
         defaults: Some(&raw.defaults),
         ..scope
@@ -495,4 +477,34 @@ fn compile_proto(path: &Path) -> Result<Vec<u8>, protox::Error> {
     let mut compiler = protox::Compiler::new(path.ancestors().skip(1))?;
     compiler.include_imports(true).open_file(path)?;
     Ok(compiler.encode_file_descriptor_set())
+}
+
+/// Checks that the client or the queries can read the heights that the consensus model needs.
+fn check_required_queries(
+    net: &CheckedNetwork,
+    client: Option<&At<BuiltinClient>>,
+    raw: &raw::Queries,
+    at: &Span,
+    layout: &NodeLayout,
+    out: &mut Reporter<'_>,
+) {
+    if client.is_none() && !raw.present.has("height") && !out.has_parse_errors() {
+        let message = "trialnet cannot read the nodes' height without `client` or a `height` query";
+        let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
+        out.report(code::QUERY, at, message, "missing `height` query", help);
+    }
+    if let Some(client) = client.filter(|client| client.value == BuiltinClient::EthereumPos)
+        && !layout.ports.iter().any(|port| port.name == BEACON)
+    {
+        let message = "no component has a port named `beacon`";
+        let help = "add the port of the Beacon API to the beacon node, for example `ports = { beacon = 5052 }`";
+        out.report(code::DEFINITION, &client.at, message, "needs the Beacon API", help);
+    }
+    let lacks_finalized = !raw.present.has("finalized")
+        && client.is_none_or(|client| matches!(client.value, BuiltinClient::Cometbft | BuiltinClient::Ethereum));
+    if lacks_finalized && net.plan.network.consensus.builds_without_quorum() {
+        let message = "`consensus = \"gasper\"` requires the nodes' finalized height";
+        let help = "add a `finalized` query to `[queries]`";
+        out.report(code::QUERY, at, message, "missing `finalized` query", help);
+    }
 }

@@ -92,9 +92,10 @@ pub(super) fn validate_service_start(
     let service = net.plan.services[index].clone();
     let starts = |step: &&Step| matches!(&step.action, Action::Start { nodes } if nodes.contains(&service.name));
     let start = net.plan.steps.iter().find(starts).map(|step| step.index);
+    let after_named_steps = steps.ids.last().map_or(0, |step| step.index + 1);
     // A manual service that no step starts is still of use in a session.
     let position = match service.start {
-        ServiceStart::Manual => start.unwrap_or(usize::MAX),
+        ServiceStart::Manual => start.unwrap_or(after_named_steps),
         ServiceStart::Auto | ServiceStart::WithNodes => 0,
     };
     let ctx = steps.context(position, "start", &raw.key);

@@ -224,3 +224,17 @@ schedule = [{ at = "5s", pause = { nodes = ["@victim"], for = "1s" } }]
         "{diagnostics}"
     );
 }
+
+#[test]
+fn a_manual_service_that_no_step_starts_can_use_the_output_of_every_step() {
+    let rest = r#"
+[services.indexer]
+binary = "indexer"
+start = "manual"
+args = "{{ steps.last.stdout }}"
+[[steps]]
+id = "last"
+run.command = "true"
+"#;
+    load(&scenario(rest)).unwrap();
+}

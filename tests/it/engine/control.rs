@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use trialnet_engine::{Control, ControlOptions};
+use trialnet_engine::{Control, ControlOptions, Setup};
 use trialnet_model::error::InfraCode;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::sent::SentStep;
@@ -12,7 +12,7 @@ use trialnet_model::verdict::{Finding, StepEnd, Verdict};
 use trialnet_model::*;
 use trialnet_testkit::{Memory, NodeDefect, Tamper};
 
-use super::{EndedRun, FULL_LIFECYCLE, expect, fault, plan, progress, run_with_control, two_against_two};
+use super::{EndedRun, FULL_LIFECYCLE, expect, fault, plan, progress, run_with_driver, two_against_two};
 
 fn session() -> ControlOptions {
     ControlOptions {
@@ -27,7 +27,8 @@ async fn run_with_client(plan: Plan, options: ControlOptions, client: impl Async
     let control = Control::new(options);
     let backend = OnceLock::new();
     let chain = trialnet_chain::chain_by_name("devnode");
-    let run = run_with_control(control.clone(), chain, plan, Tamper::None, |memory, _, _| {
+    let driver = async |setup: Setup<'_>| { let control = control.clone(); trialnet_engine::run(Setup { control, ..setup }).await };
+let run = run_with_driver(driver, chain, plan, Tamper::None, |memory, _, _| {
         backend.get_or_init(|| memory.clone());
     });
     let client = async { client(&control, backend.get().unwrap()).await };

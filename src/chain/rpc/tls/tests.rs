@@ -22,7 +22,7 @@ fn variables(seed: u64) -> Variables {
     plan.seed = seed;
     let mut addresses = sample::addresses(&plan);
     addresses.nodes.get_mut("validator-0").unwrap().host = "node.invalid".to_owned();
-    NetworkVariables::new(&plan, &addresses, &JobOutputs::new()).shared
+    NetworkVariables::new(crate::chain_by_name("devnode"), &plan, &addresses, &JobOutputs::new()).shared
 }
 
 /// Answers one HTTPS request with `7`, using the certificate in `variables`.

@@ -104,7 +104,8 @@ impl LoadTracker {
 
     /// Polls the node that accepted a load transaction until the commit is final, and records the time since `begun`.
     async fn track_load_tx(&self, network: &Network, hash: &str, node: &NodeName, begun: Instant) {
-        let (id, mut counted) = (self.load.id.clone(), false);
+        let id = self.load.id.clone();
+        let mut counted = false;
         let blocks = if network.plan.network.reports_finalized() {
             FINALITY_BLOCKS
         } else {

@@ -26,7 +26,9 @@ pub(super) async fn restart_batch(
     nodes: Vec<NodeUpgrade>,
     halt: Option<ExpectedHalt>,
 ) -> Result<(), BatchError> {
-    let (id, engine, faults) = (&fault.id, &network.engine, &network.faults);
+    let id = &fault.id;
+    let engine = &network.engine;
+    let faults = &network.faults;
     let component = fault.component.as_deref();
     let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
     let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
@@ -131,7 +133,8 @@ async fn record_migration(network: &Network, node: &NodeUpgrade, height: u64) {
 /// To prevent double signing, `from` keeps its signing state and starts first. `to` starts only if `from` has started
 /// exactly once, which shows that `from` did not run with its old key after the copy.
 async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
-    let (prober, volumes) = (&faults.prober, faults.prober.ops.volumes()?);
+    let prober = &faults.prober;
+    let volumes = faults.prober.ops.volumes()?;
     let refused = |reason: String| {
         let message = format!(
             "cannot move the consensus key of {} to {}: {reason}",
