@@ -242,6 +242,8 @@ fn earlier_votes_do_not_count_as_advancing_finality() {
         None,
         Window::Within(Ms(9000)),
     );
+    // No fault explains the stall.
+    plan.steps[stalls].allow.push("quorum/contradiction".to_owned());
     let mut sim = gasper(plan);
     sim.finalized = Some(sim.tip);
     assert!(matches!(sim.expect(stalls, 4000), StepOutcome::Met(_)));
