@@ -12,9 +12,10 @@ use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 
 use crate::excuses::starvation::Starvation;
-use crate::expect::has_expectation;
 use crate::findings::{DraftFinding, Symptom};
-use crate::view::{Change, View};
+use crate::view::View;
+use crate::view::change::Change;
+use crate::view::steps::has_expectation;
 
 /// How late the judge may learn that a resource ran out, because resources are polled.
 const DETECTION_DELAY: Ms = Ms::secs(5);
@@ -90,7 +91,9 @@ impl Excuse {
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
             // An expectation describes the chain under the declared faults, so it says nothing under others.
             Cause::FailedFault(at) => {
-                let is_expectation = draft.step.is_some_and(|step| has_expectation(&view.plan.steps[step]))
+                let is_expectation = draft
+                    .step
+                    .is_some_and(|step| has_expectation(&view.run.plan.steps[step]))
                     && draft.class != Class::SafetyViolated;
                 let was_slowed = blames_chain && is_deadline && view.faults[at].exceeded_scope;
                 let is_premise = draft.depends_on.contains(&at) && view.faults[at].no_effect.is_some();
@@ -112,7 +115,10 @@ impl Excuse {
                     draft.code,
                     FindingCode::ExpectRecovery | FindingCode::LivenessNotRecovered | FindingCode::UpgradeGate
                 );
-                is_recovery && draft.node.is_some_and(|i| view.awaited_signature(i).is_some())
+                is_recovery
+                    && draft
+                        .node
+                        .is_some_and(|i| view.recovery().awaited_signature(i).is_some())
             }
         }
     }
@@ -136,12 +142,12 @@ impl Excuses {
             Record::InfraError(error) if is_exhaustion(error.code().into()) => self.listed.push(Excuse {
                 cause: Cause::Exhaustion,
                 description: error.message().to_owned(),
-                nodes: Vec::from_iter(error.node().and_then(|name| view.node_index(name))),
-                from: view.now.since(DETECTION_DELAY),
+                nodes: Vec::from_iter(error.node().and_then(|name| view.nodes.index_of(name))),
+                from: view.run.now.since(DETECTION_DELAY),
                 until: None,
             }),
             Record::Fault { id, state, .. } => {
-                let Some(at) = view.fault_index(id) else { return };
+                let Some(at) = view.faults.index_of(id) else { return };
                 if matches!(
                     state,
                     FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed
@@ -159,14 +165,14 @@ impl Excuses {
             _ => {}
         }
         if let Some(Change::UnexpectedExit(i)) = view.change
-            && view.is_service(i)
-            && view.has_crashed(i)
+            && view.nodes.is_service(i)
+            && view.nodes.has_crashed(&view.run, i)
         {
             self.listed.push(Excuse {
                 cause: Cause::ServiceExit,
                 description: format!("the service {} has exited", view.nodes[i].name),
                 nodes: vec![i],
-                from: view.now,
+                from: view.run.now,
                 until: None,
             });
         }
@@ -178,13 +184,16 @@ impl Excuses {
 
     /// Returns the excuse for a finding that was detected just now.
     pub(crate) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
-        let unread_signers = view.signers_unread_above().map(|height| Excuse {
-            cause: Cause::UnreadSigners,
-            description: format!("trialnet could not read the signers of the blocks above {height}"),
-            nodes: Vec::new(),
-            from: draft.since,
-            until: None,
-        });
+        let unread_signers = view
+            .signatures
+            .unread_above(&view.run, &view.chain)
+            .map(|height| Excuse {
+                cause: Cause::UnreadSigners,
+                description: format!("trialnet could not read the signers of the blocks above {height}"),
+                nodes: Vec::new(),
+                from: draft.since,
+                until: None,
+            });
         let mut current = [self.starvation.find(view, draft), unread_signers]
             .into_iter()
             .flatten();

@@ -9,6 +9,7 @@ mod halts;
 mod load_goals;
 mod metrics;
 mod readings;
+mod rule;
 pub(crate) mod window;
 
 use std::collections::BTreeMap;
@@ -17,17 +18,18 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Condition, Expect, Ms, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, Window};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::steps::unfinished_step_draft;
 use crate::excuses::Excuse;
 use crate::expect::attempts::Attempts;
 use crate::expect::conditions::NodeCondition;
 use crate::expect::halts::{HaltRule, RecoveryRule};
 use crate::expect::load_goals::LoadRule;
+use crate::expect::rule::{Decision, Rule};
 use crate::expect::window::Evaluator;
-use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
+use crate::findings::{DraftFinding, FindingEntry, Findings};
 use crate::obligations::{Proof, State, Subject, held_unless};
 use crate::overrules::expects_no_quorum;
 use crate::view::View;
@@ -46,59 +48,9 @@ pub enum StepOutcome {
     Inconclusive(String),
 }
 
-/// The result of an expectation, before any excuse is applied.
-#[derive(Clone, Debug)]
-pub(crate) enum Decision {
-    Met,
-    /// The expectation is violated. `when` is its window as text, such as "for 2s".
-    Failed {
-        node: Subject,
-        when: String,
-        symptom: Symptom,
-    },
-    /// Observations of this node are missing, for this reason.
-    Unobserved(Subject, String),
-    /// Trialnet cannot reach this node.
-    Disconnected(usize),
-    /// The expectation is not met, and the finding has another code.
-    Other(Box<DraftFinding>),
-}
-
-/// The rule that decides an expectation.
-pub(crate) trait Rule: std::fmt::Debug + dyn_clone::DynClone + Send + Sync {
-    /// Processes a record, and returns the result once it is known.
-    fn evaluate(&mut self, view: &View, record: &Record, findings: &Findings) -> Option<Decision>;
-
-    /// Returns the times after which the result can be known without any new observation.
-    fn deadlines(&self, view: &View) -> Vec<Ms>;
-
-    /// Returns the finding code of a failure, and a description of the condition.
-    fn define(&self) -> (FindingCode, String);
-
-    /// Describes the latest observations.
-    fn describe(&self, view: &View) -> String;
-
-    /// Returns the nodes on which the expectation must hold now.
-    fn subjects(&self, _view: &View) -> Vec<Subject> {
-        vec![None]
-    }
-
-    /// Whether the teardown must wait for an observation.
-    fn awaits_final_reading(&self, _view: &View) -> bool {
-        false
-    }
-}
-
-dyn_clone::clone_trait_object!(Rule);
-
-/// Whether the judge decides the result of this step.
-pub(crate) const fn has_expectation(step: &Step) -> bool {
-    matches!(step.action, Action::Expect(_) | Action::Run(_) | Action::Resource(_))
-}
-
 fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
     let began = view.steps.get(step)?.began?;
-    Some(match &view.plan.steps[step].action {
+    Some(match &view.run.plan.steps[step].action {
         Action::Expect(expect) => match (&expect.condition, expect.window) {
             (Condition::Halt { of }, window) => Box::new(HaltRule::new(view, of, began, window)),
             (Condition::Recovery { of }, window) => Box::new(RecoveryRule::new(of, began, window)),
@@ -158,7 +110,7 @@ impl Check for Expectations {
         self.open.retain(|step, rule| {
             let forbids_line =
                 |expect: &Expect| matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never;
-            if is_teardown && !view.expectation(*step).is_some_and(forbids_line) {
+            if is_teardown && !view.run.expectation(*step).is_some_and(forbids_line) {
                 return true;
             }
             let Some(decision) = rule.evaluate(view, record, findings) else {
@@ -187,7 +139,7 @@ impl Check for Expectations {
             Proof::new(decided.code.as_str(), &[], obligations).in_step(*step)
         });
         let open = self.open.iter().map(|(step, rule)| {
-            let missing = vec![unfinished_step_draft(view, &view.plan.steps[*step])];
+            let missing = vec![unfinished_step_draft(view, &view.run.plan.steps[*step])];
             Proof::new(rule.define().0.as_str(), &[], held_unless(missing)).in_step(*step)
         });
         decided.chain(open).chain(self.prove_activity(view)).collect()
@@ -221,9 +173,9 @@ impl Expectations {
 
     /// Returns a fault that did not work as declared during `step`. Even an expectation that was met is then invalid.
     fn find_failed_fault(&self, view: &View, step: usize) -> Option<Excuse> {
-        let until = self.decided_at(step).or(view.run.closed).unwrap_or(view.now);
+        let until = self.decided_at(step).or(view.run.closed).unwrap_or(view.run.now);
         let mut failed = (0..view.faults.len()).filter_map(|at| Excuse::of_fault(view, at));
-        failed.find(|excuse| excuse.overlaps(view.began(step), until))
+        failed.find(|excuse| excuse.overlaps(view.steps.began(&view.run, step), until))
     }
 
     /// Returns an unchecked obligation for a run in which nothing has happened that could have failed.
@@ -233,16 +185,16 @@ impl Expectations {
             .ready
             .filter(|_| view.nodes.iter().any(|node| node.last.is_some()))?;
         let is_met = |decided: &Decided| matches!(decided.outcome, StepOutcome::Met(_));
-        if view.heights.quorum > view.run.ready_height || self.decided.values().any(is_met) {
+        if view.chain.heights.quorum > view.run.ready_height || self.decided.values().any(is_met) {
             return None;
         }
         let expected = "at least one expectation is met or one block is committed";
         let observed = format!(
             "no expectation was met and no block was committed; {}",
-            view.describe_heights()
+            view.nodes.describe_heights()
         );
         let draft = DraftFinding::new(FindingCode::EvidenceNoProgress, ready, expected, observed)
-            .at_height(view.heights.quorum);
+            .at_height(view.chain.heights.quorum);
         Some(Proof::new("progress", &[], held_unless(vec![draft])))
     }
 }
@@ -250,29 +202,30 @@ impl Expectations {
 /// Whether `step` expects a halt, although its nodes have had a quorum ever since it began. That happens if a fault
 /// expires early. A chain that stalls then must not pass.
 fn is_unexplained_halt(view: &View, step: usize) -> bool {
-    let planned = &view.plan.steps[step];
-    if !expects_no_quorum(planned) || planned.overrules_quorum() || view.net.consensus == ConsensusModel::Unknown {
+    let planned = &view.run.plan.steps[step];
+    if !expects_no_quorum(planned) || planned.overrules_quorum() || view.chain.net.consensus == ConsensusModel::Unknown
+    {
         return false;
     }
-    let liveness = &view.liveness_view;
+    let liveness = &view.quorum.liveness;
     let quorum_since = match planned.expected_halt() {
         Some(_) => liveness.live_since,
         None => liveness.finalizing_since,
     };
-    let is_connected = match view.expectation(step).and_then(|expect| expect.nodes.as_ref()) {
-        Some(names) => view.node_indices(names).iter().any(|i| liveness.quorum_side[*i]),
+    let is_connected = match view.run.expectation(step).and_then(|expect| expect.nodes.as_ref()) {
+        Some(names) => view.nodes.indices_of(names).iter().any(|i| liveness.quorum_side[*i]),
         None => true,
     };
-    is_connected && quorum_since.is_some_and(|since| since <= view.began(step))
+    is_connected && quorum_since.is_some_and(|since| since <= view.steps.began(&view.run, step))
 }
 
 /// Reports the finding of a decision, if it has one, and returns the step's outcome.
 fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findings: &mut Findings) -> Decided {
     let (code, condition) = rule.define();
     let observed = rule.describe(view);
-    let began = view.began(step);
+    let began = view.steps.began(&view.run, step);
     let decided = |outcome, obligations| Decided {
-        at: view.now,
+        at: view.run.now,
         code,
         outcome,
         obligations,
@@ -294,11 +247,11 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findi
             );
         }
         Decision::Failed { node, when, symptom } => {
-            let height = node.map_or(Some(view.heights.quorum), |i| view.nodes[i].height());
+            let height = node.map_or(Some(view.chain.heights.quorum), |i| view.nodes[i].height());
             let draft = DraftFinding::new(code, began, format!("{condition} {when}").trim_end(), &observed);
             draft
                 .on_node(node)
-                .at_height(height.filter(|_| view.is_expect(step)))
+                .at_height(height.filter(|_| view.run.is_expect(step)))
                 .with_symptom(symptom)
         }
         Decision::Unobserved(node, reason) => {

@@ -9,9 +9,9 @@ use trialnet_model::verdict::{Class, ExcuseReport, Finding};
 
 use crate::excuses::Cause;
 use crate::findings::{DraftFinding, FindingEntry, Symptom};
+use crate::text::{format_duration, join_list};
 use crate::view::View;
-use crate::view::nodes::{NodeTrack, describe_cause};
-use crate::{MAX_GAP, format_duration, join_list};
+use crate::view::nodes::{MAX_GAP, NodeTrack, describe_cause};
 
 /// How long before a stall a fatal error may be logged and still explain it. The last height is observed with a delay.
 const FATAL_LINE_LEAD: Ms = Ms::secs(5);
@@ -41,15 +41,15 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
         height: draft.height,
         expected: draft.expected.clone(),
         observed,
-        since_ms: view.since_ready(draft.since),
+        since_ms: view.run.since_ready(draft.since),
         faults: entry.faults.clone(),
         step: draft.step,
         excuse: entry.excuse.as_ref().map(|excuse| ExcuseReport {
             code: draft.code,
             cause: excuse.description.clone(),
             nodes: excuse.nodes.iter().copied().map(name).collect(),
-            from_ms: view.since_ready(excuse.from),
-            to_ms: excuse.until.map(|at| view.since_ready(at)),
+            from_ms: view.run.since_ready(excuse.from),
+            to_ms: excuse.until.map(|at| view.run.since_ready(at)),
         }),
         diagnosis: Vec::new(),
     }
@@ -119,7 +119,9 @@ fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> 
         let is_concerned = effect
             .draft
             .node
-            .map_or(node.started && !view.is_taken_out(*i), |named| named == *i);
+            .map_or(node.started && !view.faults.is_taken_out(&view.quorum, *i), |named| {
+                named == *i
+            });
         is_concerned && *at >= node.process_started && node.grew <= *at + MAX_GAP
     })?;
     let observed = format!("the node has made no progress since{FATAL_LINE_LABEL}{line}");
@@ -152,7 +154,7 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
             tracked.fault.id
         )
     }));
-    let mut nodes = view.nodes_where(|i| view.nodes[i].started);
+    let mut nodes = view.nodes.indices_where(|i| view.nodes[i].started);
     nodes.sort_by_key(|i| draft.node != Some(*i));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for node in nodes.into_iter().map(|i| &view.nodes[i]) {

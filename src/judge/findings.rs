@@ -172,15 +172,15 @@ impl Findings {
 
     /// Stores a finding with its excuse, unless its invariant is disabled. Returns the excuse.
     pub(crate) fn add(&mut self, view: &View, mut draft: DraftFinding) -> Option<Excuse> {
-        let mut disabled = view.plan.invariants.disabled.iter();
+        let mut disabled = view.run.plan.invariants.disabled.iter();
         let is_disabled =
             draft.step.is_none() && disabled.any(|invariant| violations_of(*invariant).contains(&draft.code));
         if is_disabled || self.follows_from_lost_control(view, &draft) {
             return None;
         }
-        draft.detected = view.now;
+        draft.detected = view.run.now;
         let excuse = self.excuses.find(view, &draft);
-        let mut entry = FindingEntry::new(draft, view.active_fault_ids());
+        let mut entry = FindingEntry::new(draft, view.faults.active_ids());
         entry.excuse.clone_from(&excuse);
         entry.merge_into(&mut self.entries);
         excuse
@@ -255,7 +255,7 @@ impl Findings {
                         | FindingCode::Infra(InfraCode::PortForward)
                 )
         };
-        view.has_crashed(i) || view.nodes[i].rpc_failure.is_some() && self.drafts().any(is_down)
+        view.nodes.has_crashed(&view.run, i) || view.nodes[i].rpc_failure.is_some() && self.drafts().any(is_down)
     }
 
     /// Returns what was observed if the action of `step`, such as a load, did not have the required result.
@@ -288,6 +288,6 @@ impl FailureTimer {
     }
 
     pub(crate) fn report(&mut self, view: &View, findings: &mut Findings, draft: DraftFinding) {
-        self.reported = Some((view.now, findings.add(view, draft).is_some()));
+        self.reported = Some((view.run.now, findings.add(view, draft).is_some()));
     }
 }

@@ -8,6 +8,7 @@
 //! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
 //! polled. Late responses are ordered by `sent`.
 
+mod check;
 mod checks;
 mod effects;
 mod excuses;
@@ -17,6 +18,8 @@ mod findings;
 mod obligations;
 mod overrules;
 mod report;
+mod text;
+mod truth;
 mod view;
 
 #[cfg(test)]
@@ -34,11 +37,8 @@ use crate::explain::to_finding;
 use crate::findings::{DraftFinding, FindingEntry, Findings};
 use crate::obligations::{Proof, State};
 pub use crate::view::View;
-pub use crate::view::upgrade::{GateStatus, HaltStatus};
-
-/// The longest time between two polls of a node that counts as continuous observation. The observer records each node
-/// at least once a second.
-const MAX_GAP: Ms = Ms(3000);
+pub use crate::view::recovery::GateStatus;
+pub use crate::view::upgrade_halts::HaltStatus;
 
 /// Processes a run's records in order, and derives the findings and the verdict from them.
 #[derive(Clone, Debug)]
@@ -80,7 +80,8 @@ impl Judge {
         let mut new = self.checks.agreement.conflicts.take_new(&self.view);
         new.extend(self.findings.take_new());
         for entry in &new {
-            self.view.on_finding(&entry.draft);
+            self.view
+                .on_finding(entry.draft.code, entry.draft.node, entry.draft.step);
         }
         new.iter().map(|entry| to_finding(&self.view, entry)).collect()
     }
@@ -106,7 +107,7 @@ impl Judge {
                 &self.view,
                 DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    self.view.now,
+                    self.view.run.now,
                     "recovery after the last step",
                     observed,
                 ),
@@ -145,14 +146,14 @@ impl Judge {
         }
         let of_checks = self.checks.iter().flat_map(|check| check.deadlines(&self.view));
         let due = of_checks.chain(self.view.deadlines()).map(|due| due + Ms(1));
-        due.filter(|due| *due > self.view.now).min()
+        due.filter(|due| *due > self.view.run.now).min()
     }
 
     /// Whether the run must end now: after an infrastructure error, or after a failed invariant unless the scenario
     /// continues. A failed expectation ends its own step.
     #[must_use]
     pub fn should_stop(&self) -> bool {
-        let stops_at_failure = !self.view.plan.invariants.continue_on_failure;
+        let stops_at_failure = !self.view.run.plan.invariants.continue_on_failure;
         let is_final = |entry: &FindingEntry| match entry.class() {
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
@@ -177,7 +178,7 @@ impl Judge {
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
         let mut requests = self.checks.agreement.audit_requests(&self.view);
         let is_down = |i: usize| self.findings.reports_down(&self.view, i);
-        requests.retain(|request| !self.view.node_index(&request.node).is_some_and(is_down));
+        requests.retain(|request| !self.view.nodes.index_of(&request.node).is_some_and(is_down));
         requests
     }
 
@@ -191,6 +192,7 @@ impl Judge {
     #[must_use]
     pub fn awaited_shutdowns(&self) -> Vec<NodeName> {
         self.view
+            .run
             .plan
             .node_names(&self.checks.shutdown.running_nodes(&self.view))
     }
@@ -199,7 +201,7 @@ impl Judge {
     /// or a finding reports that the node is down. The engine waits for this.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
-        self.view.node_index(node).is_none_or(|i| {
+        self.view.nodes.index_of(node).is_none_or(|i| {
             self.findings.reports_down(&self.view, i) || self.view.nodes[i].sample_since(since).is_some()
         })
     }
@@ -223,18 +225,4 @@ impl Judge {
             (None, None) => StepOutcome::Pending(track.load.describe()),
         }
     }
-}
-
-/// Formats a duration for a message. A duration of a second or more is rounded down to tenths of a second.
-fn format_duration(time: Ms) -> String {
-    if time.0 < 1000 {
-        time.to_string()
-    } else {
-        Ms(time.0 / 100 * 100).to_string()
-    }
-}
-
-/// Joins items with commas, shortening a long list to its first items and a count.
-fn join_list(items: impl IntoIterator<Item = String>) -> String {
-    trialnet_model::list(&Vec::from_iter(items), 8)
 }

@@ -83,7 +83,7 @@ pub(crate) const fn violations_of(invariant: Invariant) -> &'static [FindingCode
 
 /// Returns one obligation for each node other than a twin, which exists only as a part of a fault.
 pub(crate) fn each_node(view: &View, state: impl Fn(usize) -> State) -> Vec<(Subject, State)> {
-    let nodes = view.nodes_where(|i| !view.plan.is_twin(i));
+    let nodes = view.nodes.indices_where(|i| !view.run.plan.is_twin(i));
     nodes.into_iter().map(|i| (Some(i), state(i))).collect()
 }
 
@@ -144,8 +144,8 @@ impl Proof {
 
     /// Waives a disabled invariant, and applies the findings. An excused finding leaves its obligation unchecked.
     pub(crate) fn conclude(mut self, view: &View, entries: &[FindingEntry]) -> Self {
-        if let Some(invariant) = self.invariant.filter(|invariant| view.is_disabled(*invariant)) {
-            return match view.plan.network.uncheckable_invariants().contains(&invariant) {
+        if let Some(invariant) = self.invariant.filter(|invariant| view.run.is_disabled(*invariant)) {
+            return match view.run.plan.network.uncheckable_invariants().contains(&invariant) {
                 true => Self::waived(invariant, "the chain's definition does not provide the data"),
                 false => Self::waived(invariant, "by `invariants.disabled`"),
             };

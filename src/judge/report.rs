@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::{
     CheckReport, FaultReport, Finding, ObligationState, Report, StepEnd, StepReport, Verdict,
 };
-use trialnet_model::{Action, FORMAT, Ms, Snapshot, Step};
+use trialnet_model::{Action, FORMAT, Ms, Step};
 
+use crate::Judge;
+use crate::checks::steps::step_title;
 use crate::expect::StepOutcome;
-use crate::expect::conditions::describe_condition;
 use crate::explain::rank_findings;
 use crate::findings::{DraftFinding, FindingEntry};
+use crate::text::format_duration;
 use crate::view::View;
-use crate::view::faults::FaultTrack;
-use crate::{Judge, format_duration, join_list};
+use crate::view::faults::track::FaultTrack;
+use crate::view::load::rates::LoadView;
 
 impl Judge {
     /// Returns the report so far. Before the `End` record, it is the report of a run that was cut off at this point.
@@ -24,18 +25,18 @@ impl Judge {
         let view = &self.view;
         let mut entries = self.entries();
         if view.run.ended.is_none() {
-            let observed = format!("the records end {} after the start", format_duration(view.now));
+            let observed = format!("the records end {} after the start", format_duration(view.run.now));
             let draft = DraftFinding::new(
                 FindingCode::RunIncomplete,
-                view.now,
+                view.run.now,
                 "records up to the end of the run",
                 observed,
             );
-            entries.push(FindingEntry::new(draft, view.active_fault_ids()));
+            entries.push(FindingEntry::new(draft, view.faults.active_ids()));
         }
         let findings = rank_findings(view, entries);
         let checks = Vec::from_iter(self.proofs().into_iter().map(|proof| proof.into_report(view)));
-        let steps = view.plan.steps.iter().filter(|step| step.remote().is_none());
+        let steps = view.run.plan.steps.iter().filter(|step| step.remote().is_none());
         let faults = view
             .faults
             .iter()
@@ -43,21 +44,21 @@ impl Judge {
         Report {
             format: FORMAT,
             verdict: derive_verdict(view, &findings, &checks),
-            scenario: view.plan.scenario.clone(),
-            seed: view.plan.seed,
-            backend: view.plan.backend,
+            scenario: view.run.plan.scenario.clone(),
+            seed: view.run.plan.seed,
+            backend: view.run.plan.backend,
             coverage: self.checks.agreement.coverage(view),
-            finality: view.finality_report(),
+            finality: view.chain.finality_report(),
             findings,
             checks,
             steps: steps.map(|step| self.step_report(step)).collect(),
             faults: faults.map(|tracked| fault_report(view, tracked)).collect(),
-            load: view.load_periods(self.findings.starvation()),
-            upgrades: view.upgrade_reports(),
-            mixed_versions: view.mixed_periods(),
-            versions: view.current_versions(),
+            load: LoadView::all_periods(view, self.findings.starvation()),
+            upgrades: view.upgrades.reports(&view.run),
+            mixed_versions: view.upgrades.mixed_periods(),
+            versions: view.upgrades.current_versions(&view.nodes),
             timings: timings(view),
-            disabled_invariants: view.plan.invariants.disabled.iter().copied().collect(),
+            disabled_invariants: view.run.plan.invariants.disabled.iter().copied().collect(),
             networks: BTreeMap::new(),
         }
     }
@@ -75,8 +76,8 @@ impl Judge {
             StepOutcome::Inconclusive(observed) => (StepEnd::Inconclusive, observed),
         };
         let text = match &step.action {
-            Action::Upgrade(upgrade) => view.describe_upgrade(step.index, upgrade),
-            Action::Membership(_) => view.describe_membership(step.index),
+            Action::Upgrade(upgrade) => view.upgrades.describe(&view.run, step.index, upgrade),
+            Action::Membership(_) => view.memberships.describe(&view.nodes, step.index),
             _ => String::new(),
         };
         let (state, observed) = match fault {
@@ -91,8 +92,8 @@ impl Judge {
             index: step.index,
             title: step_title(step),
             state,
-            began_ms: track.began.map(|at| view.since_ready(at)),
-            ended_ms: track.ended.or(decided).map(|at| view.since_ready(at)),
+            began_ms: track.began.map(|at| view.run.since_ready(at)),
+            ended_ms: track.ended.or(decided).map(|at| view.run.since_ready(at)),
             observed,
         }
     }
@@ -111,48 +112,8 @@ fn derive_verdict(view: &View, findings: &[Finding], checks: &[CheckReport]) -> 
     findings.iter().map(|finding| finding.class).fold(best, Verdict::min)
 }
 
-pub(crate) fn step_title(step: &Step) -> String {
-    if let Some(title) = step.id.as_ref().or(step.name.as_ref()) {
-        return title.clone();
-    }
-    let list = |names: &[String]| join_list(names.iter().cloned());
-    match &step.action {
-        _ if let Some(change) = &step.change => change.change.to_string(),
-        Action::Resource(check) => format!("expect {check}"),
-        Action::Fault(fault) => fault.keyword().to_owned(),
-        Action::Start { nodes } => format!("start {}", list(nodes)),
-        Action::Heal { faults } => format!("heal {}", list(faults)),
-        Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
-        Action::Wait(time) => format!("wait {time}"),
-        Action::Load(load) => format!("load of {} tx/s", load.rate),
-        Action::Run(run) => format!("run {}", run.command),
-        Action::Tx(tx) => format!("transaction to {}", tx.node),
-        Action::Evict { nodes, drain } => {
-            let name = if *drain { "drain" } else { "eviction" };
-            format!("{name} of {} is blocked", nodes.join(", "))
-        }
-        Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, list(&corrupt.nodes)),
-        Action::Snapshot(Snapshot { id, nodes, restore, .. }) => {
-            let name = if *restore { "restore snapshot" } else { "snapshot" };
-            format!("{name} {id} of {}", list(nodes))
-        }
-        Action::ApiOutage(time) => format!("API server outage for {time}"),
-        Action::Upgrade(upgrade) => match &upgrade.keys {
-            Some(KeyMove { from, to, .. }) => format!("move the key of {from} to {to}"),
-            None => format!("upgrade to {}", upgrade.to),
-        },
-        Action::Membership(membership) => {
-            let changes = membership.changes.iter();
-            let changes = changes.map(|change| format!("{}={}", change.validator, change.power));
-            format!("validators {}", join_list(changes))
-        }
-        Action::Join { id, .. } => format!("join {id}"),
-        Action::Expect(expect) => format!("expect {}", describe_condition(expect)),
-    }
-}
-
 fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
-    let ms = |at: Option<Ms>| at.map(|at| view.since_ready(at));
+    let ms = |at: Option<Ms>| at.map(|at| view.run.since_ready(at));
     FaultReport {
         id: tracked.fault.id.clone(),
         kind: tracked.fault.keyword().to_owned(),
@@ -169,7 +130,7 @@ fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
             .zip(tracked.revert_verified)
             .map(|(end, start)| end.since(start).0),
         dropped: (tracked.dropped_targets.iter())
-            .map(|(i, at)| (view.nodes[*i].name.clone(), view.since_ready(*at)))
+            .map(|(i, at)| (view.nodes[*i].name.clone(), view.run.since_ready(*at)))
             .collect(),
         skipped: tracked.skipped.clone(),
     }
@@ -180,7 +141,7 @@ fn timings(view: &View) -> BTreeMap<String, u64> {
     let spans = [
         ("prepare", run.begun, run.starting),
         ("start", run.starting.or(run.begun), run.ready),
-        ("run", run.ready, run.settling.or(run.closed).or(Some(view.now))),
+        ("run", run.ready, run.settling.or(run.closed).or(Some(view.run.now))),
         ("settle", run.settling, run.closed),
         ("teardown", run.closed, run.ended),
     ];

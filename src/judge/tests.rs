@@ -593,8 +593,8 @@ impl Sim {
     /// Describes what the final recovery still needs from the nodes.
     fn describe_unsettled(&self) -> String {
         let view = self.judge.view();
-        let nodes = view.settling().into_iter().flatten().enumerate();
-        crate::join_list(nodes.filter_map(|(i, state)| view.describe_settling(i, state)))
+        let nodes = view.recovery().settling().into_iter().flatten().enumerate();
+        crate::text::join_list(nodes.filter_map(|(i, state)| view.recovery().describe_settling(i, state)))
     }
 
     /// Answers the audit's requests to the nodes that respond.

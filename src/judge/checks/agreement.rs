@@ -13,12 +13,13 @@ use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
 use trialnet_model::verdict::Coverage;
 use trialnet_model::{Invariant, Ms};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::agreement::audit::{Audit, first_height};
 use crate::checks::agreement::conflicts::Conflicts;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::Proof;
-use crate::view::{Change, View};
+use crate::view::View;
+use crate::view::change::Change;
 
 /// The most blocks of one node that wait for finality. The audit reads those that are dropped.
 const MAX_PENDING: usize = 10_000;
@@ -42,25 +43,27 @@ impl Check for Agreement {
             (&view.change, record)
         {
             // An unknown key may belong to any node.
-            let suspects = view.nodes_where(|i| node.is_none_or(|node| node == i));
-            if !suspects.iter().any(|i| view.may_double_sign(*i)) {
+            let suspects = view.nodes.indices_where(|i| node.is_none_or(|node| node == i));
+            if !suspects.iter().any(|i| view.symptoms().may_double_sign(*i)) {
                 let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
-                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.now, expected, evidence);
+                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now, expected, evidence);
                 findings.add(view, draft.on_node(*node).at_height(*signed_height));
             }
         }
-        let Some(i) = view.observed_node(record) else { return };
+        let Some(i) = view.nodes.observed_node(record) else {
+            return;
+        };
         // A node that syncs from a snapshot may report heights whose blocks it never stores.
         if view
             .new_sample()
-            .is_some_and(|(_, sample)| view.lag(sample) <= view.plan.invariants.max_lag)
+            .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan.invariants.max_lag)
         {
             self.audit.mark_tip(view, i);
         }
         match record {
             // Without instant finality, the tip's hash may still change.
             Record::Sample(sample)
-                if view.finality_depth == 0
+                if view.chain.finality_depth == 0
                     && sample.finalized.is_none()
                     && sample.height > 0
                     && !sample.hash.is_empty() =>
@@ -104,8 +107,8 @@ impl Check for Agreement {
             Invariant::AppState,
             Invariant::DoubleSign,
         ];
-        let network = &view.plan.network;
-        let is_alone = view.chain_nodes().iter().filter(|node| node.started).count() < 2;
+        let network = &view.run.plan.network;
+        let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started).count() < 2;
         let prove = |invariant| match invariant {
             Invariant::DoubleSign if !network.commits_evidence => {
                 Proof::waived(invariant, "this chain has no evidence query")
@@ -130,13 +133,16 @@ impl Agreement {
     /// Counts the heights that two nodes have reported, and those of the steps that they have not.
     pub(crate) fn coverage(&self, view: &View) -> Coverage {
         // Headers are fetched with a delay, so an aborted run does not miss those of its last two seconds.
-        let end = view.run.closed.unwrap_or(view.now).since(Ms::secs(2));
+        let end = view.run.closed.unwrap_or(view.run.now).since(Ms::secs(2));
         let reached = view
             .settle
             .goal
-            .or(view.run.ready.map(|_| view.heights.quorum_at(end)))
+            .or(view.run.ready.map(|_| view.chain.heights.quorum_at(end)))
             .unwrap_or(0);
-        let goal = reached.min(view.final_height(view.limit_to_finalized(view.heights.quorum)));
+        let goal = reached.min(
+            view.chain
+                .final_height(view.nodes.limit_to_finalized(view.chain.heights.quorum)),
+        );
         let blocks = &self.conflicts.blocks;
         let holes = match first_height(view) {
             first if first <= goal => goal - first + 1 - blocks.count_compared(first..=goal),
@@ -154,7 +160,7 @@ impl Agreement {
 /// Removes and returns the lowest of the pending reports of node `i`, if its block is final on that node.
 fn pop_final<T>(view: &View, i: usize, pending: &mut BTreeMap<usize, BTreeMap<u64, T>>) -> Option<(u64, T)> {
     let reports = pending.get_mut(&i)?;
-    if view.is_final(i, *reports.first_key_value()?.0) {
+    if view.chain.is_final(&view.nodes, i, *reports.first_key_value()?.0) {
         return reports.pop_first();
     }
     while reports.len() > MAX_PENDING {

@@ -4,12 +4,12 @@ use trialnet_model::FaultDuration;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{FaultState, Record};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::recovery::hung_at_start_draft;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::{Proof, held_unless};
 use crate::view::View;
-use crate::view::faults::FaultTrack;
+use crate::view::faults::track::FaultTrack;
 
 const UNCONFIRMED: &str = "the run ended without the result of the probe";
 
@@ -28,7 +28,7 @@ impl Check for Faults {
         else {
             return;
         };
-        let Some(tracked) = view.fault_index(id).map(|at| &view.faults[at]) else {
+        let Some(tracked) = view.faults.index_of(id).map(|at| &view.faults[at]) else {
             return;
         };
         let fault = format!("{} \"{id}\"", tracked.fault.keyword());
@@ -45,14 +45,17 @@ impl Check for Faults {
                 format!("a probe confirms the effect of {fault} until its revert"),
             ),
             FaultState::ExceededScope => {
-                node = view.node_indices(targets).first().copied().or(node);
+                node = view.nodes.indices_of(targets).first().copied().or(node);
                 (
                     FindingCode::Infra(InfraCode::FaultExceededScope),
                     format!("{fault} has only its declared effect"),
                 )
             }
             FaultState::RevertFailed => {
-                if let Some(i) = view.find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(view.now)) {
+                if let Some(i) = view
+                    .nodes
+                    .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(view.run.now))
+                {
                     findings.add(view, hung_at_start_draft(view, i));
                     return;
                 }
@@ -60,7 +63,7 @@ impl Check for Faults {
                 if tracked
                     .targets
                     .iter()
-                    .any(|i| view.has_crashed(*i) && view.nodes[*i].exit.is_some())
+                    .any(|i| view.nodes.has_crashed(&view.run, *i) && view.nodes[*i].exit.is_some())
                 {
                     return;
                 }
@@ -74,8 +77,8 @@ impl Check for Faults {
         if tracked.step.is_some_and(|step| findings.has_for_step(code, step)) {
             return;
         }
-        let height = node.map_or(view.heights.quorum, |i| view.nodes[i].max_height);
-        let draft = DraftFinding::new(code, view.now, expected, detail).in_step(tracked.step);
+        let height = node.map_or(view.chain.heights.quorum, |i| view.nodes[i].max_height);
+        let draft = DraftFinding::new(code, view.run.now, expected, detail).in_step(tracked.step);
         findings.add(view, draft.on_node(node).at_height((height > 0).then_some(height)));
     }
 
@@ -104,7 +107,7 @@ fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> 
     if !tracked.impact.needs_running_targets() || tracked.impact.upgrades || tracked.repeat_of.is_some() {
         return None;
     }
-    let mut certain = view.safety_view.set.iter().map(|at| &view.faults[*at]);
+    let mut certain = view.quorum.safety.set.iter().map(|at| &view.faults[*at]);
     certain.find_map(|other| {
         let is_timed = other.step? < step && matches!(other.fault.duration, FaultDuration::For(_));
         // Pausing a paused node extends the pause.
@@ -115,7 +118,7 @@ fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> 
         let node = *tracked.targets.iter().find(|i| other.targets.contains(i))?;
         let expected = format!("\"{}\" acts on a running node", tracked.fault.id);
         let observed = format!("the node was still down because of \"{}\"", other.fault.id);
-        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.now, expected, observed);
+        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now, expected, observed);
         Some(draft.on_node(node).in_step(step))
     })
 }
@@ -139,7 +142,7 @@ fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
         let expected = format!("\"{id}\" starts at its scheduled time");
         missing.push(DraftFinding::new(
             FindingCode::EvidenceNotEvaluated,
-            view.now,
+            view.run.now,
             expected,
             "the fault was never injected",
         ));
@@ -165,7 +168,10 @@ fn missing_chaos_evidence(view: &View) -> Option<DraftFinding> {
         return None;
     }
     let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
-    let (expected, since) = ("at least one verified chaos fault", view.run.ready.unwrap_or(view.now));
+    let (expected, since) = (
+        "at least one verified chaos fault",
+        view.run.ready.unwrap_or(view.run.now),
+    );
     let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
     let draft = DraftFinding::new(FindingCode::EvidenceNoFaultsInjected, since, expected, observed);
     Some(draft)

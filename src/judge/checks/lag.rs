@@ -6,7 +6,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Invariant, Ms};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::Proof;
@@ -24,10 +24,10 @@ pub(super) struct Lag {
 impl Check for Lag {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
         let Some((i, sample)) = view.new_sample() else { return };
-        let behind = view.lag(sample);
-        let max = view.plan.invariants.max_lag;
+        let behind = view.chain.lag(&view.run, sample);
+        let max = view.run.plan.invariants.max_lag;
         let is_judged = view.run.ready.is_some_and(|ready| sample.sent >= ready);
-        if !is_judged || behind <= max || view.is_lag_excused(i) {
+        if !is_judged || behind <= max || view.symptoms().is_lag_excused(i) {
             self.behind.remove(&i);
             return;
         }
@@ -40,10 +40,10 @@ impl Check for Lag {
         let expected = format!("at most {max} blocks behind the quorum");
         let observed = format!(
             "{behind} blocks behind in {LAG_SAMPLES} consecutive polls; {}",
-            view.describe_heights()
+            view.nodes.describe_heights()
         );
         // The node began to fall behind before that was observed.
-        let timeout = view.plan.invariants.max_stall;
+        let timeout = view.run.plan.invariants.max_stall;
         let symptom = Symptom::MissedDeadline {
             since: since.since(timeout),
             timeout,

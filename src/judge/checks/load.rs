@@ -5,11 +5,12 @@ use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Load, Step};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::{Proof, State, Subject};
 use crate::view::View;
 use crate::view::load::LoadOutcome;
+use crate::view::load::rates::LoadView;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loads {
@@ -37,7 +38,7 @@ impl Check for Loads {
                         .iter()
                         .all(|entry| entry.class() >= Class::Inconclusive) =>
             {
-                for step in &view.plan.steps {
+                for step in &view.run.plan.steps {
                     self.check_commits(view, step, findings);
                 }
             }
@@ -47,6 +48,7 @@ impl Check for Loads {
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
         let has_load = view
+            .run
             .plan
             .steps
             .iter()
@@ -61,8 +63,8 @@ impl Loads {
         let Action::Load(Load { id, .. }) = &step.action else {
             return;
         };
-        let Some(load) = view.load_view(id) else { return };
-        let failure = view.txs.get(id).and_then(|tx| tx.failure.as_ref());
+        let Some(load) = LoadView::find(view, id) else { return };
+        let failure = view.txs.by_id.get(id).and_then(|tx| tx.failure.as_ref());
         let outcome = load.check_commits(failure.is_some());
         let state = match outcome_draft(view, step.index, outcome) {
             Some(mut draft) => {
@@ -79,7 +81,7 @@ impl Loads {
 
 /// Returns the finding for a finished load if none of its transactions was accepted, or too few were sent.
 fn check_sending(view: &View, step: usize) -> Option<DraftFinding> {
-    let Action::Load(load) = &view.plan.steps.get(step)?.action else {
+    let Action::Load(load) = &view.run.plan.steps.get(step)?.action else {
         return None;
     };
     let track = &view.steps[step];
@@ -93,7 +95,7 @@ fn check_sending(view: &View, step: usize) -> Option<DraftFinding> {
 }
 
 fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<DraftFinding> {
-    let since = view.began(step);
+    let since = view.steps.began(&view.run, step);
     let observed = view.steps[step].load.describe();
     let draft = match outcome {
         LoadOutcome::Held | LoadOutcome::Waived => return None,
@@ -113,17 +115,17 @@ fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<Draft
 /// Reports a load that sent less than half of its transactions, which happens if the nodes or the host are too
 /// slow.
 fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<DraftFinding> {
-    let began = view.began(step);
+    let began = view.steps.began(&view.run, step);
     // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
     // responses.
     let others = view.steps.iter().enumerate().filter(|(other, _)| *other != step);
     let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified);
     let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
-    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.now).since(began));
+    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.run.now).since(began));
     #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
     let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
-    let mut nodes = load.nodes.iter().filter_map(|name| view.node_index(name));
-    let blocked = nodes.any(|i| view.was_rpc_blocked(i, began));
+    let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.index_of(name));
+    let blocked = nodes.any(|i| view.faults.was_rpc_blocked(i, began));
     if blocked || sent >= requested / 2.0 {
         return None;
     }

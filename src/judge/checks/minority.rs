@@ -6,7 +6,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Invariant, Ms};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::effects::in_flight_blocks;
 use crate::findings::{DraftFinding, Findings};
@@ -23,18 +23,18 @@ pub(super) struct Minority {
 
 impl Check for Minority {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
-        if !view.safety_view.declared_quorums.is_empty() {
-            self.overruled_by.extend(view.safety_view.overruled_by);
+        if !view.quorum.safety.declared_quorums.is_empty() {
+            self.overruled_by.extend(view.quorum.safety.overruled_by);
         }
-        let (Some((i, sample)), Some(cut)) = (view.new_sample(), &view.safety_view.cut) else {
+        let (Some((i, sample)), Some(cut)) = (view.new_sample(), &view.quorum.safety.cut) else {
             return;
         };
         // The votes that were cast before the cut can finalize the blocks up to its base, but no later one.
-        let height = match view.net.consensus.builds_without_quorum() {
+        let height = match view.chain.net.consensus.builds_without_quorum() {
             true => sample.finalized.unwrap_or(0),
             false => sample.height,
         };
-        if !view.safety_view.lacks_quorum[i] || height <= cut.base.saturating_add(in_flight_blocks(&view.net)) {
+        if !view.quorum.safety.lacks_quorum[i] || height <= cut.base.saturating_add(in_flight_blocks(&view.chain.net)) {
             return;
         }
         // Further growth under the same cut has the same cause, and counts as a repetition.
@@ -55,8 +55,8 @@ impl Check for Minority {
 
 /// Builds the finding for a node that committed blocks although it was cut off from a quorum.
 pub(crate) fn growth_draft(view: &View, i: usize, height: u64, base: u64, sent: Ms) -> DraftFinding {
-    let limit = base.saturating_add(in_flight_blocks(&view.net));
-    let (code, reason) = if view.safety_view.halted {
+    let limit = base.saturating_add(in_flight_blocks(&view.chain.net));
+    let (code, reason) = if view.quorum.safety.halted {
         (
             FindingCode::SafetyGrewWithoutQuorum,
             "no connected group of nodes has a quorum",
@@ -64,13 +64,13 @@ pub(crate) fn growth_draft(view: &View, i: usize, height: u64, base: u64, sent: 
     } else {
         (FindingCode::SafetyMinorityGrowth, "the node is cut off from a quorum")
     };
-    let what = match view.net.consensus.builds_without_quorum() {
+    let what = match view.chain.net.consensus.builds_without_quorum() {
         true => "finalized height",
         false => "height",
     };
     let expected = format!("no {what} above {limit} while {reason}: the chain was at {base} when quorum was lost");
-    let observed = format!("{what} {height}; {}", view.describe_heights());
+    let observed = format!("{what} {height}; {}", view.nodes.describe_heights());
     let mut draft = DraftFinding::new(code, sent, expected, observed);
-    draft.depends_on.clone_from(&view.safety_view.set);
+    draft.depends_on.clone_from(&view.quorum.safety.set);
     draft.on_node(i).at_height(height)
 }

@@ -4,12 +4,13 @@ use trialnet_model::Invariant;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::Record;
 
-use crate::MAX_GAP;
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::Proof;
-use crate::view::{Change, View};
+use crate::view::View;
+use crate::view::change::Change;
+use crate::view::nodes::MAX_GAP;
 
 #[derive(Clone, Debug)]
 pub(super) struct Restarts;
@@ -20,13 +21,16 @@ impl Check for Restarts {
             _ if view.run.infra_lost => return,
             Some(Change::UnexpectedExit(i)) => (i, exit_draft(view, i)),
             Some(Change::UnexpectedRestart(i, generation)) => {
-                let code = if view.is_service(i) {
+                let code = if view.nodes.is_service(i) {
                     FindingCode::Infra(InfraCode::ServiceExited)
                 } else {
                     FindingCode::LivenessRestart
                 };
                 let observed = format!("a process of the node was restarted ({generation} starts in total)");
-                (i, DraftFinding::new(code, view.now, "no unexpected restart", observed))
+                (
+                    i,
+                    DraftFinding::new(code, view.run.now, "no unexpected restart", observed),
+                )
             }
             Some(Change::UntargetedStop(i)) => {
                 let expected = "faults affect only their targets";
@@ -35,7 +39,7 @@ impl Check for Restarts {
                     i,
                     DraftFinding::new(
                         FindingCode::Infra(InfraCode::FaultExceededScope),
-                        view.now,
+                        view.run.now,
                         expected,
                         observed,
                     ),
@@ -43,7 +47,7 @@ impl Check for Restarts {
             }
             _ => return,
         };
-        let height = (!view.is_service(i)).then_some(view.nodes[i].max_height);
+        let height = (!view.nodes.is_service(i)).then_some(view.nodes[i].max_height);
         findings.add(view, draft.on_node(i).at_height(height).with_symptom(Symptom::Error));
     }
 
@@ -54,42 +58,46 @@ impl Check for Restarts {
 
 fn exit_draft(view: &View, i: usize) -> DraftFinding {
     let exit = view.nodes[i].exit.clone().unwrap_or_default();
-    if view.plan.is_twin(i) {
+    if view.run.plan.is_twin(i) {
         return DraftFinding::new(
             FindingCode::Infra(InfraCode::FaultNoEffect),
-            view.now,
+            view.run.now,
             "the twin runs until its fault is reverted",
             exit,
         );
     }
-    let code = match view.is_past_startup() {
-        _ if view.is_service(i) => FindingCode::Infra(InfraCode::ServiceExited),
+    let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
+        _ if view.nodes.is_service(i) => FindingCode::Infra(InfraCode::ServiceExited),
         true => FindingCode::LivenessExit,
         false => FindingCode::Infra(InfraCode::ExitAtStart),
     };
     // The dynamic loader exits with 127 if it cannot find a library.
     let expected = match view.nodes[i].exit_code {
-        Some(127) if !view.is_past_startup() => {
+        Some(127) if !view.chain.is_past_startup(&view.run, &view.nodes) => {
             "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
         }
         _ => "no unexpected exit",
     };
-    let mut hints = view.plan.network.exit_hints.iter();
+    let mut hints = view.run.plan.network.exit_hints.iter();
     let expected = match hints.find(|(text, _)| exit.contains(text.as_str())) {
         Some((_, hint)) => format!("{expected} ({hint})"),
         None => expected.to_owned(),
     };
-    DraftFinding::new(code, view.now, expected, exit)
+    DraftFinding::new(code, view.run.now, expected, exit)
 }
 
 /// Whether a halt of the chain may have caused the `exit` of a service. The run then continues until the chain has
 /// either committed a block or missed a deadline.
 pub(crate) fn may_follow_from_halt(view: &View, exit: &DraftFinding) -> bool {
-    let must_progress = view.run.ready.is_some() && view.liveness_view.live_since.is_some();
-    let service = exit.node.and_then(|i| view.plan.service_at(i));
-    let last_block = view.heights.quorum_grew;
+    let must_progress = view.run.ready.is_some() && view.quorum.liveness.live_since.is_some();
+    let service = exit.node.and_then(|i| view.run.plan.service_at(i));
+    let last_block = view.chain.heights.quorum_grew;
     // The exit of a signer causes a halt, unless the halt came first.
     let is_cause = service.is_some_and(|service| !service.required_by.is_empty())
-        && exit.since.since(last_block) <= view.stall_limit().min(MAX_GAP + view.plan.network.block_time);
-    must_progress && !is_cause && last_block <= exit.since + view.plan.poll_interval()
+        && exit.since.since(last_block)
+            <= view
+                .quorum
+                .stall_limit(&view.run)
+                .min(MAX_GAP + view.run.plan.network.block_time);
+    must_progress && !is_cause && last_block <= exit.since + view.run.plan.poll_interval()
 }

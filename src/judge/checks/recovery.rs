@@ -6,10 +6,10 @@ use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Phase, Record};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, Findings};
-use crate::format_duration;
 use crate::obligations::{Proof, State, each_node};
+use crate::text::format_duration;
 use crate::view::View;
 use crate::view::settle::Settling;
 
@@ -31,29 +31,29 @@ impl Check for Recovery {
             return;
         }
         for at in 0..view.faults.len() {
-            if self.chaos_deadline(view, at).is_some_and(|due| view.now > due) {
+            if self.chaos_deadline(view, at).is_some_and(|due| view.run.now > due) {
                 self.judged_faults.insert(at);
                 report_chaos_targets(view, at, findings);
             }
         }
         let Some((_, since)) = view.settle.mark else { return };
         if let Some((i, _)) = view.new_sample() {
-            let height = view.final_height_of(i);
+            let height = view.chain.final_height_of(&view.nodes, i);
             let last = self.finalized.entry(i).or_insert((height, since));
             if height > last.0 {
-                *last = (height, view.now);
+                *last = (height, view.run.now);
             }
         }
-        if !self.expired && view.now > since + view.plan.timeouts.settle {
+        if !self.expired && view.run.now > since + view.run.plan.timeouts.settle {
             self.check_final_recovery(view, since, findings);
         }
         if matches!(record, Record::Phase(Phase::Auditing | Phase::TearingDown)) {
-            self.result = view.settling();
+            self.result = view.recovery().settling();
         }
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
-        let settle = view.settle.mark.map(|(_, since)| since + view.plan.timeouts.settle);
+        let settle = view.settle.mark.map(|(_, since)| since + view.run.plan.timeouts.settle);
         (0..view.faults.len())
             .filter_map(|at| self.chaos_deadline(view, at))
             .chain(settle)
@@ -64,20 +64,23 @@ impl Check for Recovery {
         let state = |i: usize| match self.result.as_ref().map(|nodes| nodes[i]) {
             None => State::Unchecked(None),
             Some(Settling::Done) => State::Held,
-            Some(Settling::Exempt) if view.has_crashed(i) || view.nodes[i].has_infra_error => State::Unchecked(None),
+            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, i) || view.nodes[i].has_infra_error => {
+                State::Unchecked(None)
+            }
             Some(Settling::Exempt) => State::Waived(
-                view.why_left_down(i)
+                view.faults
+                    .why_left_down(&view.nodes, i)
                     .unwrap_or("the scenario leaves it without a quorum".to_owned()),
             ),
             Some(pending) => {
                 let expected = "the run waits until recovery after the last step completes or times out";
                 let observed = format!(
                     "still waiting for {}",
-                    view.describe_settling(i, pending).unwrap_or_default()
+                    view.recovery().describe_settling(i, pending).unwrap_or_default()
                 );
                 State::unchecked(DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    view.now,
+                    view.run.now,
                     expected,
                     observed,
                 ))
@@ -106,24 +109,24 @@ impl Recovery {
         if tracked.has_failed() || self.judged_faults.contains(&at) {
             return None;
         }
-        Some(from.max(view.liveness_view.live_since?) + tracked.recovery_timeout)
+        Some(from.max(view.quorum.liveness.live_since?) + tracked.recovery_timeout)
     }
 
     /// Reports the nodes that have not recovered within `timeouts.settle` after `since`. The wait for finality lasts
     /// longer while it makes progress, because its length depends on the chain.
     fn check_final_recovery(&mut self, view: &View, since: Ms, findings: &mut Findings) {
-        let timeout = view.plan.timeouts.settle;
+        let timeout = view.run.plan.timeouts.settle;
         let mut is_finalizing = false;
-        for (i, state) in view.settling().into_iter().flatten().enumerate() {
+        for (i, state) in view.recovery().settling().into_iter().flatten().enumerate() {
             let node = &view.nodes[i];
-            let Some(awaited) = view.describe_settling(i, state) else {
+            let Some(awaited) = view.recovery().describe_settling(i, state) else {
                 continue;
             };
             let progressed = match node.finalized {
                 Some(_) => self.finalized.get(&i).map_or(since, |(_, at)| *at),
                 None => node.grew,
             };
-            if matches!(state, Settling::Finalizing(_)) && view.now <= progressed + timeout {
+            if matches!(state, Settling::Finalizing(_)) && view.run.now <= progressed + timeout {
                 is_finalizing = true;
                 continue;
             }
@@ -134,7 +137,7 @@ impl Recovery {
                 FindingCode::LivenessNotRecovered
             };
             let expected = format!("recovery within {timeout} after the last step");
-            let observed = format!("waiting for {awaited}; quorum height is {}", view.heights.quorum);
+            let observed = format!("waiting for {awaited}; quorum height is {}", view.chain.heights.quorum);
             let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
             findings.add(view, draft.on_node(i).at_height(node.height()));
         }
@@ -147,9 +150,9 @@ impl Recovery {
 fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
     let tracked = &view.faults[at];
     let timeout = tracked.recovery_timeout;
-    for i in view.unrecovered_nodes(at) {
+    for i in view.recovery().unrecovered_nodes(at) {
         let node = &view.nodes[i];
-        if !node.started || node.has_infra_error || view.has_crashed(i) {
+        if !node.started || node.has_infra_error || view.nodes.has_crashed(&view.run, i) {
             continue;
         }
         let expected = format!(
@@ -160,8 +163,8 @@ fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
         let observed = format!(
             "{}; quorum height is {}{}",
             node.describe(),
-            view.heights.quorum,
-            view.describe_awaited_votes(at)
+            view.chain.heights.quorum,
+            view.recovery().describe_awaited_votes(at)
         );
         let draft = DraftFinding::new(
             FindingCode::LivenessNotRecovered,
@@ -176,7 +179,7 @@ fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
 /// Returns the finding for node `i`, which trialnet has started and which does not respond.
 pub(super) fn hung_at_start_draft(view: &View, i: usize) -> DraftFinding {
     let node = &view.nodes[i];
-    let waited = view.now.since(node.process_started);
+    let waited = view.run.now.since(node.process_started);
     let observed = format!(
         "the process has been running for {} without a response; {}",
         format_duration(waited),

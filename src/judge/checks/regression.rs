@@ -7,7 +7,7 @@ use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, RpcFailure, Sample};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::Proof;
@@ -26,7 +26,7 @@ impl HeightRegression {
             return;
         };
         let highest = self.finalized.entry(i).or_default();
-        if finalized >= *highest || view.is_restart_excused(i) {
+        if finalized >= *highest || view.symptoms().is_restart_excused(i) {
             *highest = finalized;
             return;
         }
@@ -39,7 +39,7 @@ impl HeightRegression {
 
 impl Check for HeightRegression {
     fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        if view.net.consensus.builds_without_quorum() {
+        if view.chain.net.consensus.builds_without_quorum() {
             return;
         }
         let may_have_restarted = match record {
@@ -48,13 +48,13 @@ impl Check for HeightRegression {
             Record::RpcFailure { cause, .. } => *cause != RpcFailure::InvalidResponse,
             _ => false,
         };
-        if let Some(i) = view.observed_node(record).filter(|_| may_have_restarted) {
+        if let Some(i) = view.nodes.observed_node(record).filter(|_| may_have_restarted) {
             self.finalized.remove(&i);
         }
         let Some((i, sample)) = view.new_sample() else { return };
         let node = &view.nodes[i];
         let floor = node.floor;
-        let least = floor.saturating_sub(view.finality_depth.saturating_sub(1));
+        let least = floor.saturating_sub(view.chain.finality_depth.saturating_sub(1));
         let least = least.min(node.finalized.unwrap_or(u64::MAX));
         if sample.height >= least || sample.sent < node.wiped {
             return self.check_finalized(view, i, sample, findings);
@@ -72,7 +72,7 @@ impl Check for HeightRegression {
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
         // The node must then get the same blocks again, which `hash-change` checks.
-        if view.net.consensus.builds_without_quorum() {
+        if view.chain.net.consensus.builds_without_quorum() {
             return vec![Proof::waived(
                 Invariant::HeightRegression,
                 "a proof-of-stake node may lose blocks in a crash",

@@ -6,12 +6,12 @@ use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, RpcFailure, Sample};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, FailureTimer, Findings};
 use crate::obligations::{Proof, State, Subject, each_node};
+use crate::text::format_duration;
 use crate::view::View;
-use crate::view::nodes::describe_cause;
-use crate::{MAX_GAP, format_duration};
+use crate::view::nodes::{MAX_GAP, describe_cause};
 
 /// How long a node that no fault targets may fail RPC requests before it is reported. It exceeds the timeout of one
 /// request (two seconds).
@@ -39,7 +39,9 @@ impl Check for Responses {
         let (Record::Sample(Sample { sent, .. }) | Record::RpcFailure { sent, .. }) = record else {
             return;
         };
-        let Some(i) = view.observed_node(record) else { return };
+        let Some(i) = view.nodes.observed_node(record) else {
+            return;
+        };
         if let Some((from, to)) = view.nodes[i].long_gap.filter(|(_, to)| to == sent) {
             let mut draft = gap_draft(view, i, from, to);
             let late = findings.starvation().longest_poll_delay(from);
@@ -76,7 +78,7 @@ impl Responses {
             let expected = format!("chain ID {known}, as on the other nodes");
             let draft = DraftFinding::new(
                 FindingCode::Infra(InfraCode::OtherChain),
-                view.now,
+                view.run.now,
                 expected,
                 format!("chain ID {chain}"),
             );
@@ -148,12 +150,13 @@ pub(crate) fn polled_throughout(view: &View) -> Vec<(Subject, State)> {
         );
         return vec![(None, State::unchecked(draft))];
     }
-    let end = view.run.closed.unwrap_or(view.now);
+    let end = view.run.closed.unwrap_or(view.run.now);
     each_node(view, |i| {
         let node = &view.nodes[i];
-        let left_down = view.why_left_down(i);
+        let left_down = view.faults.why_left_down(&view.nodes, i);
         let last_polled = node.last_polled.unwrap_or(ready);
-        let is_abandoned = left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.plan.invariants.max_stall);
+        let is_abandoned =
+            left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan.invariants.max_stall);
         match (&node.last, left_down, node.long_gap) {
             (None, Some(reason), _) => State::Waived(reason),
             (None, None, _) => {

@@ -4,11 +4,12 @@ use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, RpcFailure};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::Proof;
-use crate::view::{Change, View};
-use crate::{format_duration, join_list};
+use crate::text::{format_duration, join_list};
+use crate::view::View;
+use crate::view::change::Change;
 
 /// How long nodes must fail their polls together to count as unavailable at the same time. Trialnet may reach a new pod
 /// slightly later than the controller sees it become ready.
@@ -30,7 +31,7 @@ impl Check for Rollouts {
             let Some((nodes, since, until)) = find_overlap(view, at, limit + 1) else {
                 continue;
             };
-            let names = join_list(view.plan.node_names(&nodes));
+            let names = join_list(view.run.plan.node_names(&nodes));
             let expected = format!("at most {limit} of the rollout's nodes are unavailable at the same time");
             let observed = format!("{names} did not respond for {}", format_duration(until.since(since)));
             let mut draft =
@@ -58,7 +59,7 @@ fn find_overlap(view: &View, at: usize, count: usize) -> Option<(Vec<usize>, Ms,
         let mut others = view.faults.iter().enumerate().filter(|(other, _)| *other != at);
         others.any(|(_, other)| {
             // A node that has responded since a fault was reverted is no longer down because of that fault.
-            let is_active = other.revert_verified.is_none() && other.may_be_in_effect(view.now);
+            let is_active = other.revert_verified.is_none() && other.may_be_in_effect(view.run.now);
             other.impact.explains_rpc_failure && is_active && other.applies_to(i)
         })
     };

@@ -6,11 +6,11 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{Invariant, Ms, crash};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::{Proof, State, each_node};
 use crate::view::View;
-use crate::view::processes::describe_exit;
+use crate::view::nodes::describe_exit;
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
@@ -29,14 +29,15 @@ impl Check for Shutdown {
     fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
         let Record::Node { node, event } = record else { return };
         let Some(i) = view
-            .node_index(node)
-            .filter(|i| !view.is_service(*i) && !view.plan.is_twin(*i))
+            .nodes
+            .index_of(node)
+            .filter(|i| !view.nodes.is_service(*i) && !view.run.plan.is_twin(*i))
         else {
             return;
         };
         let is_teardown = view.run.closed.is_some();
         // An aborted run removes its network in no particular order, and with faults in place.
-        if view.plan.is_attached(node) || is_teardown && view.run.auditing.is_none() {
+        if view.run.plan.is_attached(node) || is_teardown && view.run.auditing.is_none() {
             return;
         }
         match event {
@@ -58,7 +59,7 @@ impl Check for Shutdown {
                 }
                 match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
                     Some(SIGKILL) if is_teardown => {
-                        self.killed.insert(i, view.now);
+                        self.killed.insert(i, view.run.now);
                     }
                     Some(SIGKILL | SIGTERM) | None => {}
                     _ if code.is_some_and(|code| is_clean(view, code)) => {}
@@ -67,7 +68,7 @@ impl Check for Shutdown {
                             describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
                         let draft = DraftFinding::new(
                             FindingCode::LivenessShutdown,
-                            view.now,
+                            view.run.now,
                             "a clean exit after SIGTERM",
                             observed,
                         );
@@ -91,11 +92,11 @@ impl Check for Shutdown {
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
         let running = self.running_nodes(view);
-        let grace_ended = view.run.closed.unwrap_or(view.now) + trialnet_model::STOP_GRACE;
+        let grace_ended = view.run.closed.unwrap_or(view.run.now) + trialnet_model::STOP_GRACE;
         let state = |i: usize| {
-            if view.plan.is_attached(&view.nodes[i].name) {
+            if view.run.plan.is_attached(&view.nodes[i].name) {
                 State::waived("trialnet does not supervise these pods")
-            } else if let Some(reason) = view.why_left_down(i) {
+            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
                 State::Waived(reason)
             } else if view.run.auditing.is_none() {
                 State::Unchecked(None)
@@ -103,7 +104,7 @@ impl Check for Shutdown {
                 let expected = "the node's exit code after SIGTERM";
                 let draft = DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    view.now,
+                    view.run.now,
                     expected,
                     "the node was removed before its exit was observed",
                 );
@@ -122,12 +123,15 @@ impl Shutdown {
     /// Returns the nodes with a supervised process that runs, unless the scenario leaves them down.
     pub(crate) fn running_nodes(&self, view: &View) -> BTreeSet<usize> {
         let nodes = self.running.iter().map(|(i, _)| *i);
-        nodes.filter(|i| view.why_left_down(*i).is_none()).collect()
+        nodes
+            .filter(|i| view.faults.why_left_down(&view.nodes, *i).is_none())
+            .collect()
     }
 }
 
 fn is_clean(view: &View, code: i32) -> bool {
     let mut declared = view
+        .run
         .plan
         .network
         .stored_definition()

@@ -6,11 +6,11 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Invariant, Ms};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::findings::{DraftFinding, FailureTimer, Findings};
-use crate::format_duration;
 use crate::obligations::Proof;
+use crate::text::format_duration;
 use crate::view::View;
 
 /// The timer runs from the last block, or from the moment that a quorum was back and had synced.
@@ -35,19 +35,20 @@ impl Check for Stall {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
         let Some(ready) = view.run.ready else { return };
         self.measure(view);
-        let heights = &view.heights;
+        let heights = &view.chain.heights;
         let began = view
-            .liveness_view
+            .quorum
+            .liveness
             .live_since
             .map(|since| since.max(ready).max(heights.quorum_grew).max(heights.synced));
         if began != self.began {
             self.began = began;
             self.limit = Ms(0);
         }
-        self.limit = self.limit.max(view.stall_limit());
+        self.limit = self.limit.max(view.quorum.stall_limit(&view.run));
 
         // This runs for every record, so the cheap test comes first. Only time in which nodes were observed counts.
-        let Some(from) = self.start().filter(|from| view.now.since(*from) > self.limit) else {
+        let Some(from) = self.start().filter(|from| view.run.now.since(*from) > self.limit) else {
             return;
         };
         let Some(until) = view
@@ -60,7 +61,7 @@ impl Check for Stall {
         let observed = format!(
             "quorum height stayed at {} for {duration}; {}",
             heights.quorum,
-            view.describe_heights()
+            view.nodes.describe_heights()
         );
         let expected = format!("the quorum height grows within {}", self.limit);
         let draft = DraftFinding::new(FindingCode::LivenessStall, from, expected, observed);
@@ -72,7 +73,7 @@ impl Check for Stall {
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
-        let from = self.start().filter(|_| !view.is_disabled(Invariant::MaxStall));
+        let from = self.start().filter(|_| !view.run.is_disabled(Invariant::MaxStall));
         Vec::from_iter(from.map(|from| from + self.limit))
     }
 
@@ -81,7 +82,7 @@ impl Check for Stall {
         let mut extent = format!(
             "longest {} of {}",
             format_duration(longest),
-            limit.max(view.plan.invariants.max_stall)
+            limit.max(view.run.plan.invariants.max_stall)
         );
         let (excused, faults) = &self.excused;
         if !faults.is_empty() {
@@ -104,15 +105,18 @@ impl Stall {
 
     /// Adds the time since the previous record to the figures of the summary.
     fn measure(&mut self, view: &View) {
-        let elapsed = view.now.since(self.previous.replace(view.now).unwrap_or(view.now));
+        let elapsed = view
+            .run
+            .now
+            .since(self.previous.replace(view.run.now).unwrap_or(view.run.now));
         match self.began {
-            Some(began) => self.longest = self.longest.max((view.now.since(began), self.limit)),
+            Some(began) => self.longest = self.longest.max((view.run.now.since(began), self.limit)),
             None => self.excused.0 = self.excused.0 + elapsed,
         }
-        if view.liveness_view.live_since.is_none() {
-            self.overruled_by.extend(view.liveness_view.overruled_by);
+        if view.quorum.liveness.live_since.is_none() {
+            self.overruled_by.extend(view.quorum.liveness.overruled_by);
             let may_halt = |at: &&usize| view.faults[**at].is_declared() && !view.faults[**at].impact.only_degrades();
-            self.excused.1.extend(view.liveness_view.set.iter().filter(may_halt));
+            self.excused.1.extend(view.quorum.liveness.set.iter().filter(may_halt));
         }
     }
 }
@@ -127,31 +131,34 @@ pub(super) struct FinalityStall {
 
 impl Check for FinalityStall {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
-        self.overruled_by.extend(view.liveness_view.overruled_by);
-        let (Some(limit), Some((i, sample))) = (view.plan.invariants.max_finality_stall, view.new_sample()) else {
+        self.overruled_by.extend(view.quorum.liveness.overruled_by);
+        let (Some(limit), Some((i, sample))) = (view.run.plan.invariants.max_finality_stall, view.new_sample()) else {
             return;
         };
-        let (Some(ready), Some(since)) = (view.run.ready, view.liveness_view.finalizing_since) else {
+        let (Some(ready), Some(since)) = (view.run.ready, view.quorum.liveness.finalizing_since) else {
             return;
         };
-        let limit = match view.plan.network.epoch() {
+        let limit = match view.run.plan.network.epoch() {
             Some(_) => limit,
-            None => limit + view.liveness_view.delay_allowance,
+            None => limit + view.quorum.liveness.delay_allowance,
         };
-        let began = ready.max(since).max(view.finality.grew).max(view.heights.synced);
+        let began = ready
+            .max(since)
+            .max(view.chain.finality.grew)
+            .max(view.chain.heights.synced);
         let Some(from) = self.timer.start(began) else {
             return;
         };
         let duration = sample.sent.since(from);
-        if duration <= limit || view.is_lag_excused(i) {
+        if duration <= limit || view.symptoms().is_lag_excused(i) {
             return;
         }
-        let height = view.finality.height.unwrap_or(0);
+        let height = view.chain.finality.height.unwrap_or(0);
         let expected = format!("the finalized height grows within {limit}");
         let observed = format!(
             "finalized height stayed at {height} for {}; {}",
             format_duration(duration),
-            view.describe_heights()
+            view.nodes.describe_heights()
         );
         let draft = DraftFinding::new(FindingCode::LivenessFinality, from, expected, observed);
         self.timer
@@ -159,12 +166,12 @@ impl Check for FinalityStall {
     }
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
-        match view.plan.invariants.max_finality_stall {
+        match view.run.plan.invariants.max_finality_stall {
             Some(_) => {
                 vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view)).waived_for(&self.overruled_by)]
             }
             // `recovery` still requires that the blocks of the steps become final.
-            None if view.finality.height.is_some() => {
+            None if view.chain.finality.height.is_some() => {
                 vec![Proof::waived(
                     Invariant::MaxFinalityStall,
                     "it has no default, because `max-stall` is disabled",

@@ -3,16 +3,18 @@
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, StepState, UpgradeState};
+use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Ms, Step};
+use trialnet_model::{Action, Ms, Snapshot, Step};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::recovery::hung_at_start_draft;
-use crate::expect::has_expectation;
+use crate::expect::conditions::describe_condition;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::{Proof, State, held_unless};
-use crate::report::step_title;
+use crate::text::join_list;
 use crate::view::View;
+use crate::view::steps::has_expectation;
 
 #[derive(Clone, Debug)]
 pub(super) struct Steps;
@@ -22,13 +24,13 @@ impl Check for Steps {
         let is_open = view.run.closed.is_none();
         let draft = match record {
             // After an interruption, pending requests fail because the network is being torn down.
-            Record::InfraError(error) if !view.tolerates(error.code()) && !view.run.interrupted => {
-                let draft = DraftFinding::new(error.code().into(), view.now, "", error.to_string());
-                Some(draft.on_node(error.node().and_then(|name| view.node_index(name))))
+            Record::InfraError(error) if !view.run.tolerates(error.code()) && !view.run.interrupted => {
+                let draft = DraftFinding::new(error.code().into(), view.run.now, "", error.to_string());
+                Some(draft.on_node(error.node().and_then(|name| view.nodes.index_of(name))))
             }
             Record::Interrupted { signal } if is_open => Some(DraftFinding::new(
                 FindingCode::RunInterrupted,
-                view.now,
+                view.run.now,
                 "the run completes",
                 format!("interrupted by {signal}"),
             )),
@@ -57,12 +59,12 @@ impl Check for Steps {
             let awaited = view.waiting_for_ready().unwrap_or("all nodes to catch up".into());
             missing.push(DraftFinding::new(
                 FindingCode::EvidenceNotReady,
-                view.now,
+                view.run.now,
                 "the network becomes ready",
                 format!("waiting for {awaited}"),
             ));
         }
-        for (step, track) in view.plan.steps.iter().zip(&view.steps) {
+        for (step, track) in view.run.plan.steps.iter().zip(view.steps.iter()) {
             // An expectation that has begun has obligations of its own.
             let is_accounted_for =
                 track.ended.is_some() || step.remote().is_some() || has_expectation(step) && track.began.is_some();
@@ -92,7 +94,7 @@ pub(crate) fn unfinished_step_draft(view: &View, step: &Step) -> DraftFinding {
     let expected = format!("step {} ({}) completes", step.index + 1, step_title(step));
     let (since, observed) = match view.steps[step.index].began {
         Some(at) => (at, "the step did not finish"),
-        None => (view.now, "the step never started"),
+        None => (view.run.now, "the step never started"),
     };
     DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed).in_step(step.index)
 }
@@ -109,26 +111,30 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         return None;
     };
     let track = view.steps.get(step)?;
-    if findings.has_for_step(*code, step) || view.is_explained_by_fault(*code, step) {
+    if findings.has_for_step(*code, step) || view.faults.explains_step_failure(&view.run, &view.nodes, *code, step) {
         return None;
     }
-    match (&view.plan.steps[step].action, code) {
+    match (&view.run.plan.steps[step].action, code) {
         (Action::Tx(tx), FindingCode::Infra(InfraCode::Rpc))
             if view
-                .node_index(&tx.node)
+                .nodes
+                .index_of(&tx.node)
                 .is_some_and(|i| findings.reports_down(view, i)) =>
         {
             return None;
         }
         (Action::Start { nodes }, FindingCode::Infra(InfraCode::StartFailed)) => {
-            if let Some(i) = view.find_hung_at_start(&view.node_indices(nodes), view.began(step)) {
+            if let Some(i) = view
+                .nodes
+                .find_hung_at_start(&view.nodes.indices_of(nodes), view.steps.began(&view.run, step))
+            {
                 return Some(hung_at_start_draft(view, i));
             }
         }
         _ => {}
     }
-    let symptom = symptom_of(view, *code, track.began.or(track.waiting).unwrap_or(view.now));
-    let draft = DraftFinding::new(*code, view.began(step), expected, observed);
+    let symptom = symptom_of(view, *code, track.began.or(track.waiting).unwrap_or(view.run.now));
+    let draft = DraftFinding::new(*code, view.steps.began(&view.run, step), expected, observed);
     Some(draft.with_class(*class).with_symptom(symptom).in_step(step))
 }
 
@@ -141,8 +147,8 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
     else {
         return None;
     };
-    let i = view.node_index(node)?;
-    let (step, begun) = view.upgrade_begun(id, i, rollback)?;
+    let i = view.nodes.index_of(node)?;
+    let (step, begun) = view.upgrades.begun(&view.run, id, i, rollback)?;
     let node = &view.nodes[i];
     let observed = match node.exit.as_ref().filter(|_| node.alive == Some(false)) {
         Some(exit) => format!("{observed}: {exit}"),
@@ -162,11 +168,51 @@ fn symptom_of(view: &View, code: FindingCode, since: Ms) -> Symptom {
         | FindingCode::UpgradeUnreachable
         | FindingCode::MembershipNotInForce => Symptom::MissedDeadline {
             since,
-            timeout: view.now.since(since),
+            timeout: view.run.now.since(since),
         },
         FindingCode::UpgradeVersion | FindingCode::UpgradeGenesis | FindingCode::ExpectNotBlocked => {
             Symptom::WrongValue
         }
         _ => Symptom::Error,
+    }
+}
+
+pub(crate) fn step_title(step: &Step) -> String {
+    if let Some(title) = step.id.as_ref().or(step.name.as_ref()) {
+        return title.clone();
+    }
+    let list = |names: &[String]| join_list(names.iter().cloned());
+    match &step.action {
+        _ if let Some(change) = &step.change => change.change.to_string(),
+        Action::Resource(check) => format!("expect {check}"),
+        Action::Fault(fault) => fault.keyword().to_owned(),
+        Action::Start { nodes } => format!("start {}", list(nodes)),
+        Action::Heal { faults } => format!("heal {}", list(faults)),
+        Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
+        Action::Wait(time) => format!("wait {time}"),
+        Action::Load(load) => format!("load of {} tx/s", load.rate),
+        Action::Run(run) => format!("run {}", run.command),
+        Action::Tx(tx) => format!("transaction to {}", tx.node),
+        Action::Evict { nodes, drain } => {
+            let name = if *drain { "drain" } else { "eviction" };
+            format!("{name} of {} is blocked", nodes.join(", "))
+        }
+        Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, list(&corrupt.nodes)),
+        Action::Snapshot(Snapshot { id, nodes, restore, .. }) => {
+            let name = if *restore { "restore snapshot" } else { "snapshot" };
+            format!("{name} {id} of {}", list(nodes))
+        }
+        Action::ApiOutage(time) => format!("API server outage for {time}"),
+        Action::Upgrade(upgrade) => match &upgrade.keys {
+            Some(KeyMove { from, to, .. }) => format!("move the key of {from} to {to}"),
+            None => format!("upgrade to {}", upgrade.to),
+        },
+        Action::Membership(membership) => {
+            let changes = membership.changes.iter();
+            let changes = changes.map(|change| format!("{}={}", change.validator, change.power));
+            format!("validators {}", join_list(changes))
+        }
+        Action::Join { id, .. } => format!("join {id}"),
+        Action::Expect(expect) => format!("expect {}", describe_condition(expect)),
     }
 }

@@ -6,11 +6,12 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Action, Condition, Step};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::{Proof, State, each_node};
+use crate::view::View;
+use crate::view::change::Change;
 use crate::view::txs::TxTrack;
-use crate::view::{Change, View};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transactions {
@@ -30,7 +31,7 @@ impl Check for Transactions {
                     let expected = format!("transaction \"{id}\" stays committed at height {height}");
                     let draft = DraftFinding::new(
                         FindingCode::SafetyTxLost,
-                        view.now,
+                        view.run.now,
                         expected,
                         "the node no longer has the transaction",
                     );
@@ -47,7 +48,7 @@ impl Check for Transactions {
                 lost,
                 unanswered,
             } => {
-                let Some(i) = view.node_index(node) else { return };
+                let Some(i) = view.nodes.index_of(node) else { return };
                 self.audited.insert((id.clone(), i));
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
                 let wiped_height = view.nodes[i].wiped_height;
@@ -58,7 +59,7 @@ impl Check for Transactions {
                         "the transaction is no longer in that block; the node lost {} in total",
                         lost.len()
                     );
-                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.now, expected, observed);
+                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now, expected, observed);
                     findings.add(view, draft.on_node(i).at_height(*height));
                 } else if *unanswered > 0 && wiped_height == 0 {
                     self.unanswered.push(unanswered_draft(view, id, i, *unanswered));
@@ -69,20 +70,20 @@ impl Check for Transactions {
     }
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
-        if self.audited.is_empty() && view.txs.values().all(|tx| tx.committed.is_empty()) {
+        if self.audited.is_empty() && view.txs.by_id.values().all(|tx| tx.committed.is_empty()) {
             return Vec::new();
         }
         let state = |i: usize| {
             let is_unaudited = |(id, tx): &(&String, &TxTrack)| {
                 tx.committed.contains_key(&i) && !self.audited.contains(&((*id).clone(), i))
             };
-            if let Some(reason) = view.why_left_down(i) {
+            if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
                 State::Waived(reason)
             } else if view.run.auditing.is_none() {
                 State::Unchecked(None)
             } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(i)) {
                 State::unchecked(draft.clone())
-            } else if let Some((id, _)) = view.txs.iter().find(is_unaudited) {
+            } else if let Some((id, _)) = view.txs.by_id.iter().find(is_unaudited) {
                 State::unchecked(unanswered_draft(view, id, i, 1))
             } else {
                 State::Held
@@ -96,13 +97,13 @@ impl Check for Transactions {
 fn unanswered_draft(view: &View, id: &str, i: usize, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
     let observed = format!("the node did not answer {count} of the lookups");
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.now, expected, observed).on_node(i)
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now, expected, observed).on_node(i)
 }
 
 /// Returns the finding for the `tx` step `id` if its transaction failed in its block or has two results, unless an
 /// `expect.tx` step will report that.
 fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
-    let tx = view.txs.get(id)?;
+    let tx = view.txs.by_id.get(id)?;
     let observed = tx.failure.as_ref().or(tx.conflict.as_ref())?;
     let condition = Condition::Tx { of: id.to_owned() };
     let will_report = |step: &Step| {
@@ -110,7 +111,7 @@ fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
             && view.steps[step.index].ended.is_none()
     };
     let sends = |step: &Step| matches!(&step.action, Action::Tx(tx) if tx.id == id);
-    let steps = &view.plan.steps;
+    let steps = &view.run.plan.steps;
     let step = steps
         .iter()
         .position(sends)
@@ -118,7 +119,7 @@ fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
     Some(
         DraftFinding::new(
             FindingCode::ExpectTx,
-            view.now,
+            view.run.now,
             format!("transaction \"{id}\" succeeds"),
             observed,
         )

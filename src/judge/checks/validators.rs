@@ -6,12 +6,12 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::Record;
 use trialnet_model::{Ms, NodeName};
 
-use crate::checks::Check;
+use crate::check::Check;
 use crate::checks::responses::RPC_FAILURE_TIMEOUT;
 use crate::findings::{DraftFinding, Findings};
 use crate::obligations::Proof;
+use crate::text::{format_duration, join_list};
 use crate::view::View;
-use crate::{format_duration, join_list};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ValidatorSet {
@@ -29,13 +29,13 @@ impl Check for ValidatorSet {
         let Record::Validators { node, sent, powers, .. } = record else {
             return;
         };
-        let Some(i) = view.node_index(node) else { return };
+        let Some(i) = view.nodes.index_of(node) else { return };
         if view.nodes[i].zero_power {
             self.zero_power.entry(i).or_insert((*sent, false));
             return;
         }
         self.zero_power.remove(&i);
-        let mismatch = match view.plan.network.knows_keys() {
+        let mismatch = match view.run.plan.network.knows_keys() {
             _ if self.has_mismatch || view.run.interrupted => None,
             true => find_jailed(view),
             false => compare_attached_powers(view, i, powers),
@@ -58,7 +58,7 @@ impl ValidatorSet {
         let Some((since, reported)) = self.zero_power.get_mut(&i) else {
             return;
         };
-        if view.is_rpc_excused(i) || view.run.ready.is_none() {
+        if view.symptoms().is_rpc_excused(i) || view.run.ready.is_none() {
             *since = sent;
         }
         let duration = sent.since(*since);
@@ -79,10 +79,10 @@ impl ValidatorSet {
 /// Reports validators that the chain has jailed: they lost their voting power although no step removes it. The
 /// quorum analysis of the scenario is then no longer valid.
 fn find_jailed(view: &View) -> Option<DraftFinding> {
-    if !view.plan.network.jails {
+    if !view.run.plan.network.jails {
         return None;
     }
-    let reporters = view.nodes_where(|i| !view.plan.is_twin(i));
+    let reporters = view.nodes.indices_where(|i| !view.run.plan.is_twin(i));
     let is_confirmed = |name: &NodeName| {
         let sets = reporters.iter().filter_map(|i| view.nodes[*i].validators.as_ref());
         2 * sets
@@ -90,37 +90,38 @@ fn find_jailed(view: &View) -> Option<DraftFinding> {
             .count()
             > reporters.len()
     };
-    let voting = view.plan.network.nodes.iter().zip(&view.net.powers);
+    let voting = view.run.plan.network.nodes.iter().zip(&view.chain.net.powers);
     let lost = voting.filter(|(node, power)| node.power > 0 && **power == 0 && is_confirmed(&node.name));
     let is_removed = |name: &NodeName| {
-        view.plan
+        view.run
+            .plan
             .power_changes()
             .any(|(_, node, power)| node == name && power == 0)
     };
     let names = lost.map(|(node, _)| node.name.clone());
     // A chaos schedule cannot declare the jailing, and checks its budget against the current powers.
     let has_chaos_twin = |name: &NodeName| {
-        let mut schedule = view.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
+        let mut schedule = view.run.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
         schedule.any(|entry| entry.fault.twins().contains(&trialnet_model::Node::twin_name(name)))
     };
     let names: Vec<NodeName> = names
         .filter(|name| !is_removed(name) && !has_chaos_twin(name))
         .collect();
     let first = names.first()?;
-    let node = view.node_index(first);
+    let node = view.nodes.index_of(first);
 
     let expected = "validators keep their power unless a step changes it";
     let mut observed = format!("the chain removed the voting power of {}", join_list(names));
-    if node.is_some_and(|i| view.may_double_sign(i)) {
+    if node.is_some_and(|i| view.symptoms().may_double_sign(i)) {
         observed.push_str("; if it double-signed, declare that with `expect.evidence`");
     }
-    Some(DraftFinding::new(FindingCode::Infra(InfraCode::Jailed), view.now, expected, observed).on_node(node))
+    Some(DraftFinding::new(FindingCode::Infra(InfraCode::Jailed), view.run.now, expected, observed).on_node(node))
 }
 
 /// Reports an attached network whose voting powers differ from the scenario's, which invalidates the quorum
 /// analysis. The number of validators must be equal, and each share of the total may differ by 1%.
 fn compare_attached_powers(view: &View, i: usize, reported: &BTreeMap<String, u64>) -> Option<DraftFinding> {
-    let network = &view.plan.network;
+    let network = &view.run.plan.network;
     if network.attach.is_none() || network.has_external_validators() {
         return None;
     }
@@ -129,7 +130,7 @@ fn compare_attached_powers(view: &View, i: usize, reported: &BTreeMap<String, u6
         powers.sort_unstable_by(|a, b| b.cmp(a));
         powers
     };
-    let declared = voting(&mut view.plan.network.nodes.iter().map(|node| node.power));
+    let declared = voting(&mut view.run.plan.network.nodes.iter().map(|node| node.power));
     let observed = voting(&mut reported.values().copied());
     let sum = |powers: &[u64]| powers.iter().map(|power| u128::from(*power)).sum::<u128>();
     let (declared_total, observed_total) = (sum(&declared), sum(&observed));
@@ -147,7 +148,7 @@ fn compare_attached_powers(view: &View, i: usize, reported: &BTreeMap<String, u6
     Some(
         DraftFinding::new(
             FindingCode::Infra(InfraCode::AttachPowers),
-            view.now,
+            view.run.now,
             expected,
             observed,
         )

@@ -12,9 +12,9 @@ use trialnet_model::record::{CpuWait, NodeEvent, Record};
 
 use crate::excuses::{Cause, Excuse};
 use crate::findings::{DraftFinding, Symptom};
-use crate::format_duration;
+use crate::text::format_duration;
 use crate::view::View;
-use crate::view::faults::FaultTrack;
+use crate::view::faults::track::FaultTrack;
 
 /// How many late polls, and how many waits of each node, the judge remembers.
 const CAPACITY: usize = 1024;
@@ -56,16 +56,16 @@ struct Wait {
 impl Starvation {
     pub(super) fn observe(&mut self, view: &View, record: &Record) {
         match record {
-            Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.now, *by)),
-            Record::CpuWait { component, wait, .. } if let Some(i) = view.observed_node(record) => {
+            Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.run.now, *by)),
+            Record::CpuWait { component, wait, .. } if let Some(i) = view.nodes.observed_node(record) => {
                 self.add_wait(view, i, component, *wait)
             }
             Record::Node {
                 event: NodeEvent::Started { .. },
                 ..
-            } if let Some(i) = view.observed_node(record) => {
+            } if let Some(i) = view.nodes.observed_node(record) => {
                 let node = self.nodes.entry(i).or_default();
-                node.start_height = view.heights.quorum.max(view.nodes[i].max_height);
+                node.start_height = view.chain.heights.quorum.max(view.nodes[i].max_height);
                 node.block_costs.clear();
             }
             _ => {}
@@ -74,12 +74,12 @@ impl Starvation {
 
     /// Notes that node `i` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
     fn add_wait(&mut self, view: &View, i: usize, component: &str, wait: CpuWait) {
-        let from = view.now.since(wait.waited);
+        let from = view.run.now.since(wait.waited);
         let stresses = |tracked: &FaultTrack| {
             let was_active = tracked.is_declared() || tracked.revert_verified > Some(from);
             tracked.impact.consumes_cpu && was_active && tracked.targets.contains(&i)
         };
-        if view.is_service(i) || view.faults.iter().any(stresses) {
+        if view.nodes.is_service(i) || view.faults.iter().any(stresses) {
             return;
         }
         let node = self.nodes.entry(i).or_default();
@@ -95,7 +95,7 @@ impl Starvation {
             &mut node.waits,
             Wait {
                 from,
-                to: view.now,
+                to: view.run.now,
                 used: wait.used,
                 height,
             },
@@ -125,7 +125,7 @@ impl Starvation {
     pub(super) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         let (since, timeout) = match draft.symptom {
             Symptom::MissedDeadline { since, timeout } => (since, timeout),
-            Symptom::SlowLoad { since } => (since, view.now.since(since)),
+            Symptom::SlowLoad { since } => (since, view.run.now.since(since)),
             Symptom::WrongValue | Symptom::Error => return None,
         };
         // A starved validator slows the chain down, but does not keep another node from responding or following.
@@ -133,17 +133,17 @@ impl Starvation {
             draft.code,
             FindingCode::LivenessHang | FindingCode::LivenessUnreachable | FindingCode::LivenessLag
         );
-        let is_involved = |i: usize| draft.node == Some(i) || !is_local && view.net.powers[i] > 0;
+        let is_involved = |i: usize| draft.node == Some(i) || !is_local && view.chain.net.powers[i] > 0;
         let is_starved = |i: &usize| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
         let nodes = Vec::from_iter(
             self.nodes
                 .keys()
                 .copied()
-                .filter(|i| !view.is_service(*i))
+                .filter(|i| !view.nodes.is_service(*i))
                 .filter(is_starved),
         );
-        let period = view.now.since(since);
-        let waited = self.sum_waits(&nodes, since, view.now);
+        let period = view.run.now.since(since);
+        let waited = self.sum_waits(&nodes, since, view.run.now);
         let (description, nodes) = if waited > tolerable_delay(period) {
             (
                 format!(
@@ -167,7 +167,7 @@ impl Starvation {
             description,
             nodes,
             from: since,
-            until: Some(view.now),
+            until: Some(view.run.now),
         })
     }
 }
@@ -176,7 +176,7 @@ impl NodeWaits {
     fn blocks_since_start(&self, view: &View, i: usize) -> u64 {
         view.nodes[i]
             .max_height
-            .saturating_sub(self.start_height.max(view.heights.first_quorum))
+            .saturating_sub(self.start_height.max(view.chain.heights.first_quorum))
     }
 
     /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
@@ -193,16 +193,21 @@ impl NodeWaits {
         let cost = self.block_costs.values().copied().reduce(|sum, cost| sum + cost);
         let spins = cost.is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
         let is_caught_up = node.rpc_failure.is_none()
-            && view.heights.quorum.saturating_sub(node.max_height) <= view.plan.invariants.max_lag;
-        let period = view.now.since(since);
-        let gained = view.heights.quorum.saturating_sub(view.heights.quorum_at(since));
-        let productive = Ms(view.plan.network.block_time.0.saturating_mul(gained));
+            && view.chain.heights.quorum.saturating_sub(node.max_height) <= view.run.plan.invariants.max_lag;
+        let period = view.run.now.since(since);
+        let gained = view
+            .chain
+            .heights
+            .quorum
+            .saturating_sub(view.chain.heights.quorum_at(since));
+        let productive = Ms(view.run.plan.network.block_time.0.saturating_mul(gained));
         // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
         let misses_votes = view
+            .run
             .plan
             .network
             .epoch()
-            .is_some_and(|epoch| view.now.since(view.finality.grew) > epoch);
+            .is_some_and(|epoch| view.run.now.since(view.chain.finality.grew) > epoch);
         let keeps_pace = is_caught_up && !misses_votes && period.since(productive) <= tolerable_delay(period);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
         let is_early = self.blocks_since_start(view, i) < WARM_UP_BLOCKS;

@@ -7,12 +7,13 @@ use trialnet_model::objects::ResourceCheck;
 use trialnet_model::reading::Predicate;
 use trialnet_model::record::Record;
 
-use crate::MAX_GAP;
-use crate::expect::Decision;
-use crate::expect::window::{Missing, Observation, Source, Truth};
+use crate::expect::rule::Decision;
+use crate::expect::window::{Missing, Observation, Source};
 use crate::findings::Symptom;
 use crate::obligations::Subject;
+use crate::truth::Truth;
 use crate::view::View;
+use crate::view::nodes::MAX_GAP;
 
 /// How long the API server may take to return an object.
 const FIELD_TIMEOUT: Ms = Ms::secs(30);
@@ -78,8 +79,8 @@ impl Source for Attempts {
                     .zip(reading.value())
                     .and_then(|(predicate, value)| predicate.test(value));
                 let observation = Observation {
-                    sent: view.now.since(*took),
-                    received: view.now,
+                    sent: view.run.now.since(*took),
+                    received: view.run.now,
                     truth: holds.map_or(Truth::NoValue, Truth::from),
                 };
                 self.last = Some((observation, observed.clone()));

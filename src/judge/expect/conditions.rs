@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::load::LoadGoal;
+use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::reading::ValueSource;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure};
-use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window};
+use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
 
-use crate::expect::Decision;
 use crate::expect::metrics::{Comparison, in_bounds};
 use crate::expect::readings::Readings;
-use crate::expect::window::{Missing, Observation, Source, Truth, met_after_fault};
+use crate::expect::rule::Decision;
+use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::findings::{DraftFinding, Symptom};
-use crate::join_list;
 use crate::obligations::Subject;
+use crate::text::{format_duration, join_list};
+use crate::truth::Truth;
 use crate::view::View;
+use crate::view::fault_scope::FaultScope;
+use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeTrack;
 
 /// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
@@ -82,9 +86,14 @@ impl Source for NodeCondition {
                 reading,
                 took,
             } if *step == self.step => {
-                if let Some(i) = view.node_index(node) {
-                    self.readings
-                        .add(i, &self.expect.condition, reading, view.now.since(*took), view.now);
+                if let Some(i) = view.nodes.index_of(node) {
+                    self.readings.add(
+                        i,
+                        &self.expect.condition,
+                        reading,
+                        view.run.now.since(*took),
+                        view.run.now,
+                    );
                 }
             }
             Record::Balances {
@@ -94,7 +103,7 @@ impl Source for NodeCondition {
                 result,
             } if *step == self.step => {
                 self.balances
-                    .extend(view.node_index(node).map(|i| (i, (*height, result.clone()))));
+                    .extend(view.nodes.index_of(node).map(|i| (i, (*height, result.clone()))));
             }
             _ => {}
         }
@@ -103,7 +112,7 @@ impl Source for NodeCondition {
     fn subjects(&self, view: &View) -> Vec<Subject> {
         let nodes = match (self.expect.scope(), self.expect.window) {
             // A condition of the network holds over time only if every node that must respond was observed.
-            (ExpectScope::Network, Window::For(_)) => view.nodes_where(|i| !view.is_rpc_excused(i)),
+            (ExpectScope::Network, Window::For(_)) => view.nodes.indices_where(|i| !view.symptoms().is_rpc_excused(i)),
             (ExpectScope::Network, _) => return vec![None],
             _ if self.expect.any_node => return vec![None],
             _ => checked_nodes(view, &self.expect),
@@ -133,7 +142,7 @@ impl Source for NodeCondition {
     }
 
     fn explain_missing(&self, view: &View, subject: Subject) -> Missing {
-        let nodes = subject.map_or_else(|| view.nodes_where(|i| view.nodes[i].started), |i| vec![i]);
+        let nodes = subject.map_or_else(|| view.nodes.indices_where(|i| view.nodes[i].started), |i| vec![i]);
         if self.is_history() {
             let gap = self
                 .log_gaps(view)
@@ -148,7 +157,7 @@ impl Source for NodeCondition {
             return Missing::Explained(Decision::Disconnected(i));
         }
         let Some(i) = subject else { return Missing::Unexplained };
-        let began = view.began(self.step);
+        let began = view.steps.began(&view.run, self.step);
         match self.readings.failure(i) {
             Some((RpcFailure::PortForward | RpcFailure::Opening, _)) => Missing::Explained(Decision::Disconnected(i)),
             // `InvalidResponse` marks one of trialnet's limits here; a wrong response is `Reading::Missing`.
@@ -184,28 +193,34 @@ impl Source for NodeCondition {
         };
         match &expect.condition {
             Condition::Height(_) if expect.nodes.is_none() => {
-                format!("quorum height is {}; {}", view.heights.quorum, view.describe_heights())
+                format!(
+                    "quorum height is {}; {}",
+                    view.chain.heights.quorum,
+                    view.nodes.describe_heights()
+                )
             }
             Condition::Height(_) => each(&|node, _| node.describe()),
-            Condition::Finality(_) => view.describe_finality(step, &nodes),
+            Condition::Finality(_) => describe_finality(view, step, &nodes),
             Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, i| {
                 let start = view.steps[step].start_heights.get(i).unwrap_or(&node.max_height);
                 format!("{} (from {start})", node.describe())
             }),
             Condition::Progress { .. } => {
-                let (track, quorum) = (&view.steps[step], view.heights.quorum);
-                let growth = match &track.scope {
-                    Some(scope) => view.describe_scoped_progress(scope),
+                let (track, quorum) = (&view.steps[step], view.chain.heights.quorum);
+                let growth = match view.scopes.get(step) {
+                    Some(scope) => describe_scoped_progress(view, scope),
                     None => format!("quorum height went from {} to {quorum}", track.start_height),
                 };
-                format!("{growth}; {}", view.describe_heights())
+                format!("{growth}; {}", view.nodes.describe_heights())
             }
 
-            Condition::Evidence { against } => view.describe_double_signs(against),
+            Condition::Evidence { against } => view.double_signs.describe(&view.run, &view.chain, against),
 
-            Condition::Log(pattern) => view.describe_log(pattern, step, &nodes),
+            Condition::Log(pattern) => view
+                .logs
+                .describe(&view.run, &view.nodes, &view.steps, pattern, step, &nodes),
             Condition::Value(..) if !nodes.is_empty() => self.readings.describe(view, &nodes),
-            Condition::Tx { of } => view.describe_tx(of, &nodes),
+            Condition::Tx { of } => view.txs.describe(&view.nodes, of, &nodes),
             Condition::Balances => each(&|node, i| {
                 let balance = match self.balances.get(&i) {
                     Some((height, BalancesResult::Known { sum, supply })) if sum == supply => {
@@ -232,8 +247,8 @@ impl Source for NodeCondition {
     fn may_pause(&self, view: &View, subject: Subject) -> bool {
         // The nodes that a `for` step names must respond throughout, even under a fault.
         let must_respond = self.is_history() || self.expect.nodes.is_some() && self.expect.window != Window::Never;
-        let all_are_down = || (0..view.chain_nodes().len()).all(|i| view.is_rpc_excused(i));
-        !must_respond && subject.map_or_else(all_are_down, |i| view.is_rpc_excused(i))
+        let all_are_down = || (0..view.nodes.chain_nodes().len()).all(|i| view.symptoms().is_rpc_excused(i));
+        !must_respond && subject.map_or_else(all_are_down, |i| view.symptoms().is_rpc_excused(i))
     }
 
     fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
@@ -250,9 +265,9 @@ impl Source for NodeCondition {
             }
             let track = &view.steps[self.step];
             if let Condition::Progress { blocks } = self.expect.condition
-                && track.scope.is_some()
-                && view.find_stall_in_scope(self.step).is_none()
-                && view.heights.quorum >= track.start_height.saturating_add(blocks)
+                && view.scopes.get(self.step).is_some()
+                && find_stall_in_scope(view, self.step).is_none()
+                && view.chain.heights.quorum >= track.start_height.saturating_add(blocks)
             {
                 return met_after_fault(&when);
             }
@@ -292,27 +307,34 @@ impl NodeCondition {
     fn read_network(&self, view: &View, witness: Subject) -> Option<Observation> {
         let track = &view.steps[self.step];
         let holds = match &self.expect.condition {
-            Condition::Height(bounds) => in_bounds(*bounds, view.heights.quorum),
-            Condition::Progress { blocks } => match &track.scope {
+            Condition::Height(bounds) => in_bounds(*bounds, view.chain.heights.quorum),
+            Condition::Progress { blocks } => match view.scopes.get(self.step) {
                 Some(scope) => scope.blocks >= *blocks,
-                None => view.heights.quorum >= track.start_height.saturating_add(*blocks),
+                None => view.chain.heights.quorum >= track.start_height.saturating_add(*blocks),
             },
-            Condition::Finality(finality) => view.meets_finality(*finality, self.step, view.finality.height),
-            Condition::Evidence { against } => against.iter().all(|name| view.has_evidence_against(name)),
+            Condition::Finality(finality) => {
+                view.steps
+                    .meets_finality(&view.run, &view.nodes, *finality, self.step, view.chain.finality.height)
+            }
+            Condition::Evidence { against } => against
+                .iter()
+                .all(|name| view.double_signs.has_evidence_against(&view.run, name)),
             _ => return None,
         };
-        let nodes = witness.map_or(view.chain_nodes(), |i| &view.nodes[i..=i]);
-        let samples = nodes.iter().filter_map(|node| node.sample_since(view.began(self.step)));
+        let nodes = witness.map_or(view.nodes.chain_nodes(), |i| &view.nodes[i..=i]);
+        let samples = nodes
+            .iter()
+            .filter_map(|node| node.sample_since(view.steps.began(&view.run, self.step)));
         Some(Observation::of_sample(samples.max_by_key(|sample| sample.sent)?, holds))
     }
 
     fn read_node(&self, view: &View, i: usize) -> Option<Observation> {
-        let began = view.began(self.step);
+        let began = view.steps.began(&view.run, self.step);
         let sample = view.nodes[i].sample_since(began);
         // The engine records each change of a commit, and the balances of one fixed height.
         let current = |truth| Observation {
-            sent: view.now,
-            received: view.now,
+            sent: view.run.now,
+            received: view.run.now,
             truth,
         };
         match &self.expect.condition {
@@ -320,20 +342,28 @@ impl NodeCondition {
                 let start = view.steps[self.step].start_heights.get(i).copied().unwrap_or(0);
                 sample.map(|last| Observation::of_sample(last, last.height.saturating_sub(start) >= *blocks))
             }
-            Condition::Finality(finality) => sample
-                .map(|last| Observation::of_sample(last, view.meets_finality(*finality, self.step, last.finalized))),
+            Condition::Finality(finality) => sample.map(|last| {
+                Observation::of_sample(
+                    last,
+                    view.steps
+                        .meets_finality(&view.run, &view.nodes, *finality, self.step, last.finalized),
+                )
+            }),
             Condition::Value(_, predicate) if predicate.same => {
-                self.readings.read_same(view.now, i, &checked_nodes(view, &self.expect))
+                self.readings
+                    .read_same(view.run.now, i, &checked_nodes(view, &self.expect))
             }
             Condition::Value(..) => self.readings.read(i),
-            Condition::Log(pattern) if view.log_line(pattern, self.step, i).is_some() => Some(Observation {
-                sent: began,
-                ..current(Truth::Holds)
-            }),
+            Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, i).is_some() => {
+                Some(Observation {
+                    sent: began,
+                    ..current(Truth::Holds)
+                })
+            }
             Condition::Log(_) => {
                 (!self.log_gaps(view)?.contains_key(&view.nodes[i].name)).then(|| current(Truth::Fails))
             }
-            Condition::Tx { of } => view.check_tx(of, i).map(|truth| self.backdate(view, current(truth))),
+            Condition::Tx { of } => view.txs.check(of, i).map(|truth| self.backdate(view, current(truth))),
             Condition::Balances => self
                 .check_balances(view, i)
                 .map(|truth| self.backdate(view, current(truth))),
@@ -344,7 +374,7 @@ impl NodeCondition {
     /// Dates a result that has no request time of its own no later than the step's deadline.
     fn backdate(&self, view: &View, mut observation: Observation) -> Observation {
         if let Window::Within(timeout) = self.expect.window {
-            observation.sent = observation.sent.min(view.began(self.step) + timeout);
+            observation.sent = observation.sent.min(view.steps.began(&view.run, self.step) + timeout);
         }
         observation
     }
@@ -382,12 +412,12 @@ impl NodeCondition {
 fn checked_nodes(view: &View, expect: &Expect) -> Vec<usize> {
     match expect.scope() {
         ExpectScope::Network => Vec::new(),
-        ExpectScope::Nodes(names) => view.node_indices(names),
+        ExpectScope::Nodes(names) => view.nodes.indices_of(names),
         ExpectScope::Unaffected => {
             // A node that state-synced does not have earlier transactions.
             let knows = |i: &usize| match &expect.condition {
-                Condition::Tx { of } if view.plan.network.nodes[*i].sync == SyncMode::State => {
-                    view.txs.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
+                Condition::Tx { of } if view.run.plan.network.nodes[*i].sync == SyncMode::State => {
+                    view.txs.by_id.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
                 }
                 _ => true,
             };
@@ -396,12 +426,65 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<usize> {
             if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
                 return started().collect();
             }
-            let free: Vec<usize> = started().filter(|i| !view.is_under_fault(*i)).collect();
+            let free: Vec<usize> = started()
+                .filter(|i| !view.faults.is_under_fault(&view.quorum, *i))
+                .collect();
             // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
             if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
                 return free;
             }
-            started().filter(|i| !view.is_taken_out(*i)).collect()
+            started()
+                .filter(|i| !view.faults.is_taken_out(&view.quorum, *i))
+                .collect()
         }
     }
+}
+
+/// Describes the finalized height of `nodes`, or of all started nodes if there are none, for an `expect.finality`.
+pub(crate) fn describe_finality(view: &View, step: usize, nodes: &[usize]) -> String {
+    let describe = |node: &NodeTrack| match node.last.as_ref().and_then(|last| last.finalized) {
+        Some(finalized) if node.rpc_failure.is_none() => format!("{} {finalized}", node.name),
+        _ => node.describe(),
+    };
+    let listed = view
+        .nodes
+        .indices_where(|i| view.nodes[i].started && (nodes.is_empty() || nodes.contains(&i)));
+    let heights = join_list(listed.into_iter().map(|i| describe(&view.nodes[i])));
+    let (start, head) = (
+        view.steps.start_head(&view.run, &view.nodes, step),
+        view.chain.heights.max,
+    );
+    format!("head went from {start} to {head}; finalized: {heights}")
+}
+
+/// Describes the progress under a step's faults, for example `5 blocks were committed during "victim"`.
+fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
+    let names = join_list(scope.ids.iter().map(|id| format!("\"{id}\"")));
+    match scope.blocks {
+        0 => {}
+        1 => return format!("1 block was committed during {names}"),
+        blocks => return format!("{blocks} blocks were committed during {names}"),
+    }
+    // Of each fault, the last repetition that was injected.
+    let latest =
+        |id: &String| (view.faults.iter()).rposition(|tracked| tracked.matches_id(id) && tracked.verified.is_some());
+    let set: Vec<usize> = scope.ids.iter().filter_map(latest).collect();
+    let repetitions = || set.iter().map(|at| &view.faults[*at]);
+    let from = repetitions().filter_map(|tracked| tracked.verified).max();
+    let until = repetitions()
+        .filter_map(FaultTrack::active_until)
+        .fold(view.run.now, Ms::min);
+    let duration = format_duration(until.since(from.unwrap_or(view.run.now)));
+    let mut text = format!("no block was committed during {names} ({duration})");
+    if repetitions().all(|tracked| tracked.commits.is_some_and(|commits| commits.blocks() > 0)) {
+        text += ", except blocks that preceded this step or were already in progress";
+    }
+    let analysis = quorum::evaluate(
+        &view.chain.net,
+        &view.faults.effects(&view.run, &set, &view.nodes.absent(&view.run)),
+    );
+    if analysis.liveness == ExpectedLiveness::MustProgress {
+        text = format!("{text}, although a quorum was online: {}", analysis.explanation);
+    }
+    text
 }

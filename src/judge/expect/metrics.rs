@@ -7,9 +7,9 @@ use trialnet_model::record::Query;
 use trialnet_model::{Bounds, Condition, Ms};
 
 use crate::expect::window::Observation;
+use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::NodeTrack;
-use crate::{MAX_GAP, join_list};
+use crate::view::nodes::{MAX_GAP, NodeTrack};
 
 /// A per-node value that an expectation can test, such as the height or the peer count.
 pub(crate) struct Metric {
@@ -64,7 +64,7 @@ const LAG: Metric = Metric {
     expected: "{} blocks behind",
     observed: "{} behind",
     origin: Origin::Status,
-    read: |view, node| Some(Value::Number(view.lag(node.last.as_ref()?))),
+    read: |view, node| Some(Value::Number(view.chain.lag(&view.run, node.last.as_ref()?))),
 };
 
 const VERSION: Metric = Metric {
@@ -146,13 +146,13 @@ impl<'a> Comparison<'a> {
             }
             Origin::Query(query) => *node.answered.get(&query)?,
             // Process events arrive as long as the node is polled. A poll that times out is recorded late.
-            Origin::Process => node.last_polled.map(|sent| (sent, view.now.min(sent + MAX_GAP)))?,
+            Origin::Process => node.last_polled.map(|sent| (sent, view.run.now.min(sent + MAX_GAP)))?,
         };
         let value = (self.metric.read)(view, node).filter(|_| sent > since)?;
         let holds = match (&self.test, value) {
             (Test::InRange(bounds), Value::Number(number)) => in_bounds(*bounds, number),
             (Test::IsVersion(name), Value::Text(reported)) => {
-                let version = view.plan.versions.get(*name);
+                let version = view.run.plan.versions.get(*name);
                 let alias = version.and_then(|version| version.reported_version.as_deref());
                 (alias.into_iter().chain([*name])).any(|expected| trialnet_model::Version::matches(reported, expected))
             }

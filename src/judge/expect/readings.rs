@@ -6,9 +6,11 @@ use trialnet_model::reading::{Increase, Reading, ValueSource, text_of};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Condition, Ms};
 
-use crate::expect::window::{Observation, Truth};
+use crate::expect::window::Observation;
+use crate::text::join_list;
+use crate::truth::Truth;
 use crate::view::View;
-use crate::{MAX_GAP, join_list};
+use crate::view::nodes::MAX_GAP;
 
 /// The latest reading of each node, by index.
 #[derive(Clone, Debug, Default)]

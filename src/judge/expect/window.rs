@@ -14,33 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, Sample};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Ms, Window};
+use trialnet_model::{Invariant, Ms, Window};
 
-use crate::MAX_GAP;
-use crate::expect::{Decision, Rule};
+use crate::expect::rule::{Decision, Rule};
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::Subject;
+use crate::truth::Truth;
 use crate::view::View;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::MAX_GAP;
 
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
-
-/// What one observation says about a condition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Truth {
-    Holds,
-    Fails,
-    /// The condition can no longer become true.
-    Impossible,
-    /// The response lacks a value that can be tested. That meets no condition, and is no evidence for `never` either.
-    NoValue,
-}
-
-impl From<bool> for Truth {
-    fn from(holds: bool) -> Self {
-        if holds { Self::Holds } else { Self::Fails }
-    }
-}
 
 /// The test of one reading.
 #[derive(Clone, Copy, Debug)]
@@ -149,7 +134,7 @@ impl<S: Source> Rule for Evaluator<S> {
                 }
                 self.track_gaps(view, &all);
                 let end = self.began + time;
-                (view.now >= end && !self.awaits_reading(view, &all, end))
+                (view.run.now >= end && !self.awaits_reading(view, &all, end))
                     .then(|| self.decide_by_coverage(view, &all, end))
             }
             Window::Never => {
@@ -213,7 +198,7 @@ impl<S: Source> Evaluator<S> {
     }
 
     fn read_all(&self, view: &View) -> Observations {
-        let is_fresh = |observation: &Observation| view.now.since(observation.received) <= self.source.timeout();
+        let is_fresh = |observation: &Observation| view.run.now.since(observation.received) <= self.source.timeout();
         let read = |subject| (subject, self.source.read(view, subject).filter(is_fresh));
         self.source.subjects(view).into_iter().map(read).collect()
     }
@@ -221,7 +206,7 @@ impl<S: Source> Evaluator<S> {
     fn evaluate_now(&self, view: &View, all: &Observations) -> Option<Decision> {
         let missing = find_subject(all, None).or(all.is_empty().then_some(None));
         let timeout = self.source.timeout().max(NOW_TIMEOUT);
-        if missing.is_some() && view.now <= self.began + timeout {
+        if missing.is_some() && view.run.now <= self.began + timeout {
             return None;
         }
         Some(match (find_violator(all), missing) {
@@ -238,21 +223,21 @@ impl<S: Source> Evaluator<S> {
         let late = all
             .iter()
             .find(|(_, observation)| !observation.as_ref().is_some_and(is_in_time));
-        if !all.is_empty() && late.is_none() && view.is_in_scope(self.step) {
+        if !all.is_empty() && late.is_none() && view.scopes.is_in_scope(&view.run, &view.faults, self.step) {
             return Some(Decision::Met);
         }
         if let Some(subject) = find_subject(all, Some(Truth::Impossible)) {
             return Some(self.source.fail(view, subject, when(), Symptom::WrongValue));
         }
         // An infrastructure error ends the faults, and is then the cause to report.
-        if let Some(id) = view.find_ended_fault(self.step)
+        if let Some(id) = view.scopes.find_ended_fault(&view.run, &view.faults, self.step)
             && findings.drafts().all(|draft| draft.class != Class::Infrastructure)
         {
             return Some(self.decide_after_fault(view, id));
         }
         // A line that was written in time may be read after the deadline.
         let is_being_read = self.source.is_history() && !view.logs.reads.contains_key(&Some(self.step));
-        if view.now <= deadline || is_being_read {
+        if view.run.now <= deadline || is_being_read {
             return None;
         }
         let is_own_failure = |(subject, observation): &&(Subject, Option<Observation>)| match observation {
@@ -281,10 +266,10 @@ impl<S: Source> Evaluator<S> {
             code,
             FindingCode::ExpectProgress | FindingCode::ExpectHeight | FindingCode::ExpectTx
         );
-        if needs_blocks && let Some(since) = view.find_stall_in_scope(self.step) {
+        if needs_blocks && let Some(since) = find_stall_in_scope(view, self.step) {
             let symptom = Symptom::MissedDeadline {
                 since,
-                timeout: view.stall_limit(),
+                timeout: view.quorum.stall_limit(&view.run),
             };
             return Decision::Failed {
                 node: None,
@@ -300,7 +285,7 @@ impl<S: Source> Evaluator<S> {
         let expected = format!("{condition} {when}; {help}");
         Decision::Other(Box::new(DraftFinding::new(
             FindingCode::EvidenceFaultEnded,
-            view.now,
+            view.run.now,
             expected,
             observed,
         )))
@@ -310,14 +295,14 @@ impl<S: Source> Evaluator<S> {
         // A node that returns from a fault starts anew.
         let before = std::mem::take(&mut self.covered);
         for (subject, observation) in all {
-            let mut covered = before.get(subject).copied().unwrap_or(view.now);
+            let mut covered = before.get(subject).copied().unwrap_or(view.run.now);
             if self.source.is_history() || self.source.may_pause(view, *subject) {
-                covered = view.now;
+                covered = view.run.now;
             }
             let testable = observation.filter(|observation| observation.truth != Truth::NoValue);
             let has_gap = match testable {
                 Some(observation) => observation.sent.since(covered) > MAX_GAP,
-                None => view.now.since(covered) > self.source.timeout(),
+                None => view.run.now.since(covered) > self.source.timeout(),
             };
             if has_gap && self.gap.is_none() {
                 self.gap = Some(self.unobserved(view, *subject, "continuously"));
@@ -343,7 +328,7 @@ impl<S: Source> Evaluator<S> {
     }
 
     fn awaits_reading(&self, view: &View, all: &Observations, end: Ms) -> bool {
-        view.now <= end + self.source.timeout() && self.find_unfinished(view, all, end).is_some()
+        view.run.now <= end + self.source.timeout() && self.find_unfinished(view, all, end).is_some()
     }
 
     /// Decides a `for` or `never` that no reading has violated.
@@ -384,4 +369,27 @@ fn find_violator(all: &Observations) -> Option<Subject> {
     [Truth::Impossible, Truth::Fails, Truth::NoValue]
         .into_iter()
         .find_map(|truth| find_subject(all, Some(truth)))
+}
+
+/// Returns when the chain began to stall for longer than `max_stall` during a fault of the expectation of `step`,
+/// although it had a quorum.
+pub(super) fn find_stall_in_scope(view: &View, step: usize) -> Option<Ms> {
+    let stall_start = |tracked: &FaultTrack| {
+        let from = tracked.commits?.grew.max(view.quorum.liveness.live_since?);
+        let active_until = tracked.active_until().unwrap_or(view.run.now);
+        let until = view
+            .chain
+            .stall_confirmed_until(&view.run, &view.nodes, &view.quorum)?
+            .min(active_until);
+        (until.since(from) > view.quorum.stall_limit(&view.run)).then_some(from)
+    };
+    let scope = view
+        .scopes
+        .get(step)
+        .filter(|_| !view.run.is_disabled(Invariant::MaxStall))?;
+    scope
+        .ids
+        .iter()
+        .flat_map(|id| view.faults.repetitions(id))
+        .find_map(stall_start)
 }

@@ -81,7 +81,7 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
             query,
             detail: "HTTP 404".to_owned(),
         });
-        assert_ne!(sim.judge.view().describe_invalid_response(2, query), "");
+        assert_ne!(sim.judge.view().nodes.describe_invalid_response(2, query), "");
         match query {
             Query::Headers | Query::AppState => sim.run(BLOCK),
             Query::Peers => sim.push(Record::Peers {
@@ -100,6 +100,10 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
                 });
             }
         }
-        assert_eq!(sim.judge.view().describe_invalid_response(2, query), "", "{query:?}");
+        assert_eq!(
+            sim.judge.view().nodes.describe_invalid_response(2, query),
+            "",
+            "{query:?}"
+        );
     }
 }

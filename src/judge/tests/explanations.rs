@@ -216,7 +216,7 @@ fn a_finding_ends_the_timer_of_its_own_episode_only() {
     let draft = DraftFinding::new(parse_code("liveness/stall"), began, "a block", "none");
     timer.report(view, &mut Findings::default(), draft);
     assert_eq!(timer.start(began), None);
-    assert_eq!(timer.start(view.now), Some(view.now));
+    assert_eq!(timer.start(view.run.now), Some(view.run.now));
 }
 
 #[test]

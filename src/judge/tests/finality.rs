@@ -1,6 +1,7 @@
 //! Chains whose blocks become final after a number of confirmations.
 
 use super::*;
+use crate::expect::conditions::describe_finality;
 
 /// The number of sealers that gives a finality depth of two blocks.
 const SEALERS: usize = 3;
@@ -331,7 +332,7 @@ fn a_finality_stall_is_measured_from_the_head_of_the_listed_nodes_and_an_advance
         sim.began(step);
         let nodes = "validator-2 10, validator-3 unreachable (connection refused)";
         assert_eq!(
-            sim.judge.view().describe_finality(step, &[2, 3]),
+            describe_finality(sim.judge.view(), step, &[2, 3]),
             format!("head went from {start} to 19; finalized: {nodes}")
         );
     }

@@ -43,7 +43,8 @@ fn the_audit_reads_the_heights_that_the_observer_missed() {
 fn a_node_without_a_block_lags_by_the_blocks_that_exist() {
     for declared in [true, false] {
         let mut sim = started(&mut plan(4), declared, 3);
-        assert_eq!(sim.judge.view().blocks_behind(sim.judge.view().quorum_height(), 0), 2);
+        let view = sim.judge.view();
+        assert_eq!(view.chain.blocks_behind(&view.run, view.quorum_height(), 0), 2);
         sim.run(6000);
         let lag = sim
             .findings
@@ -77,5 +78,6 @@ fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block(
 fn a_header_at_height_zero_is_not_the_first_block() {
     let mut sim = started(&mut plan(4), false, 3);
     sim.headers(3, 0, 0);
-    assert_eq!(sim.judge.view().blocks_behind(FIRST + 1, 0), 2);
+    let view = sim.judge.view();
+    assert_eq!(view.chain.blocks_behind(&view.run, FIRST + 1, 0), 2);
 }

@@ -120,7 +120,7 @@ impl LoadSim {
     }
 
     pub(super) fn view(&self) -> LoadView<'_> {
-        self.sim.judge.view().load_view("l").unwrap()
+        LoadView::find(self.sim.judge.view(), "l").unwrap()
     }
 
     fn period(&self, from: u64, to: u64) -> LoadPeriod {

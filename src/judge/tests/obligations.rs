@@ -307,8 +307,6 @@ fn a_command_must_succeed_under_its_fault() {
 
     let mut plan = plan(4);
     let delay = plan.with_delay("d", 10);
-    let mut sim = Sim::up(&plan);
-    sim.inject(delay);
     let run = Action::Run(Run {
         command: CommandLine::Text("true".to_owned()),
         env: BTreeMap::new(),
@@ -318,7 +316,11 @@ fn a_command_must_succeed_under_its_fault() {
         exit_code: 0,
         window: Window::Within(Ms(1000)),
     });
-    assert!(sim.judge.view().fault_scope(&run).is_some());
+    let step = plan.step(None, run);
+    let mut sim = Sim::up(&plan);
+    sim.inject(delay);
+    sim.began(step);
+    assert!(sim.judge.view().scopes.get(step).is_some());
 }
 
 #[test]

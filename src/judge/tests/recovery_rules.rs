@@ -98,7 +98,8 @@ fn the_signers_of_the_last_block_need_not_be_known() {
             height,
             validators: names(&[0, 1, 2, 3]),
         });
-        assert_eq!(sim.judge.view().signers_unread_above(), unread_above);
+        let view = sim.judge.view();
+        assert_eq!(view.signatures.unread_above(&view.run, &view.chain), unread_above);
     }
 }
 
@@ -121,7 +122,7 @@ fn the_nodes_that_must_recover_depend_on_the_fault() {
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         sim.revert("f");
-        assert_eq!(sim.judge.view().unrecovered_nodes(0), awaited, "{targets:?}");
+        assert_eq!(sim.judge.view().recovery().unrecovered_nodes(0), awaited, "{targets:?}");
     }
 }
 
@@ -188,7 +189,7 @@ fn a_repeated_height_is_progress_once_per_fault() {
                 sim.at += BLOCK;
                 sim.sample(0, height);
             }
-            sim.judge.view().heights.quorum_grew == Ms(sim.at)
+            sim.judge.view().chain.heights.quorum_grew == Ms(sim.at)
         };
         assert!(progresses_by_reorg(&mut sim));
         match has_new_fault {

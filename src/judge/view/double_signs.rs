@@ -1,10 +1,14 @@
 //! Tracks the evidence of double signs that the chain commits.
 
-use trialnet_model::{Action, NodeName, Step};
+use std::collections::BTreeMap;
 
-use crate::join_list;
-use crate::view::faults::FaultTrack;
-use crate::view::{Change, View};
+use trialnet_model::NodeName;
+
+use crate::text::join_list;
+use crate::view::chain::Chain;
+use crate::view::change::Change;
+use crate::view::nodes::Nodes;
+use crate::view::run::Run;
 
 /// What the chain has recorded against one validator.
 #[derive(Clone, Debug, Default)]
@@ -15,62 +19,57 @@ pub(crate) struct DoubleSignTrack {
     slashed: Option<String>,
 }
 
-impl View {
+/// The first evidence against each validator.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DoubleSigns {
+    /// By the name of the node that has the validator's key, or else by its address.
+    by_validator: BTreeMap<String, DoubleSignTrack>,
+}
+
+impl DoubleSigns {
     /// Records that the block at `height` proves conflicting votes of `validator` at `signed_height`.
-    pub(crate) fn on_double_sign(&mut self, validator: &str, signed_height: u64, height: u64) {
-        let network = &self.plan.network;
+    pub(super) fn on_evidence(
+        &mut self,
+        run: &Run,
+        nodes: &Nodes,
+        validator: &str,
+        signed_height: u64,
+        height: u64,
+    ) -> Option<Change> {
+        let network = &run.plan.network;
         // Attached pods have a history from before the run.
-        let is_history = self.run.ready.is_none() || signed_height < self.run.ready_height;
+        let is_history = run.ready.is_none() || signed_height < run.ready_height;
         if network.attach.is_some() && is_history || network.has_external_validators() {
-            return;
+            return None;
         }
-        let node = self.node_index(validator).map(|i| self.nodes[i].key_holder);
-        let name = node.map_or(validator, |i| &self.nodes[i].name).to_owned();
+        let node = nodes.index_of(validator).map(|i| nodes[i].key_holder);
+        let name = node.map_or(validator, |i| &nodes[i].name).to_owned();
         let observed = format!("block {height} proves that {name} signed conflicting votes at height {signed_height}");
-        let known = &mut self.double_signs.entry(name).or_default().evidence;
+        let known = &mut self.by_validator.entry(name).or_default().evidence;
         if known.is_some() {
-            return;
+            return None;
         }
         *known = Some(observed.clone());
-        self.change = Some(Change::DoubleSign(node, observed));
+        Some(Change::DoubleSign(node, observed))
     }
 
-    pub(crate) fn on_tombstone(&mut self, validator: &str, slashed: &str) {
-        self.double_signs.entry(validator.to_owned()).or_default().slashed = Some(slashed.to_owned());
-    }
-
-    /// Whether the scenario has so far run the key of node `i` twice, or tampered with the node's signing state.
-    /// Evidence can be committed long after such a step.
-    pub(crate) fn may_double_sign(&self, i: usize) -> bool {
-        let by_fault = |tracked: &FaultTrack| {
-            let resets_signing_state = tracked.fault.wipe && tracked.fault.keep.is_empty();
-            let is_unsafe = tracked.impact.duplicates_key || resets_signing_state;
-            is_unsafe && tracked.planned.is_some() && tracked.targets.contains(&i)
-        };
-        let by_step = |step: &Step| {
-            let nodes = match &step.action {
-                Action::Snapshot(snapshot) if snapshot.resets_signing_state => &snapshot.nodes,
-                Action::CorruptFiles(corrupt) => &corrupt.nodes,
-                _ => return false,
-            };
-            self.steps[step.index].began.is_some() && nodes.contains(&self.nodes[i].name)
-        };
-        self.faults.iter().any(by_fault) || self.plan.steps.iter().any(by_step)
+    pub(super) fn on_tombstone(&mut self, validator: &str, slashed: &str) {
+        self.by_validator.entry(validator.to_owned()).or_default().slashed = Some(slashed.to_owned());
     }
 
     /// Whether the chain has committed evidence against `validator` and, if it jails validators, has tombstoned it.
-    pub(crate) fn has_evidence_against(&self, validator: &str) -> bool {
-        let track = self.double_signs.get(validator);
-        track.is_some_and(|track| track.evidence.is_some() && (track.slashed.is_some() || !self.plan.network.jails))
+    pub(crate) fn has_evidence_against(&self, run: &Run, validator: &str) -> bool {
+        let track = self.by_validator.get(validator);
+        track.is_some_and(|track| track.evidence.is_some() && (track.slashed.is_some() || !run.plan.network.jails))
     }
 
-    pub(crate) fn describe_double_signs(&self, against: &[NodeName]) -> String {
+    pub(crate) fn describe(&self, run: &Run, chain: &Chain, against: &[NodeName]) -> String {
         join_list(against.iter().map(|name| {
-            let DoubleSignTrack { evidence, slashed } = self.double_signs.get(name).cloned().unwrap_or_default();
+            let DoubleSignTrack { evidence, slashed } = self.by_validator.get(name).cloned().unwrap_or_default();
             match (evidence, slashed) {
-                (None, _) => format!("no evidence against {name} up to height {}", self.heights.quorum),
+                (None, _) => format!("no evidence against {name} up to height {}", chain.heights.quorum),
                 (Some(evidence), Some(slashed)) => format!("{evidence}; tombstoned, and slashed by {slashed}"),
-                (Some(evidence), None) if self.plan.network.jails => format!("{evidence}, but it is not tombstoned"),
+                (Some(evidence), None) if run.plan.network.jails => format!("{evidence}, but it is not tombstoned"),
                 (Some(evidence), None) => evidence,
             }
         }))

@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use trialnet_model::load::{FINALITY_BLOCKS, Latencies, LoadCounts};
 use trialnet_model::query::Queries;
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Ms, Plan, Step};
+use trialnet_model::{Ms, Plan};
 
-use crate::view::View;
 use crate::view::load::commits::{Block, CONCLUSIVE_FAILURES, SampleResults};
 
 /// How long after its window an expectation waits for the window's blocks to be read.
@@ -225,21 +224,5 @@ impl LoadTrack {
         );
         parts.extend(self.last_error.iter().map(|(_, error)| format!("last error: {error}")));
         parts.join("; ")
-    }
-}
-
-impl View {
-    /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
-    pub(crate) fn on_load(&mut self, id: &str, record: &Record) {
-        let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
-        let Some(step) = self.plan.steps.iter().position(has_id) else {
-            return;
-        };
-        self.steps[step].load.apply(&self.plan, self.now, record);
-        if matches!(record, Record::Committed { .. })
-            && let Some(tx) = self.txs.get_mut(id)
-        {
-            tx.failure = None;
-        }
     }
 }

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use trialnet_model::{Condition, Expect, LogPattern, Ms, NodeName, Window};
 
-use crate::join_list;
-use crate::view::View;
+use crate::text::join_list;
+use crate::view::nodes::Nodes;
+use crate::view::run::Run;
+use crate::view::steps::Steps;
 
 /// The maximum number of stored log lines that match a fatal pattern.
 const MAX_FATAL_LINES: usize = 10_000;
@@ -24,53 +26,52 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Returns the last matching line of node `i` for each pattern.
-    pub(crate) fn last_matches(&self, i: usize) -> impl Iterator<Item = &str> {
-        let own = self.matches.iter().filter(move |((_, node), _)| *node == i);
-        own.map(|(_, (_, line))| line.as_str())
-    }
-}
-
-impl View {
     /// Stores a log line of node `i` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
     /// adapter and indicates a fatal error.
-    pub(crate) fn on_log_line(&mut self, i: usize, pattern: &str, line: &str, at: Ms) {
-        let mut expectations = (0..self.steps.len()).filter_map(|step| self.expectation(step));
+    pub(super) fn on_line(&mut self, run: &Run, i: usize, pattern: &str, line: &str, at: Ms) {
+        let mut expectations = (0..run.plan.steps.len()).filter_map(|step| run.expectation(step));
         let is_expected =
             expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
-        self.logs.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
-        if self.run.closed.is_some() {
+        self.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
+        if run.closed.is_some() {
             return;
         }
-        if !is_expected && self.logs.fatal_lines.len() < MAX_FATAL_LINES {
-            self.logs.fatal_lines.push((at, i, line.to_owned()));
+        if !is_expected && self.fatal_lines.len() < MAX_FATAL_LINES {
+            self.fatal_lines.push((at, i, line.to_owned()));
         }
-        self.attribute_configured_halt(i);
     }
 
     /// Returns the last log line of node `i` that matches `pattern`, unless the line is too old to count for `step`.
-    pub(crate) fn log_line(&self, pattern: &LogPattern, step: usize, i: usize) -> Option<&str> {
-        let (at, line) = self.logs.matches.get(&(pattern.to_string(), i))?;
-        (*at >= self.steps[step].logs_since).then_some(line)
+    pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, i: usize) -> Option<&str> {
+        let (at, line) = self.matches.get(&(pattern.to_string(), i))?;
+        (*at >= steps[step].logs_since).then_some(line)
     }
 
-    pub(crate) fn describe_log(&self, pattern: &LogPattern, step: usize, nodes: &[usize]) -> String {
+    pub(crate) fn describe(
+        &self,
+        run: &Run,
+        nodes: &Nodes,
+        steps: &Steps,
+        pattern: &LogPattern,
+        step: usize,
+        listed: &[usize],
+    ) -> String {
         let describe = |i: &usize| {
-            let line = self.log_line(pattern, step, *i)?;
-            Some(format!("{}: {line}", self.nodes[*i].name))
+            let line = self.line(steps, pattern, step, *i)?;
+            Some(format!("{}: {line}", nodes[*i].name))
         };
-        let found: Vec<String> = nodes.iter().filter_map(describe).take(3).collect();
+        let found: Vec<String> = listed.iter().filter_map(describe).take(3).collect();
         if found.is_empty() {
             return format!("no line with \"{pattern}\"");
         }
         let silent = Vec::from_iter(
-            nodes
+            listed
                 .iter()
                 .filter(|i| describe(i).is_none())
-                .map(|i| self.nodes[*i].name.clone()),
+                .map(|i| nodes[*i].name.clone()),
         );
         let needs_all = |expect: &Expect| expect.window != Window::Never && !expect.any_node;
-        if !silent.is_empty() && self.expectation(step).is_some_and(needs_all) {
+        if !silent.is_empty() && run.expectation(step).is_some_and(needs_all) {
             return format!(
                 "no such line on {} (set `any = true` if one node is enough); {}",
                 join_list(silent),
@@ -78,5 +79,11 @@ impl View {
             );
         }
         found.join("; ")
+    }
+
+    /// Returns the last matching line of node `i` for each pattern.
+    pub(crate) fn last_matches(&self, i: usize) -> impl Iterator<Item = &str> {
+        let own = self.matches.iter().filter(move |((_, node), _)| *node == i);
+        own.map(|(_, (_, line))| line.as_str())
     }
 }

@@ -1,14 +1,19 @@
-//! Tracks the state of each node, the height that a quorum of nodes has reached, and the highest height on any node.
+//! Tracks the state of each node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::{Deref, DerefMut};
 
-use trialnet_model::record::{Query, RpcFailure, Sample};
+use trialnet_model::record::{Query, Record, RpcFailure, Sample};
 use trialnet_model::service::Service;
-use trialnet_model::{Ms, Plan, Start};
+use trialnet_model::{Invariant, Ms, NodeName, Plan, Start};
 
-use crate::MAX_GAP;
-use crate::effects::can_build_blocks;
-use crate::view::{Change, View};
+use crate::text::join_list;
+use crate::view::change::Change;
+use crate::view::run::Run;
+
+/// The longest time between two polls of a node that counts as continuous observation. The observer records each node
+/// at least once a second.
+pub(crate) const MAX_GAP: Ms = Ms(3000);
 
 /// The observed state of a node.
 #[derive(Clone, Debug, Default)]
@@ -59,9 +64,9 @@ pub(crate) struct NodeTrack {
     /// The start and end of the last break in polling that was long enough to hide a stall.
     pub(crate) long_gap: Option<(Ms, Ms)>,
     /// The node's highest height since it last moved to a shorter branch.
-    branch_height: u64,
+    pub(super) branch_height: u64,
     /// When the node last moved to a shorter branch.
-    branch_changed: Ms,
+    pub(super) branch_changed: Ms,
     /// When `max_height` last grew.
     pub(crate) grew: Ms,
     /// After the last step: the number of consecutive polls in which the node had caught up with the other nodes.
@@ -158,6 +163,18 @@ impl NodeTrack {
         streak.is_some_and(|streak| streak.cause.is_infrastructure() || self.is_unsupervised())
     }
 
+    /// Remembers an invalid response until the node gives a valid one to the same query.
+    pub(crate) fn track_invalid_responses(&mut self, record: &Record) {
+        match record {
+            Record::InvalidResponse { query, detail, .. } => self.invalid_responses.insert(*query, detail.clone()),
+            Record::Headers { .. } => self.invalid_responses.remove(&Query::Headers),
+            Record::AppState { .. } => self.invalid_responses.remove(&Query::AppState),
+            Record::Peers { .. } => self.invalid_responses.remove(&Query::Peers),
+            Record::Validators { .. } => self.invalid_responses.remove(&Query::Validators),
+            _ => None,
+        };
+    }
+
     /// Describes the node for a message: its name, and its height or why it does not respond.
     pub(crate) fn describe(&self) -> String {
         match (&self.last, &self.rpc_failure) {
@@ -168,6 +185,264 @@ impl NodeTrack {
             (Some(observed), None) => format!("{} {}", self.name, observed.height),
             (None, None) => format!("{} not observed", self.name),
         }
+    }
+}
+
+/// The nodes and then the services, by target index. A service or a twin never counts as `started`, so that no check of
+/// the chain waits for it.
+#[derive(Clone, Debug)]
+pub(crate) struct Nodes {
+    tracks: Vec<NodeTrack>,
+    by_name: HashMap<String, usize>,
+    /// The number of `tracks` that are not services.
+    node_count: usize,
+}
+
+impl Deref for Nodes {
+    type Target = [NodeTrack];
+
+    fn deref(&self) -> &Self::Target {
+        &self.tracks
+    }
+}
+
+impl DerefMut for Nodes {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.tracks
+    }
+}
+
+impl Nodes {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let node_count = plan.network.nodes.len();
+        let nodes = (0..node_count).map(|i| NodeTrack::new(plan, i));
+        Self {
+            tracks: nodes.chain(plan.services.iter().map(NodeTrack::of_service)).collect(),
+            by_name: plan.target_names().cloned().zip(0..).collect(),
+            node_count,
+        }
+    }
+
+    pub(crate) fn index_of(&self, node: &str) -> Option<usize> {
+        self.by_name.get(node).copied()
+    }
+
+    pub(crate) fn indices_of(&self, names: &[NodeName]) -> Vec<usize> {
+        names.iter().filter_map(|name| self.index_of(name)).collect()
+    }
+
+    /// Returns the indices of the nodes that satisfy `filter`, without the services.
+    pub(crate) fn indices_where(&self, filter: impl Fn(usize) -> bool) -> Vec<usize> {
+        (0..self.chain_nodes().len()).filter(|i| filter(*i)).collect()
+    }
+
+    /// Returns the nodes without the services.
+    pub(crate) fn chain_nodes(&self) -> &[NodeTrack] {
+        &self.tracks[..self.node_count]
+    }
+
+    pub(crate) fn is_service(&self, i: usize) -> bool {
+        i >= self.node_count
+    }
+
+    /// Returns the index of the node that `record` describes; `None` if the record is not an observation of a node.
+    pub(crate) fn observed_node(&self, record: &Record) -> Option<usize> {
+        match record {
+            Record::Sample(Sample { node, .. })
+            | Record::RpcFailure { node, .. }
+            | Record::InvalidResponse { node, .. }
+            | Record::Headers { node, .. }
+            | Record::AppState { node, .. }
+            | Record::Pruned { node, .. }
+            | Record::Peers { node, .. }
+            | Record::Validators { node, .. }
+            | Record::Node { node, .. }
+            | Record::Supervisor { node, .. }
+            | Record::Diagnosis { node, .. }
+            | Record::Reading { node, .. }
+            | Record::CpuWait { node, .. }
+            | Record::Balances { node, .. } => self.index_of(node),
+            _ => None,
+        }
+    }
+
+    /// Records that a node was polled, and checks for an observation gap before this poll.
+    pub(super) fn record_poll(&mut self, run: &Run, i: usize, sent: Ms) {
+        // Services are not polled. Their process events arrive as long as the run is observed.
+        for service in &mut self.tracks[self.node_count..] {
+            service.last_polled = service.last_polled.max(Some(sent));
+        }
+        let before = self.tracks[i].last_polled;
+        self.tracks[i].last_polled = before.max(Some(sent));
+        let (Some(before), Some(ready)) = (before, run.ready) else {
+            return;
+        };
+        let gap = sent.since(before.max(ready));
+        if gap <= MAX_GAP {
+            return;
+        }
+        self.tracks[i].gap = Some(sent);
+
+        if gap > MAX_GAP.max(run.plan.invariants.max_stall) {
+            self.tracks[i].long_gap = Some((before.max(ready), sent));
+        }
+    }
+
+    /// Records a failed status poll of node `i`. `excused` says whether the failure is expected.
+    pub(super) fn on_rpc_failure(
+        &mut self,
+        run: &Run,
+        i: usize,
+        sent: Ms,
+        cause: RpcFailure,
+        detail: &str,
+        excused: bool,
+    ) -> Option<Change> {
+        self.record_poll(run, i, sent);
+        let node = &mut self.tracks[i];
+        if node.last.as_ref().is_some_and(|last| last.sent >= sent) {
+            return None;
+        }
+        // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
+        let forward_failure = |cause: RpcFailure| cause.is_infrastructure().then_some(cause);
+        let streak = match &mut node.rpc_failure {
+            Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
+            other => other.insert(FailureStreak {
+                since: sent,
+                first_seen: run.now,
+                last: sent,
+                cause,
+                detail: String::new(),
+            }),
+        };
+        streak.last = streak.last.max(sent);
+        streak.cause = cause;
+        detail.clone_into(&mut streak.detail);
+        if excused {
+            streak.since = sent;
+        }
+        Some(Change::PollFailed(i))
+    }
+
+    /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
+    pub(crate) fn absent(&self, run: &Run) -> Vec<usize> {
+        self.indices_where(|i| self.awaits_start(run, i) || self.tracks[i].join_by.is_some())
+    }
+
+    /// Whether node `i` waits for a `start` step. A twin does not: the effects of the faults say whether it runs.
+    pub(super) fn awaits_start(&self, run: &Run, i: usize) -> bool {
+        !self.tracks[i].started && !run.plan.is_twin(i)
+    }
+
+    /// Whether a finding already reports an unexpected exit of node `i`, so that the judge no longer waits for the
+    /// node.
+    pub(crate) fn has_crashed(&self, run: &Run, i: usize) -> bool {
+        self.tracks[i].crashed && !run.is_disabled(Invariant::Restarts)
+    }
+
+    /// Returns one of `nodes` whose process runs, was started at `since` or later, and has
+    /// answered no status poll although the polls reach it.
+    pub(crate) fn find_hung_at_start(&self, nodes: &[usize], since: Ms) -> Option<usize> {
+        nodes.iter().copied().find(|i| {
+            let node = &self.tracks[*i];
+            let started = node.process_started;
+            let has_responded = node.last.as_ref().is_some_and(|last| last.sent > started);
+            let keeps_failing = node.rpc_failure.as_ref().is_some_and(|streak| streak.last > started);
+            node.started
+                && node.alive == Some(true)
+                && started >= since
+                && !has_responded
+                && keeps_failing
+                && !node.is_disconnected()
+        })
+    }
+
+    /// Returns the nodes that may have lost their connection to the quorum under any fault: the seed nodes, and the
+    /// nodes that have not discovered all their peers yet.
+    pub(super) fn weakly_connected(&self, run: &Run) -> BTreeSet<usize> {
+        let network = &run.plan.network;
+        let seeds = network.discovery.seed_nodes();
+        let lacks_peers = |i: &usize| {
+            let peers = network.links.iter().filter(|(from, _)| from == i);
+            let started =
+                peers.filter(|(_, to)| !seeds.contains(to) && self.tracks.get(*to).is_some_and(|to| to.started));
+            self.tracks[*i].max_peers < Some(started.count() as u64)
+        };
+        let discovers = |i: &usize| network.discovery.seeds.iter().any(|(node, _)| node == i);
+        let is_weak = |i: &usize| seeds.contains(i) || discovers(i) && lacks_peers(i);
+        (0..self.chain_nodes().len()).filter(is_weak).collect()
+    }
+
+    /// Limits `height` to the highest height that two nodes have finalized, if the nodes report one.
+    pub(crate) fn limit_to_finalized(&self, height: u64) -> u64 {
+        let mut finalized: Vec<u64> = self.tracks.iter().filter_map(|node| node.finalized).collect();
+        finalized.sort_unstable_by(|a, b| b.cmp(a));
+        (finalized.get(1).or(finalized.first())).map_or(height, |finalized| height.min(*finalized))
+    }
+
+    /// Returns `powers` keyed by the node that holds each validator key now. The observer reports each key under the
+    /// name of its original node, even after a step has moved the key to another node.
+    pub(super) fn by_key_holder(&self, powers: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+        let holder = |name: &String| match self.index_of(name) {
+            Some(i) => self.tracks[self.tracks[i].key_holder].name.clone(),
+            None => name.clone(),
+        };
+        powers.iter().map(|(name, power)| (holder(name), *power)).collect()
+    }
+
+    /// Records that two nodes have exchanged their validator keys, and updates the stored validator sets. The observer
+    /// sends no update, because the set on the chain is unchanged.
+    pub(super) fn swap_keys(&mut self, from: &str, to: &str) {
+        let (Some(a), Some(b)) = (self.index_of(from), self.index_of(to)) else {
+            return;
+        };
+        for node in &mut self.tracks {
+            node.key_holder = match node.key_holder {
+                holder if holder == a => b,
+                holder if holder == b => a,
+                other => other,
+            };
+        }
+        for (_, set) in self.tracks.iter_mut().filter_map(|node| node.validators.as_mut()) {
+            let powers = (set.remove(from), set.remove(to));
+            set.extend(powers.0.map(|power| (to.to_owned(), power)));
+            set.extend(powers.1.map(|power| (from.to_owned(), power)));
+        }
+    }
+
+    /// Lists the last height of each started node, for messages.
+    pub(crate) fn describe_heights(&self) -> String {
+        join_list(self.tracks.iter().filter(|node| node.started).map(NodeTrack::describe))
+    }
+
+    /// Returns `; invalid response from NODE: …` if node `i` gave one to its last `query`, and otherwise nothing.
+    pub(crate) fn describe_invalid_response(&self, i: usize, query: Query) -> String {
+        let node = &self.tracks[i];
+        let detail = node.invalid_responses.get(&query);
+        detail.map_or_else(String::new, |detail| {
+            format!("; invalid response from {}: {detail}", node.name)
+        })
+    }
+
+    /// Describes the auto-started nodes that have no valid status response; `None` if there are none. Nodes that fail
+    /// in the same way are grouped, and invalid responses come first.
+    pub(crate) fn startup_failures(&self, run: &Run) -> Option<String> {
+        let mut groups: BTreeMap<(bool, &str), Vec<String>> = BTreeMap::new();
+        for (node, planned) in self.tracks.iter().zip(&run.plan.network.nodes) {
+            let failure = match &node.rpc_failure {
+                _ if planned.start != Start::Auto => continue,
+                Some(streak) => (streak.cause != RpcFailure::InvalidResponse, streak.detail.as_str()),
+                None if node.last.is_none() => (true, "not observed"),
+                None => continue,
+            };
+            groups.entry(failure).or_default().push(node.name.clone());
+        }
+        let describe = |((unreachable, detail), nodes)| match unreachable {
+            true => format!("no response from {} ({detail})", join_list(nodes)),
+            false => format!("invalid response from {}: {detail}", join_list(nodes)),
+        };
+        let failures: Vec<String> = groups.into_iter().map(describe).collect();
+        (!failures.is_empty()).then(|| failures.join("; "))
     }
 }
 
@@ -184,242 +459,11 @@ pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
     }
 }
 
-/// The network's progress: the height that a quorum of nodes has reached, and the highest height on any node.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Heights {
-    /// The height that a quorum of nodes has reached.
-    pub(crate) quorum: u64,
-    /// The first height that a quorum of nodes was observed to have reached; 0 until then.
-    pub(crate) first_quorum: u64,
-    /// The lowest height whose header any node has reported.
-    pub(crate) lowest_header: Option<u64>,
-    /// When a validator that the quorum needs last gained a block while it caught up after a fault.
-    pub(crate) synced: Ms,
-    /// When the quorum height last grew.
-    pub(crate) quorum_grew: Ms,
-    /// The recent values of the quorum height, as (time reached, height). A delayed response is compared with the
-    /// quorum height at the time of its request.
-    pub(crate) recent: VecDeque<(Ms, u64)>,
-    /// The highest height that any node has reported.
-    pub(crate) max: u64,
-    /// When the highest height on any node last grew.
-    pub(crate) max_grew: Ms,
-}
-
-impl Heights {
-    /// Returns the quorum height at the time `moment`, or the oldest stored one if `moment` is earlier than that.
-    pub(crate) fn quorum_at(&self, moment: Ms) -> u64 {
-        let before = self.recent.iter().rev().find(|(at, _)| *at <= moment);
-        before.or(self.recent.front()).map_or(self.quorum, |(_, q)| *q)
-    }
-}
-
-impl View {
-    /// Records a successful status poll of node `i`.
-    pub(crate) fn on_sample(&mut self, i: usize, sample: &Sample) {
-        self.record_poll(i, sample.sent);
-        let node = &mut self.nodes[i];
-        if node.last.as_ref().is_some_and(|last| last.sent >= sample.sent) {
-            return;
-        }
-        self.change = Some(Change::Sampled(i));
-        node.started = !self.plan.is_twin(i);
-        // The quorum counts a node that a step has started from its first response on.
-        self.views_stale |= node.join_by.is_some() && node.sample_since(node.process_started).is_none();
-        node.rpc_failure = None;
-        node.last = Some(sample.clone());
-        if node.corruption == Corruption::Started && sample.height > 0 {
-            node.corruption = Corruption::No;
-        }
-        node.finalized = node.finalized.max(sample.finalized);
-        self.finality.advance(sample);
-        self.track_branch(i, sample);
-        self.update_floor(i, sample);
-        self.update_heights(i, sample.height, sample.sent);
-        self.attribute_plan_halts();
-        self.track_cut_growth(i, sample);
-        self.count_blocks_under_faults(sample);
-        self.track_recovery(i, sample);
-    }
-
-    /// Tracks progress of node `i` below the quorum height. After a reorganization, or if the nodes of the longest
-    /// branch are down, new blocks repeat earlier heights. After a fault, a validator may have to sync before it votes.
-    fn track_branch(&mut self, i: usize, sample: &Sample) {
-        let node = &mut self.nodes[i];
-        // Heights may repeat only once per new block or fault, so that a head that alternates is not progress.
-        let may_change_branch = node.branch_changed <= self.heights.max_grew.max(self.liveness_view.since);
-        if sample.height < node.branch_height && may_change_branch {
-            node.branch_height = sample.height;
-            node.branch_changed = self.now + Ms(1);
-        }
-        if sample.height <= node.branch_height {
-            return;
-        }
-        node.branch_height = sample.height;
-        if self.net.consensus.builds_without_quorum() {
-            self.heights.quorum_grew = self.heights.quorum_grew.max(sample.sent);
-        } else if self.liveness_view.needs_recovering_nodes
-            && self.net.key_power(i) > 0
-            && sample.height <= self.heights.quorum
-        {
-            self.heights.synced = sample.sent;
-        }
-    }
-
-    /// Records a failed status poll of node `i`.
-    pub(crate) fn on_rpc_failure(&mut self, i: usize, sent: Ms, cause: RpcFailure, detail: &str) {
-        self.record_poll(i, sent);
-        let excused = self.is_rpc_excused(i) || self.run.infra_lost;
-        let node = &mut self.nodes[i];
-        if node.last.as_ref().is_some_and(|last| last.sent >= sent) {
-            return;
-        }
-        // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
-        let forward_failure = |cause: RpcFailure| cause.is_infrastructure().then_some(cause);
-        let streak = match &mut node.rpc_failure {
-            Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
-            other => other.insert(FailureStreak {
-                since: sent,
-                first_seen: self.now,
-                last: sent,
-                cause,
-                detail: String::new(),
-            }),
-        };
-        streak.last = streak.last.max(sent);
-        streak.cause = cause;
-        detail.clone_into(&mut streak.detail);
-        if excused {
-            streak.since = sent;
-        }
-        self.change = Some(Change::PollFailed(i));
-    }
-
-    /// Returns how long the chain may currently go without a block: `max_stall` plus an allowance for delayed links
-    /// and empty slots.
-    pub(crate) fn stall_limit(&self) -> Ms {
-        self.plan.invariants.max_stall + self.liveness_view.delay_allowance
-    }
-
-    /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
-    /// observed.
-    ///
-    /// The proof is a set of nodes, large enough to block a quorum, that were observed without a newer block. A node
-    /// whose process has exited counts as observed now.
-    #[must_use]
-    pub fn stall_confirmed_until(&self) -> Option<Ms> {
-        let unchanged_until = |(i, node): (usize, &NodeTrack)| {
-            let last = node.last.as_ref().map(|observed| observed.sent);
-            // A node that exited unobserved may have followed the chain until then.
-            let is_recent = |at| self.now.since(at) <= self.stall_limit();
-            let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
-            let until = if is_dead { Some(self.now) } else { last };
-            until.filter(|_| self.net.key_power(i) > 0 && node.max_height <= self.heights.quorum)
-        };
-        let by_node: Vec<Option<Ms>> = self.nodes.iter().enumerate().map(unchanged_until).collect();
-        // Keys that belong to no node are not observed, so their votes cannot be relied on.
-        let unproven = |until: Ms| self.nodes_where(|i| by_node[i] < Some(until) && !self.plan.is_twin(i));
-        let is_blocked = |until: &Ms| !can_build_blocks(&self.net, &unproven(*until));
-        let mut times: Vec<Ms> = by_node.iter().flatten().copied().collect();
-        times.sort_unstable();
-        times[..times.partition_point(is_blocked)].last().copied()
-    }
-
-    /// Returns how many blocks a sample is behind the quorum height at the time of its request.
-    pub(crate) fn lag(&self, sample: &Sample) -> u64 {
-        self.blocks_behind(self.heights.quorum_at(sample.sent), sample.height)
-    }
-
-    /// Returns how many blocks a node at `height` is behind `target`. Height 0 means that the node has no block yet, so
-    /// the count then starts at the chain's initial height.
-    pub(crate) fn blocks_behind(&self, target: u64, height: u64) -> u64 {
-        if height > 0 {
-            return target.saturating_sub(height);
-        }
-
-        let first = self.plan.network.initial_height.or(self.heights.lowest_header);
-        target.saturating_sub(first.unwrap_or(self.heights.first_quorum).saturating_sub(1))
-    }
-
-    /// Returns an upper bound for any node's height, which may have grown since its last poll.
-    pub(crate) fn highest_possible_height(&self) -> u64 {
-        self.heights.max.saturating_add(self.plan.invariants.max_lag)
-    }
-
-    /// Updates the height below which node `i` must not fall.
-    fn update_floor(&mut self, i: usize, sample: &Sample) {
-        if sample.height < self.nodes[i].floor
-            && let Some(kept) = self.regression_floor(i)
-        {
-            // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
-            self.nodes[i].floor = kept;
-            self.nodes[i].wiped = sample.sent;
-            self.nodes[i].wiped_height = self.highest_possible_height();
-        }
-        let node = &mut self.nodes[i];
-        if sample.sent >= node.wiped {
-            node.floor = node.floor.max(sample.height);
-        }
-    }
-
-    fn update_heights(&mut self, i: usize, height: u64, sent: Ms) {
-        if height <= self.nodes[i].max_height {
-            return;
-        }
-        self.nodes[i].max_height = height;
-        self.nodes[i].grew = sent;
-        if height > self.heights.max {
-            self.heights.max = height;
-            self.heights.max_grew = sent;
-        }
-        if height > self.heights.quorum {
-            self.update_quorum_height(sent);
-        }
-    }
-
-    /// Recomputes the highest height that a quorum of nodes has reached. A node that is down counts with its last
-    /// height.
-    pub(crate) fn update_quorum_height(&mut self, at: Ms) {
-        let heights = self.nodes.iter().map(|node| node.max_height);
-        let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();
-        let has_quorum = |height: &u64| {
-            let reached = self.nodes_where(|i| self.nodes[i].max_height >= *height);
-            let mut declared = self.safety_view.declared_quorums.iter();
-            can_build_blocks(&self.net, &reached) || declared.any(|quorum| quorum.iter().all(|i| reached.contains(i)))
-        };
-        let Some(best) = above.into_iter().take_while(has_quorum).last() else {
-            return;
-        };
-        if self.heights.quorum == 0 {
-            self.heights.first_quorum = best;
-        }
-        self.heights.quorum = best;
-        self.heights.quorum_grew = at;
-        self.heights.recent.push_back((at, best));
-        if self.heights.recent.len() > 256 {
-            self.heights.recent.pop_front();
-        }
-    }
-
-    /// Records that a node was polled, and checks for an observation gap before this poll.
-    pub(crate) fn record_poll(&mut self, i: usize, sent: Ms) {
-        // Services are not polled. Their process events arrive as long as the run is observed.
-        for service in &mut self.nodes[self.plan.network.nodes.len()..] {
-            service.last_polled = service.last_polled.max(Some(sent));
-        }
-        let before = self.nodes[i].last_polled;
-        self.nodes[i].last_polled = before.max(Some(sent));
-        let (Some(before), Some(ready)) = (before, self.run.ready) else {
-            return;
-        };
-        let gap = sent.since(before.max(ready));
-        if gap <= MAX_GAP {
-            return;
-        }
-        self.nodes[i].gap = Some(sent);
-
-        if gap > MAX_GAP.max(self.plan.invariants.max_stall) {
-            self.nodes[i].long_gap = Some((before.max(ready), sent));
-        }
+/// Describes a process exit by its signal or its exit code.
+pub(crate) fn describe_exit(component: &str, code: Option<i32>, signal: Option<i32>) -> String {
+    match (code, signal) {
+        (_, Some(signal)) => format!("{component} was terminated by signal {signal}"),
+        (Some(code), None) => format!("{component} exited with code {code}"),
+        (None, None) => format!("{component} exited"),
     }
 }

@@ -1,16 +1,14 @@
 //! Tracks the state of each step.
 
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::StepState;
-use trialnet_model::sent::SentStep;
-use trialnet_model::{Action, Expect, Ms, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Finality, Ms, Plan, Step, Window};
 
-use crate::view::View;
-use crate::view::fault_scope::FaultScope;
-use crate::view::faults::FaultTrack;
+use crate::view::chain::Chain;
 use crate::view::load::LoadTrack;
+use crate::view::nodes::Nodes;
+use crate::view::run::Run;
 
 /// The state of a step, built from the records.
 #[derive(Clone, Debug, Default)]
@@ -26,9 +24,6 @@ pub(crate) struct StepTrack {
     pub(crate) start_height: u64,
     /// For an `expect` step: the highest height of each node when the step started, by node index.
     pub(crate) start_heights: Vec<u64>,
-    /// The faults during which the step's expectation must be met, and the blocks committed during them; `None` if
-    /// none.
-    pub(crate) scope: Option<FaultScope>,
     /// For an `expect.log` step: the time from which log lines count. This is the start of the most recent step that is
     /// not an `expect`, or the start of the run for a `never` expectation.
     pub(crate) logs_since: Ms,
@@ -41,96 +36,117 @@ impl StepTrack {
     }
 }
 
-impl View {
-    /// Appends a step to the plan, and starts tracking the step and its faults.
-    pub(crate) fn add_step(&mut self, sent: &SentStep) {
-        Arc::make_mut(&mut self.plan).add_step(sent);
-        self.steps.push(StepTrack::default());
-        for planned in FaultTrack::all(&self.plan) {
-            match self.fault_index(&planned.fault.id) {
-                // The new step may be the `expect.recovery` of an earlier fault.
-                Some(at) => self.faults[at].recovery_timeout = planned.recovery_timeout,
-                None => self.faults.push(planned),
-            }
+/// The state of every step, by index.
+#[derive(Clone, Debug)]
+pub(crate) struct Steps {
+    tracks: Vec<StepTrack>,
+}
+
+impl Deref for Steps {
+    type Target = [StepTrack];
+
+    fn deref(&self) -> &Self::Target {
+        &self.tracks
+    }
+}
+
+impl DerefMut for Steps {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.tracks
+    }
+}
+
+impl Steps {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            tracks: vec![StepTrack::default(); plan.steps.len()],
         }
     }
 
-    pub(crate) fn on_step_state(&mut self, step: usize, state: &StepState) {
-        let plan = Arc::clone(&self.plan);
-        let Some(Step { action, .. }) = plan.steps.get(step) else {
-            return;
-        };
-        let now = self.now;
-        self.views_stale |= plan.steps.iter().any(Step::overrules_quorum);
-        match state {
-            StepState::Waiting => self.steps[step].waiting = Some(now),
-            StepState::Began => {
-                self.on_step_started(step);
-                self.end_membership_halts(action);
-                self.mark_ending(|tracked| tracked.is_ended_by(action, &plan));
-            }
-            StepState::Ended => {
-                self.steps[step].ended = Some(now);
-                if let Action::Start { nodes } = action {
-                    self.release_nodes(nodes, self.began(step));
-                }
-            }
-            StepState::Failed { code, observed, .. } => {
-                self.steps[step].failure_code = Some(*code);
-                self.steps[step].ended = Some(now);
-                self.steps[step].failed = Some(observed.clone());
-            }
-        }
+    /// Starts tracking a step that has been appended to the plan.
+    pub(super) fn push(&mut self) {
+        self.tracks.push(StepTrack::default());
     }
 
     /// Records the start of a step, from which its expectation is measured.
-    fn on_step_started(&mut self, step: usize) {
-        let expect = self.expectation(step);
+    pub(super) fn on_started(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize) {
+        let expect = run.expectation(step);
         let is_never = expect.is_some_and(|expect| expect.window == Window::Never);
-        let is_remote_expect = |at: usize| {
-            self.plan.steps[at]
-                .remote()
-                .is_some_and(|step| step.keyword == "expect")
-        };
+        let is_remote_expect = |at: usize| run.plan.steps[at].remote().is_some_and(|step| step.keyword == "expect");
         let mut actions = (0..step)
             .rev()
-            .filter(|at| !is_never && !self.is_expect(*at) && !is_remote_expect(*at));
-        let logs_since = if self.plan.is_sent(step) {
+            .filter(|at| !is_never && !run.is_expect(*at) && !is_remote_expect(*at));
+        let logs_since = if run.plan.is_sent(step) {
             // Sent steps run between those of the file, so the indices are not in chronological order.
-            actions.filter_map(|at| self.steps[at].began).max()
+            actions.filter_map(|at| self.tracks[at].began).max()
         } else {
-            actions.find_map(|at| self.steps[at].began)
+            actions.find_map(|at| self.tracks[at].began)
         };
-        let scope = self.fault_scope(&self.plan.steps[step].action);
-        let track = &mut self.steps[step];
-        track.began = Some(self.now);
-        track.scope = scope;
-        track.start_height = self.heights.quorum;
+        let track = &mut self.tracks[step];
+        track.began = Some(run.now);
+        track.start_height = chain.heights.quorum;
         track.logs_since = logs_since.unwrap_or_default();
-        if self.is_expect(step) {
-            self.steps[step].start_heights = self.nodes.iter().map(|node| node.max_height).collect();
+        if run.is_expect(step) {
+            self.tracks[step].start_heights = nodes.iter().map(|node| node.max_height).collect();
         }
     }
 
     /// Returns when a step began, or the current time if it has not begun.
-    pub(crate) fn began(&self, step: usize) -> Ms {
-        self.steps[step].began.unwrap_or(self.now)
+    pub(crate) fn began(&self, run: &Run, step: usize) -> Ms {
+        self.tracks[step].began.unwrap_or(run.now)
     }
 
     /// Returns the actions of the steps that have begun and not ended.
-    pub(crate) fn running_actions(&self) -> impl Iterator<Item = &Action> {
-        let steps = self.plan.steps.iter().zip(&self.steps);
+    pub(crate) fn running_actions<'a>(&self, run: &'a Run) -> impl Iterator<Item = &'a Action> {
+        let steps = run.plan.steps.iter().zip(&self.tracks);
         steps.filter_map(|(step, track)| track.is_running().then_some(&step.action))
     }
 
-    pub(crate) fn expectation(&self, step: usize) -> Option<&Expect> {
-        match &self.plan.steps.get(step)?.action {
-            Action::Expect(expect) => Some(expect),
-            _ => None,
+    /// Whether a step that expects Kubernetes to refuse an eviction (`expect_blocked`) may have evicted node `i` after
+    /// all. That is possible while the step runs, and after it has failed.
+    pub(super) fn may_be_evicted(&self, run: &Run, nodes: &Nodes, i: usize) -> bool {
+        run.plan.steps.iter().any(|step| {
+            let track = &self.tracks[step.index];
+            let may_have_evicted = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
+            may_have_evicted
+                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(&nodes[i].name))
+        })
+    }
+
+    /// Whether the finalized height `finalized` meets the `expect.finality` of `step`.
+    pub(crate) fn meets_finality(
+        &self,
+        run: &Run,
+        nodes: &Nodes,
+        finality: Finality,
+        step: usize,
+        finalized: Option<u64>,
+    ) -> bool {
+        let new_blocks = finalized.unwrap_or(0).saturating_sub(self.start_head(run, nodes, step));
+        match finality {
+            Finality::Advances(blocks) => new_blocks >= blocks,
+            Finality::Stalls => new_blocks == 0,
         }
     }
 
-    pub(crate) fn is_expect(&self, step: usize) -> bool {
-        self.expectation(step).is_some()
+    /// Returns the height above which blocks are new to the `expect.finality` of `step`: the highest head when the step
+    /// began. For a stall, only the listed nodes count, because their side of a partition may be far behind.
+    pub(crate) fn start_head(&self, run: &Run, nodes: &Nodes, step: usize) -> u64 {
+        let heights = self.tracks[step].start_heights.iter().zip(nodes.iter());
+        let listed = match &run.plan.steps[step].action {
+            Action::Expect(Expect {
+                condition,
+                nodes: named,
+                ..
+            }) if *condition == Condition::Finality(Finality::Stalls) => named.as_ref(),
+            _ => None,
+        };
+        let counted = heights.filter(|(_, node)| listed.is_none_or(|names| names.contains(&node.name)));
+        counted.map(|(height, _)| *height).max().unwrap_or(0)
     }
+}
+
+/// Whether the judge decides the result of this step.
+pub(crate) const fn has_expectation(step: &Step) -> bool {
+    matches!(step.action, Action::Expect(_) | Action::Run(_) | Action::Resource(_))
 }

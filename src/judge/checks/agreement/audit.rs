@@ -62,10 +62,10 @@ pub(super) struct Audit {
 /// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
 /// that is the first height that a quorum was observed at.
 pub(super) fn first_height(view: &View) -> u64 {
-    let network = &view.plan.network;
+    let network = &view.run.plan.network;
     let is_new =
-        network.attach.is_none() && !network.has_external_validators() && view.heights.lowest_header == Some(1);
-    let observed = if is_new { 1 } else { view.heights.first_quorum };
+        network.attach.is_none() && !network.has_external_validators() && view.chain.heights.lowest_header == Some(1);
+    let observed = if is_new { 1 } else { view.chain.heights.first_quorum };
     network.initial_height.unwrap_or(observed).max(1)
 }
 
@@ -74,7 +74,8 @@ pub(super) fn first_height(view: &View) -> u64 {
 fn latest_height(view: &View, i: usize, query: Query) -> u64 {
     let Some(last) = &view.nodes[i].last else { return 0 };
     let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
-    view.final_height(last.height)
+    view.chain
+        .final_height(last.height)
         .min(view.nodes[i].finalized.unwrap_or(u64::MAX))
         .min(executed)
 }
@@ -82,8 +83,8 @@ fn latest_height(view: &View, i: usize, query: Query) -> u64 {
 /// Whether every node must report `query` for every height.
 fn is_required(view: &View, query: Query) -> bool {
     match query {
-        Query::AppState => !view.is_disabled(Invariant::AppState),
-        _ => !view.is_disabled(Invariant::Coverage),
+        Query::AppState => !view.run.is_disabled(Invariant::AppState),
+        _ => !view.run.is_disabled(Invariant::Coverage),
     }
 }
 
@@ -99,7 +100,9 @@ impl Audit {
 
     pub(super) fn mark_header_read(&mut self, view: &View, i: usize, header: &Header) {
         self.mark_read(i, Query::Headers, header.height);
-        if header.parent.is_empty() && header.height > first_height(view).max(view.heights.lowest_header.unwrap_or(0)) {
+        if header.parent.is_empty()
+            && header.height > first_height(view).max(view.chain.heights.lowest_header.unwrap_or(0))
+        {
             self.reported.entry((i, Query::Headers)).or_default().lacks_parent = true;
         }
     }
@@ -126,7 +129,9 @@ impl Audit {
     /// Fixes the heights to audit: those of the steps, and the later ones that all nodes have. A node that the
     /// scenario leaves behind is audited up to its own height; `recovery` checks that the others have caught up.
     pub(super) fn begin(&mut self, view: &View) {
-        let nodes = view.nodes_where(|i| view.why_left_down(i).is_none());
+        let nodes = view
+            .nodes
+            .indices_where(|i| view.faults.why_left_down(&view.nodes, i).is_none());
         let mut last = BTreeMap::new();
         for query in [Query::Headers, Query::AppState] {
             let common = nodes.iter().map(|i| latest_height(view, *i, query)).min();
@@ -213,7 +218,8 @@ impl Audit {
         let mut obligations = each_node(view, |i| match audited.get(&(i, query)) {
             Some(last) => self.state_of(view, conflicts, invariant, (i, query), *last),
             None => State::Waived(
-                view.why_left_down(i)
+                view.faults
+                    .why_left_down(&view.nodes, i)
                     .unwrap_or("it has no final block of this run".to_owned()),
             ),
         });
@@ -260,13 +266,13 @@ impl Audit {
             None if self.last.iter().flatten().any(is_unread) => {
                 let observed = "too few nodes could be read for a comparison".to_owned();
                 return State::unchecked(DraftFinding {
-                    since: view.now,
+                    since: view.run.now,
                     ..missing_data_draft(view, query, observed)
                 });
             }
             None => "no other node reported any of this node's last heights".to_owned(),
         };
-        let draft = missing_data_draft(view, query, observed + &view.describe_invalid_response(i, query));
+        let draft = missing_data_draft(view, query, observed + &view.nodes.describe_invalid_response(i, query));
         State::unchecked(draft.on_node(i).at_height(missing.first().copied()))
     }
 
@@ -288,7 +294,7 @@ impl Audit {
                 .filter(|(_, below)| *below > first),
         );
         if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
-            let names = trialnet_model::list(&view.plan.node_names(pruning.iter().map(|(i, _)| i)), 2);
+            let names = trialnet_model::list(&view.run.plan.node_names(pruning.iter().map(|(i, _)| i)), 2);
             extent = format!("{extent} ({names} pruned {first}-{})", last.min(below - 1));
         }
         extent
@@ -300,7 +306,7 @@ impl Audit {
 fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
     let first = first_height(view);
     let budget =
-        (REREAD_BUDGET[usize::from(query == Query::AppState)] / view.chain_nodes().len() as u64).max(MIN_REREAD);
+        (REREAD_BUDGET[usize::from(query == Query::AppState)] / view.nodes.chain_nodes().len() as u64).max(MIN_REREAD);
     if last - first < budget {
         return (first..=last).collect();
     }
@@ -315,7 +321,7 @@ fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
 }
 
 fn missing_data_draft(view: &View, query: Query, observed: String) -> DraftFinding {
-    let since = view.run.ready.unwrap_or(view.now);
+    let since = view.run.ready.unwrap_or(view.run.now);
     match query {
         Query::AppState => DraftFinding::new(
             FindingCode::EvidenceAppState,

@@ -69,23 +69,23 @@ impl Conflicts {
         header: Option<&Header>,
         findings: &mut Findings,
     ) {
-        let result = self.blocks.insert(i, height, hash, header, view.now);
+        let result = self.blocks.insert(i, height, hash, header, view.run.now);
         self.track_conflict(view, &result);
         if let HashMatch::Changed { previous } = result {
             let expected = format!("hash {previous}, as this node reported before");
             let observed = format!("hash {hash}");
-            let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.now, expected, observed);
+            let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.run.now, expected, observed);
             findings.add(view, draft.on_node(i).at_height(height));
         }
         let Some(header) = header else { return };
-        if height < 2 || header.parent.is_empty() || view.is_disabled(Invariant::ParentLink) {
+        if height < 2 || header.parent.is_empty() || view.run.is_disabled(Invariant::ParentLink) {
             return;
         }
         if header.parent == header.hash {
             let expected = "a parent other than the block itself";
             let draft = DraftFinding::new(
                 FindingCode::SafetyParentLink,
-                view.now,
+                view.run.now,
                 expected,
                 format!("block and parent {hash}"),
             );
@@ -100,8 +100,8 @@ impl Conflicts {
                 height,
                 below: below.to_owned(),
                 parent: header.parent.clone(),
-                since: view.now,
-                faults: view.active_fault_ids(),
+                since: view.run.now,
+                faults: view.faults.active_ids(),
             });
             self.changed = true;
         }
@@ -109,7 +109,7 @@ impl Conflicts {
 
     /// Compares the application hash that node `i` reported after a height with those of the other nodes.
     pub(crate) fn compare_state(&mut self, view: &View, i: usize, height: u64, hash: &str) {
-        let result = self.states.insert(i, height, hash, None, view.now);
+        let result = self.states.insert(i, height, hash, None, view.run.now);
         self.track_conflict(view, &result);
     }
 
@@ -119,7 +119,7 @@ impl Conflicts {
             return;
         }
         self.changed = true;
-        let faults = view.active_fault_ids();
+        let faults = view.faults.active_ids();
         let Conflicts { blocks, states, .. } = self;
         for conflict in blocks.conflicts.values_mut().chain(states.conflicts.values_mut()) {
             conflict.faults.get_or_insert_with(|| faults.clone());
@@ -142,9 +142,9 @@ impl Conflicts {
     /// wait for those hashes has timed out.
     fn is_conflict_reportable(&self, view: &View) -> bool {
         let is_missing = |i: usize, conflict: &Conflict| {
-            !view.is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
+            !view.symptoms().is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
         };
-        let all_reported = |conflict: &Conflict| !(0..view.chain_nodes().len()).any(|i| is_missing(i, conflict));
+        let all_reported = |conflict: &Conflict| !(0..view.nodes.chain_nodes().len()).any(|i| is_missing(i, conflict));
         // A status response has only the hash, and the header follows. The finding ends the run.
         let lacks_header = |conflict: &Conflict| conflict.groups.iter().any(|group| group.header.is_none());
         let mut forks = self
@@ -154,12 +154,13 @@ impl Conflicts {
             .filter(|conflict| conflict.is_between_nodes());
         let awaits_header = forks
             .next()
-            .is_some_and(|first| lacks_header(first) && view.now <= first.since + CONFLICT_WAIT);
-        let is_due =
-            |conflict: &Conflict| view.now > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header;
+            .is_some_and(|first| lacks_header(first) && view.run.now <= first.since + CONFLICT_WAIT);
+        let is_due = |conflict: &Conflict| {
+            view.run.now > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header
+        };
         // A second report of the previous height shows whether that height is the wrong one.
         let is_decided = |link: &ParentMismatch| {
-            view.now > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
+            view.run.now > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
         };
         self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
     }
@@ -169,7 +170,7 @@ impl Conflicts {
     pub(crate) fn deadline(&self, view: &View) -> Option<Ms> {
         let conflicts = self.conflicts().map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
-        let due = conflicts.chain(links).filter(|due| *due >= view.now).min();
+        let due = conflicts.chain(links).filter(|due| *due >= view.run.now).min();
         due.filter(|_| self.changed)
     }
 
@@ -190,10 +191,10 @@ impl Conflicts {
     pub(crate) fn findings(&self, view: &View) -> Vec<FindingEntry> {
         let mut log = Vec::new();
         let Conflicts { blocks, states, .. } = self;
-        if !view.is_disabled(Invariant::Fork) {
+        if !view.run.is_disabled(Invariant::Fork) {
             self.add_conflict_findings(view, blocks, FindingCode::SafetyFork, "block", &mut log);
         }
-        if !view.is_disabled(Invariant::AppState) {
+        if !view.run.is_disabled(Invariant::AppState) {
             self.add_conflict_findings(view, states, FindingCode::SafetyAppState, "application state", &mut log);
         }
         for link in self.parent_mismatches() {
@@ -232,11 +233,11 @@ impl Conflicts {
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(view, group));
                 // A twin is Byzantine on purpose, so the finding is about the other nodes, if there are any.
-                let only_twins = group.members.iter().all(|node| view.plan.is_twin(node));
+                let only_twins = group.members.iter().all(|node| view.run.plan.is_twin(node));
                 for node in group
                     .members
                     .iter()
-                    .filter(|node| only_twins || !view.plan.is_twin(*node))
+                    .filter(|node| only_twins || !view.run.plan.is_twin(*node))
                 {
                     let faults = conflict.faults.clone().unwrap_or_default();
                     FindingEntry::new(draft.clone().on_node(node).at_height(*height), faults).merge_into(log);

@@ -3,11 +3,11 @@
 use trialnet_model::load::{Latencies, Limit, LoadCounts, LoadGoal, LoadPeriod, MIN_BLOCKS, Threshold};
 use trialnet_model::{Action, Load, Ms, Step};
 
-use crate::MAX_GAP;
 use crate::excuses::starvation::Starvation;
 use crate::view::View;
 use crate::view::load::LoadOutcome;
 use crate::view::load::commits::Commits;
+use crate::view::nodes::MAX_GAP;
 use crate::view::steps::StepTrack;
 
 /// The share of a period's transactions that may be missing without any limit being reported.
@@ -56,15 +56,16 @@ pub(crate) struct LoadView<'a> {
     start: Ms,
 }
 
-impl View {
-    fn load_views(&self) -> impl Iterator<Item = LoadView<'_>> {
-        self.plan
+impl<'a> LoadView<'a> {
+    fn all(view: &'a View) -> impl Iterator<Item = Self> {
+        view.run
+            .plan
             .steps
             .iter()
-            .zip(&self.steps)
-            .filter_map(|(Step { action, .. }, step)| match action {
-                Action::Load(load) => Some(LoadView {
-                    view: self,
+            .zip(view.steps.iter())
+            .filter_map(move |(Step { action, .. }, step)| match action {
+                Action::Load(load) => Some(Self {
+                    view,
                     load,
                     step,
                     start: step.began?,
@@ -73,17 +74,15 @@ impl View {
             })
     }
 
-    pub(crate) fn load_view(&self, id: &str) -> Option<LoadView<'_>> {
-        self.load_views().find(|view| view.load.id == id)
+    pub(crate) fn find(view: &'a View, id: &str) -> Option<Self> {
+        Self::all(view).find(|load| load.load.id == id)
     }
 
     /// Returns the performance of each load: in total, and before, during and after each fault that overlaps it.
-    pub(crate) fn load_periods(&self, starvation: &Starvation) -> Vec<LoadPeriod> {
-        self.load_views().flat_map(|view| view.periods(starvation)).collect()
+    pub(crate) fn all_periods(view: &'a View, starvation: &Starvation) -> Vec<LoadPeriod> {
+        Self::all(view).flat_map(|load| load.periods(starvation)).collect()
     }
-}
 
-impl LoadView<'_> {
     /// Returns the time up to which the load's totals are known.
     pub(crate) fn end(&self) -> Ms {
         let last = self.step.load.counts.last().map_or(self.start, |(at, _)| *at);
@@ -95,13 +94,13 @@ impl LoadView<'_> {
     /// Whether the load has run between two times, or may still do so. A load that began together with the period
     /// counts, although its record may be a moment later.
     pub(crate) fn may_cover(&self, from: Ms, to: Ms) -> bool {
-        self.start <= from + self.view.plan.network.block_time && (self.step.is_running() || self.end() >= to)
+        self.start <= from + self.view.run.plan.network.block_time && (self.step.is_running() || self.end() >= to)
     }
 
     /// Whether the load's transactions have been counted in all blocks that were committed by the time `to`.
     pub(crate) fn has_read_blocks(&self, to: Ms) -> bool {
         let track = &self.step.load;
-        let is_read = track.read_height.max(self.step.start_height) >= self.view.heights.quorum
+        let is_read = track.read_height.max(self.step.start_height) >= self.view.chain.heights.quorum
             || track.blocks.last().is_some_and(|block| block.at > to)
             || track
                 .counts
@@ -114,8 +113,8 @@ impl LoadView<'_> {
     /// Checks at the end of the run that some accepted transactions were committed, and that the last ones did not
     /// fail. `is_failing` says whether the last tracked ones failed.
     pub(crate) fn check_commits(&self, is_failing: bool) -> LoadOutcome {
-        let is_read = self.has_read_blocks(self.view.now.since(MAX_GAP).max(self.end()));
-        self.step.load.check_commits(&self.view.plan, is_failing, is_read)
+        let is_read = self.has_read_blocks(self.view.run.now.since(MAX_GAP).max(self.end()));
+        self.step.load.check_commits(&self.view.run.plan, is_failing, is_read)
     }
 
     /// Returns by how much one of the load's totals grew between two times, interpolating between its records.
@@ -145,8 +144,8 @@ impl LoadView<'_> {
     ///
     /// Time in which a block was overdue always stays in the period, so that a halt or a slow start lowers the rate.
     fn align(&self, from: Ms, to: Ms) -> (Ms, Ms) {
-        let block_time = self.view.plan.network.block_time;
-        let precision = self.view.plan.poll_interval();
+        let block_time = self.view.run.plan.network.block_time;
+        let precision = self.view.run.plan.poll_interval();
         let reach = block_time * ALIGN_BLOCKS;
         let blocks = self.step.load.blocks.iter().skip_while(|block| block.included() == 0);
         let times = blocks.map(|block| block.at);
@@ -279,7 +278,7 @@ impl LoadView<'_> {
             .load
             .count_commits(self.load, pairs.iter().map(|pair| &pair[1]));
         let succeeded = commits.estimate().ok_or(Undecided::UnreadResults)?;
-        if time < self.view.plan.network.block_time * MIN_BLOCKS || succeeded == 0.0 {
+        if time < self.view.run.plan.network.block_time * MIN_BLOCKS || succeeded == 0.0 {
             return Err(Undecided::NoBaseline);
         }
         Ok((succeeded / seconds(time), commits.possible()))
@@ -294,7 +293,7 @@ impl LoadView<'_> {
         let (offered, accepted) = (self.load.rate * seconds(time), increase(|counts| counts.accepted));
         let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
         let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
-        let in_one_block = accepted / seconds(time) * seconds(self.view.plan.network.block_time);
+        let in_one_block = accepted / seconds(time) * seconds(self.view.run.plan.network.block_time);
         let (commits, aligned_time) = self.aligned_commits(from, to);
         let included = commits.included() as f64;
         let backlog = accepted - in_one_block - included / aligned_time * seconds(time);
@@ -364,7 +363,7 @@ impl LoadView<'_> {
                 .map_or(end, |(next, ..)| *next);
             periods.extend([(format!("during {id}"), *from, *to), (format!("after {id}"), *to, next)]);
         }
-        periods.retain(|(_, from, to)| to.since(*from) >= self.view.plan.network.block_time);
+        periods.retain(|(_, from, to)| to.since(*from) >= self.view.run.plan.network.block_time);
         periods
             .into_iter()
             .map(|(name, from, to)| self.summarize(starvation, name, from, to))

@@ -1,0 +1,227 @@
+//! Combines the faults into a [`LivenessView`] (all that may be in effect) and a [`SafetyView`] (all that certainly
+//! are).
+
+use std::collections::BTreeSet;
+
+use trialnet_model::quorum::{Effect, ExpectedLiveness};
+use trialnet_model::{Ms, Targets, quorum};
+
+use crate::effects::{Side, effects_of, grant_quorum, sides};
+use crate::overrules::{find_declared_halt, find_declared_quorum};
+use crate::view::chain::Chain;
+use crate::view::faults::Faults;
+use crate::view::faults::track::FaultTrack;
+use crate::view::membership::Memberships;
+use crate::view::nodes::{NodeTrack, Nodes};
+use crate::view::quorum::{LivenessView, SafetyView};
+use crate::view::run::Run;
+
+/// Applies the quorum rule to the current nodes and a set of faults.
+pub(crate) struct Calculator<'a> {
+    pub(super) run: &'a Run,
+    pub(super) nodes: &'a Nodes,
+    pub(super) chain: &'a Chain,
+    pub(super) faults: &'a Faults,
+    pub(super) memberships: &'a Memberships,
+}
+
+impl Calculator<'_> {
+    /// Returns the view that follows `previous` if the faults in `set` may be in effect.
+    pub(super) fn liveness_view(
+        &self,
+        previous: &LivenessView,
+        set: Vec<usize>,
+        disconnected: BTreeSet<usize>,
+    ) -> LivenessView {
+        let now = self.run.now;
+        let absent = self.nodes.absent(self.run);
+        let (while_recovering, quorum_side) = self.analyze(&set);
+        // A reverted fault lets its targets lag for a while, but no longer lets the chain halt.
+        let active = Vec::from_iter(set.iter().copied().filter(|at| self.faults[*at].is_declared()));
+        let has_not_responded =
+            |node: &NodeTrack| node.join_by.is_some() && node.sample_since(node.process_started).is_none();
+        let offline = self.nodes.indices_where(|i| {
+            self.nodes.awaits_start(self.run, i) || has_not_responded(&self.nodes[i]) || self.nodes[i].is_unsupervised()
+        });
+        let (mut required, _) = self.analyze_without(&active, &offline);
+        let finalizes = required == ExpectedLiveness::MustProgress;
+        // A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the
+        // link delay.
+        let mut allowance = Ms(self.faults.max_link_delay(self.run).0.saturating_mul(10));
+        let mut recovery_needs_finality = false;
+        if self.chain.net.consensus.builds_without_quorum() {
+            let max_stall = self.run.plan.invariants.max_stall;
+            if let Some(limit) = quorum::time_at_reduced_pace(
+                &self.chain.net,
+                &self.faults.effects(self.run, &set, &absent),
+                max_stall,
+            ) {
+                required = ExpectedLiveness::MustProgress;
+                allowance = allowance + limit.since(max_stall);
+            }
+            let mut remaining = set.clone();
+            remaining.retain(|at| self.faults[*at].revert_verified.is_none());
+            recovery_needs_finality = self.analyze(&remaining).0 == ExpectedLiveness::MustProgress;
+        }
+        let overruled_by = self.find_declared_halt(&active);
+        if overruled_by.is_some_and(|step| self.run.plan.steps[step].expected_halt().is_some()) {
+            required = ExpectedLiveness::Undetermined;
+        }
+        let same = set == previous.set && absent == previous.absent;
+        let live_since = (required == ExpectedLiveness::MustProgress).then(|| previous.live_since.unwrap_or(now));
+        LivenessView {
+            since: if same { previous.since } else { now },
+            live_since,
+            finalizing_since: finalizes.then(|| previous.finalizing_since.unwrap_or(now)),
+            recovery_needs_finality,
+            set,
+            absent,
+            needs_recovering_nodes: while_recovering != ExpectedLiveness::MustProgress,
+            quorum_side,
+            disconnected,
+            delay_allowance: allowance,
+            overruled_by,
+        }
+    }
+
+    /// Returns the view that follows `previous` if the faults in `set` are certainly active and the nodes `absent` have
+    /// not started. Its grace period starts again only if an input has changed.
+    pub(super) fn safety_view(&self, previous: &SafetyView, set: Vec<usize>, absent: &[usize]) -> SafetyView {
+        let ids: Vec<&str> = set.iter().map(|at| self.faults[*at].first_id()).collect();
+        let overruled_by = find_declared_quorum(&self.run.plan, &ids);
+        if set == previous.set
+            && absent == previous.absent
+            && self.chain.net.powers == previous.powers
+            && overruled_by == previous.overruled_by
+        {
+            return previous.clone();
+        }
+        let effects = self.faults.effects(self.run, &set, absent);
+        let mut sides = sides(&self.chain.net, &effects);
+        let declared_quorums = match overruled_by {
+            Some(_) => grant_quorum(&self.chain.net, &mut sides),
+            None => Vec::new(),
+        };
+        let lacks_quorum = self.members(&sides, false);
+        SafetyView {
+            cut: (!set.is_empty()).then(|| self.faults.cut_baseline(self.run, self.chain)),
+            halted: !sides.iter().any(|side| side.has_quorum),
+            set,
+            absent: absent.to_vec(),
+            powers: self.chain.net.powers.clone(),
+            lacks_quorum,
+            overruled_by,
+            declared_quorums,
+        }
+    }
+
+    /// Returns whether the chain must make progress if only the faults in `set` are active, and for each node whether
+    /// it is then connected to a quorum.
+    fn analyze(&self, set: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
+        self.analyze_without(set, &self.nodes.absent(self.run))
+    }
+
+    /// Like [`Self::analyze`], for a network that lacks exactly the nodes `absent`.
+    pub(super) fn analyze_without(&self, set: &[usize], absent: &[usize]) -> (ExpectedLiveness, Vec<bool>) {
+        let mut effects = self.faults.effects(self.run, set, absent);
+        let is_overruled = self.find_declared_halt(set).is_some();
+        if effects.is_empty() && !is_overruled {
+            let seeds = self.run.plan.network.discovery.seed_nodes();
+            let follows = (0..self.nodes.len()).map(|i| !seeds.contains(&i));
+            return (ExpectedLiveness::MustProgress, follows.collect());
+        }
+        let liveness = |effects: &[Effect]| quorum::evaluate(&self.chain.net, effects).liveness;
+        let mut required = liveness(&effects);
+        effects.push(Effect::Down(self.nodes.weakly_connected(self.run)));
+        if required == ExpectedLiveness::MustProgress
+            && (is_overruled || self.may_lack_links() || liveness(&effects) != required)
+        {
+            required = ExpectedLiveness::Undetermined;
+        }
+        (required, self.members(&sides(&self.chain.net, &effects), true))
+    }
+
+    /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
+    fn find_declared_halt(&self, set: &[usize]) -> Option<usize> {
+        find_declared_halt(&self.run.plan, |id| match self.faults.index_of(id) {
+            Some(_) => set.iter().any(|at| self.faults[*at].matches_id(id)),
+            None => self
+                .memberships
+                .cut_of(self.run, self.faults, id)
+                .is_some_and(|(_, until)| until.is_none()),
+        })
+    }
+
+    /// Returns one flag per node: whether the node belongs to one of the `sides` whose `has_quorum` equals
+    /// `with_quorum`.
+    fn members(&self, sides: &[Side], with_quorum: bool) -> Vec<bool> {
+        let sides = sides.iter().filter(|side| side.has_quorum == with_quorum);
+        let members: BTreeSet<&usize> = sides.flat_map(|side| &side.nodes).collect();
+        (0..self.nodes.len()).map(|i| members.contains(&i)).collect()
+    }
+
+    /// Whether an attached pod has never had as many peers as the quorum analysis assumes. Such a network may split
+    /// under a fault that the analysis considers harmless.
+    fn may_lack_links(&self) -> bool {
+        let lacks_links = |i: usize| {
+            let links = self.chain.net.links.iter().filter(|(a, b)| *a == i || *b == i);
+            let peers = links.filter(|(a, b)| self.nodes[*a].started && self.nodes[*b].started);
+            self.nodes[i].max_peers < Some(peers.count() as u64)
+        };
+        let is_attached = |i: usize| self.nodes[i].started && self.run.plan.is_attached(&self.nodes[i].name);
+        (0..self.nodes.chain_nodes().len()).any(|i| is_attached(i) && lacks_links(i))
+    }
+
+    /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
+    ///
+    /// The fault must not share a node with another fault, exceed `max_targets`, or risk a halt. A reverted fault
+    /// counts as active until its targets have caught up or its recovery timeout has expired.
+    pub(crate) fn budget_conflict(&self, id: &str) -> Option<String> {
+        let chaos = self.run.plan.chaos.as_ref()?;
+        let tracked = &self.faults[self.faults.index_of(id)?];
+        let targets = self.run.plan.affected_nodes(&tracked.fault);
+        let mut affected = targets.clone();
+        let in_effect: Vec<usize> = (0..self.faults.len())
+            .filter(|at| self.faults[*at].may_be_in_effect(self.run.now))
+            .collect();
+        for other in in_effect.iter().map(|at| &self.faults[*at]) {
+            let theirs = self.affected_by(other);
+            if let Some(node) = targets.intersection(&theirs).next() {
+                let name = &self.nodes[*node].name;
+                let kind = other.fault.keyword();
+                let other_id = &other.fault.id;
+                return Some(if other.is_declared() {
+                    format!("{kind} {other_id} is still active on {name}")
+                } else {
+                    format!("{name} has not caught up after {kind} {other_id}")
+                });
+            }
+            affected.extend(theirs);
+        }
+        if let Some(max_targets) = chaos.max_targets.filter(|max_targets| affected.len() > *max_targets) {
+            return Some(format!(
+                "{} nodes would be targeted at once, more than the limit of {max_targets}",
+                affected.len()
+            ));
+        }
+        if chaos.allow_halt {
+            return None;
+        }
+        let mut effects = self.faults.effects(self.run, &in_effect, &self.nodes.absent(self.run));
+        effects.extend(effects_of(&self.run.plan, &tracked.fault, &tracked.targets));
+        let analysis = quorum::evaluate_budget(&self.chain.net, &effects);
+        let may_halt = !effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress;
+        may_halt.then(|| format!("the chain could halt: {}", analysis.explanation))
+    }
+
+    /// Returns the indices of the nodes that a fault affects. A node that a `start` step has restarted is omitted once
+    /// it has caught up.
+    fn affected_by(&self, tracked: &FaultTrack) -> BTreeSet<usize> {
+        let mut affected = match &tracked.fault.targets {
+            Targets::Nodes(_) => self.run.plan.affected_nodes(&tracked.fault),
+            Targets::Leader { .. } => tracked.targets.iter().copied().collect(),
+        };
+        affected.retain(|i| !tracked.released.contains(i) || self.nodes[*i].join_by.is_some());
+        affected
+    }
+}

@@ -1,0 +1,355 @@
+//! The lifecycle of one fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::{
+    Action, Condition, Expect, Fault, FaultDuration, Impact, Ms, Plan, Repeat, ScheduledFault, Targets, Window,
+};
+
+use crate::view::quorum::CutBaseline;
+
+/// The growth of the quorum height while one fault was active.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FaultBlocks {
+    /// When counting starts: one poll interval after the fault was verified. Blocks seen earlier may predate the fault.
+    pub(crate) from: Ms,
+    /// The height from which blocks are counted: the highest height that any node reported before counting started.
+    pub(crate) base: u64,
+    /// The highest quorum height that was observed while the fault was active.
+    pub(crate) last: u64,
+    /// When the quorum height last grew while the fault was active. Initially the time when the fault was verified.
+    pub(crate) grew: Ms,
+}
+
+impl FaultBlocks {
+    pub(crate) fn new(base: u64, verified: Ms, poll_interval: Ms) -> Self {
+        Self {
+            from: verified + poll_interval,
+            base,
+            last: base,
+            grew: verified,
+        }
+    }
+
+    /// Returns the number of blocks committed while the fault was active.
+    pub(crate) const fn blocks(&self) -> u64 {
+        self.last.saturating_sub(self.base)
+    }
+}
+
+/// The lifecycle of a fault, built from the records.
+#[derive(Clone, Debug)]
+pub(crate) struct FaultTrack {
+    pub(crate) fault: Fault,
+    pub(crate) impact: Impact,
+    /// Whether Kubernetes restarts the fault's targets automatically.
+    pub(crate) auto_restarts: bool,
+    /// The index of the step that injects the fault; `None` for a chaos fault.
+    pub(crate) step: Option<usize>,
+    /// For a repetition of a repeated fault: the ID of the first injection.
+    pub(crate) repeat_of: Option<String>,
+    /// The indices of the target nodes. Empty for a fault on the leader until the leader is known.
+    pub(crate) targets: Vec<usize>,
+    /// The other nodes that the fault has disconnected from the quorum, such as a validator whose sentries it kills.
+    /// Like the targets, they may lag, and must catch up after the revert.
+    pub(crate) dependents: BTreeSet<usize>,
+    /// Those dependents that require a service which the fault takes down. They may also exit or stop responding.
+    required_by: BTreeSet<usize>,
+    pub(crate) planned: Option<Ms>,
+    pub(crate) injected: Option<Ms>,
+    pub(crate) verified: Option<Ms>,
+    pub(crate) reverted: Option<Ms>,
+    pub(crate) revert_verified: Option<Ms>,
+    /// When a probe found that the fault's effect was absent, had disappeared, or went beyond the declared effect.
+    pub(crate) no_effect: Option<Ms>,
+    /// Whether the fault had side effects, for example on nodes that it does not target.
+    pub(crate) exceeded_scope: bool,
+    /// When reverting the fault failed.
+    pub(crate) revert_failed: Option<Ms>,
+    /// For a fault that blocks disk writes: each target's height before the fault, by node index. Later blocks may be
+    /// lost.
+    pub(crate) persisted_heights: BTreeMap<usize, u64>,
+    /// The first time that a target's pod or process was replaced during the fault. The replacement is not affected.
+    pub(crate) dropped: Option<Ms>,
+    /// The targets whose pod or process was replaced during the fault, and when.
+    pub(crate) dropped_targets: BTreeMap<usize, Ms>,
+    /// The indices of the targets that a `start` step has restarted, and that the fault therefore no longer applies to.
+    pub(crate) released: BTreeSet<usize>,
+    /// When the revert began. From then on, the fault is no longer certainly in effect.
+    pub(crate) ending: Option<Ms>,
+    /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
+    pub(crate) halted_early: bool,
+    /// When the fault was healed manually, as opposed to by a step or by expiry.
+    pub(crate) manual_heal: Option<Ms>,
+    /// For an upgrade batch: when it passed the health check after its upgrade, or was rolled back.
+    pub(crate) gated: Option<Ms>,
+    /// When the fault's upgrade batch failed, or a restarted target did not come up. Both are failures of the chain.
+    pub(crate) failed: Option<Ms>,
+    /// How long the targets may take to catch up after the revert: the `expect.recovery` timeout, or `timeouts.settle`.
+    pub(crate) recovery_timeout: Ms,
+    /// The targets' progress in catching up; `None` until the revert is verified. Holds the height that they must
+    /// exceed, and for each node index the number of consecutive polls in which the node was caught up.
+    pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
+    pub(crate) recovered: Option<Ms>,
+    /// Why the fault was skipped instead of injected; `None` if it was not.
+    pub(crate) skipped: Option<String>,
+    /// The height that the chain must not exceed if this fault halts it; `None` until the fault is verified.
+    pub(crate) cut: Option<CutBaseline>,
+    /// The blocks committed while the fault was active; `None` until its effect is verified.
+    pub(crate) commits: Option<FaultBlocks>,
+    /// When Kubernetes first restarted a target. Only set with `auto_restarts`, where a restart ends the fault.
+    pub(crate) restarted: Option<Ms>,
+}
+
+impl FaultTrack {
+    /// Creates a tracker for every fault in the plan: of steps, repetitions, upgrade batches and the chaos schedule.
+    pub(crate) fn all(plan: &Plan) -> Vec<Self> {
+        let of_steps = plan
+            .faults()
+            .map(|(step, fault)| Self::new(plan, Some(step.index), fault));
+        let repeats = plan.repeats.iter().filter_map(|Repeat { step, fault, .. }| {
+            let (_, first) = plan.faults().find(|(of, _)| of.index == *step)?;
+            let recovery_timeout = Self::new(plan, Some(*step), first).recovery_timeout;
+            Some(Self {
+                repeat_of: Some(first.id.clone()),
+                recovery_timeout,
+                ..Self::new(plan, Some(*step), fault)
+            })
+        });
+        let batches = plan.upgrades().flat_map(|(step, upgrade)| {
+            let batches = upgrade.batches.iter();
+            let both = batches.flat_map(|batch| [&batch.forward, &batch.rollback]);
+            both.map(|fault| Self::new(plan, Some(step.index), fault))
+        });
+        let scheduled = plan.chaos.iter().flat_map(|chaos| {
+            let tracked = |timed: &ScheduledFault| Self {
+                recovery_timeout: chaos.recovery,
+                ..Self::new(plan, None, &timed.fault)
+            };
+            chaos.schedule.iter().map(tracked)
+        });
+        let mut all: Vec<Self> = of_steps.chain(repeats).chain(batches).chain(scheduled).collect();
+        // Put each fault before its repetitions. The order matters only for reports.
+        all.sort_by_key(|tracked| tracked.step.unwrap_or(usize::MAX));
+        all
+    }
+
+    fn new(plan: &Plan, step: Option<usize>, fault: &Fault) -> Self {
+        let targets = match &fault.targets {
+            Targets::Nodes(names) => plan.target_indices(names),
+            Targets::Leader { .. } => Vec::new(),
+        };
+        let mut required_by = plan.nodes_down_with(&targets);
+        required_by.retain(|node| fault.impact().offline && !targets.contains(node));
+        let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
+            Action::Expect(Expect {
+                condition: Condition::Recovery { of },
+                window: Window::Within(within),
+                ..
+            }) if *of == fault.id => Some(*within),
+            _ => None,
+        });
+        Self {
+            fault: fault.clone(),
+            impact: fault.impact(),
+            auto_restarts: plan.auto_restarts(fault),
+            step,
+            repeat_of: None,
+            targets,
+            dependents: required_by.clone(),
+            required_by,
+            planned: None,
+            injected: None,
+            verified: None,
+            reverted: None,
+            revert_verified: None,
+            no_effect: None,
+            exceeded_scope: false,
+            revert_failed: None,
+            persisted_heights: BTreeMap::new(),
+            dropped: None,
+            dropped_targets: BTreeMap::new(),
+            released: BTreeSet::new(),
+            ending: None,
+            halted_early: false,
+            manual_heal: None,
+            gated: None,
+            failed: None,
+            recovery_timeout: recovery_timeout.unwrap_or(plan.timeouts.settle),
+            recovery: None,
+            recovered: None,
+            skipped: None,
+            cut: None,
+            commits: None,
+            restarted: None,
+        }
+    }
+
+    /// Whether `id` is the ID of this fault or, for a repetition, the ID of its first injection.
+    pub(crate) fn matches_id(&self, id: &str) -> bool {
+        self.fault.id == id || self.repeat_of.as_deref() == Some(id)
+    }
+
+    /// Returns the ID by which steps refer to the fault: for a repetition, that of the first injection.
+    pub(crate) fn first_id(&self) -> &str {
+        self.repeat_of.as_deref().unwrap_or(&self.fault.id)
+    }
+
+    /// Whether this is a repetition that has not been verified yet.
+    pub(crate) const fn is_pending_repeat(&self) -> bool {
+        self.repeat_of.is_some() && self.verified.is_none() && self.skipped.is_none() && !self.has_failed()
+    }
+
+    /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault, or
+    /// requires a service that is a target.
+    pub(crate) fn applies_to(&self, node: usize) -> bool {
+        let is_current = !self.dropped_targets.contains_key(&node) && !self.released.contains(&node);
+        self.targets.contains(&node) && is_current || self.required_by.contains(&node)
+    }
+
+    /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
+    /// failures are accepted only for `recovery_timeout` after the replacement, so that the new process can start.
+    pub(crate) fn explains(&self, node: usize, now: Ms) -> bool {
+        let left = self.dropped_targets.get(&node);
+        let targeted = self.targets.contains(&node) && !self.released.contains(&node);
+        targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout) || self.required_by.contains(&node)
+    }
+
+    /// Whether the fault's injection has begun and its revert is not verified yet. Such a fault is called *declared*.
+    pub(crate) const fn is_declared(&self) -> bool {
+        self.is_upgrading() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
+    }
+
+    /// Whether the fault may affect its targets: from the start of its injection until they have caught up after the
+    /// revert, or `recovery_timeout` has expired.
+    pub(crate) fn may_be_in_effect(&self, now: Ms) -> bool {
+        match self.revert_verified {
+            _ if self.is_upgrading() => true,
+            _ if self.planned.is_none() || self.skipped.is_some() => false,
+            None => true,
+            Some(at) => self.recovered.is_none() && now <= at + self.recovery_timeout,
+        }
+    }
+
+    /// Returns the earliest time at which the fault may have ended, by revert, expiry or failure; `None` if unknown so
+    /// far.
+    pub(crate) fn certain_until(&self) -> Option<Ms> {
+        let timed = match (self.fault.duration, self.verified) {
+            (FaultDuration::For(time), Some(verified)) => Some(verified + time),
+            _ => None,
+        };
+        let ended = [
+            self.ending,
+            self.dropped,
+            self.reverted,
+            self.revert_verified,
+            self.no_effect,
+        ];
+        (ended.into_iter().chain([timed])).flatten().min()
+    }
+
+    /// Whether the fault is verified and its revert has not begun.
+    pub(crate) fn is_certain(&self, now: Ms) -> bool {
+        // A twin can give a side a quorum, so the assumption that favors the chain is that it runs.
+        if self.impact.twins {
+            return self.is_declared();
+        }
+        // Kubernetes may restart a target before its absence is recorded, or reschedule a drained pod on another
+        // cluster node. It is unknown when a node needs to write to disk. Passing the height of an upgrade plan is a
+        // failure, but not a safety violation.
+        self.verified.is_some()
+            && !matches!(self.fault.duration, FaultDuration::Immediate)
+            && !self.auto_restarts
+            && !self.impact.may_stay_online
+            && !self.impact.consumes_disk
+            && !self.impact.halts_for_upgrade
+            && self.certain_until().is_none_or(|until| now < until)
+    }
+
+    /// Whether the fault may still be active when the run ends. That is allowed for a node that was stopped and never
+    /// restarted, and for a node that halted at an upgrade height.
+    pub(crate) fn may_persist(&self) -> bool {
+        let dead = self.impact.keeps_dead || self.impact.halts_for_upgrade;
+        let held = matches!(
+            self.fault.duration,
+            FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
+        ) && !self.auto_restarts;
+        dead && held && self.reverted.is_none()
+    }
+
+    /// Whether the fault is active and will not be reverted before the teardown.
+    pub(crate) fn outlasts_run(&self) -> bool {
+        self.is_declared() && (self.may_persist() || self.has_failed())
+    }
+
+    /// Whether the fault is a single action on a whole node, such as a kill. Such a fault does not explain a second
+    /// exit after the node has restarted.
+    pub(crate) const fn is_one_shot(&self) -> bool {
+        self.impact.one_shot && self.fault.component.is_none()
+    }
+
+    /// Whether trialnet may stop or start a target's process because of this fault. This is also true for a
+    /// misbehavior, because clearing one may require a restart.
+    pub(crate) const fn restarts_processes(&self) -> bool {
+        self.impact.explains_exit || self.impact.misbehaves
+    }
+
+    /// Whether a `start` step ends the fault for the nodes that it names.
+    pub(crate) const fn ends_by_start(&self) -> bool {
+        self.restarts_processes() && !self.impact.blocks_writes && !self.auto_restarts && !self.impact.on_kube_nodes
+    }
+
+    /// Whether a step with this action reverts the fault, at least for some targets.
+    pub(crate) fn is_ended_by(&self, action: &Action, plan: &Plan) -> bool {
+        match action {
+            Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
+            Action::Start { nodes } => {
+                let is_started = |i: &usize| plan.node_names([i]).iter().any(|name| nodes.contains(name));
+                self.ends_by_start() && self.targets.iter().any(is_started)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns when the targets could begin to recover: when the revert was verified or, failing that, performed.
+    /// Returns 0 if the fault is not reverted.
+    pub(crate) fn recovery_start(&self) -> Ms {
+        self.revert_verified.or(self.reverted).unwrap_or_default()
+    }
+
+    /// Describes how the fault failed to work as declared, which invalidates results under it; `None` if it worked.
+    pub(crate) fn invalid_reason(&self) -> Option<String> {
+        let id = &self.fault.id;
+        self.no_effect?;
+        Some(match (self.exceeded_scope, self.verified) {
+            (true, _) => format!("\"{id}\" exceeded its scope"),
+            (false, Some(_)) => format!("the effect of \"{id}\" vanished"),
+            (false, None) => format!("\"{id}\" had no effect"),
+        })
+    }
+
+    /// Whether the fault did not work as declared, could not be reverted, or belongs to a failed upgrade batch.
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.no_effect.is_some() || self.revert_failed.is_some() || self.failed.is_some()
+    }
+
+    /// Returns the earliest time at which the fault may have ended, also counting a target's restart by Kubernetes.
+    pub(crate) fn active_until(&self) -> Option<Ms> {
+        self.certain_until().into_iter().chain(self.restarted).min()
+    }
+
+    pub(crate) fn is_active(&self, now: Ms) -> bool {
+        self.verified.is_some() && self.active_until().is_none_or(|until| now < until)
+    }
+
+    /// Whether this fault stands for a batch of nodes that is being upgraded and has not passed its health check yet.
+    pub(crate) const fn is_upgrading(&self) -> bool {
+        self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
+    }
+
+    /// Whether the fault currently keeps the node stopped or paused.
+    pub(crate) fn holds_down(&self, node: usize) -> bool {
+        let down = self.impact.terminates_processes || self.impact.pauses;
+        down && self.is_declared() && self.applies_to(node)
+    }
+}

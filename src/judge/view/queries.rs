@@ -1,0 +1,212 @@
+//! The engine's questions to the [`View`]. Nodes and faults are given by name.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::codes::InfraCode;
+use trialnet_model::{Invariant, Ms, NodeName, Start};
+
+use crate::text::join_list;
+use crate::view::View;
+use crate::view::nodes::NodeTrack;
+use crate::view::recovery::GateStatus;
+use crate::view::upgrade_halts::HaltStatus;
+
+impl View {
+    /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
+    #[must_use]
+    pub fn ends_with_deletion(&self, code: InfraCode) -> bool {
+        self.run.ends_with_deletion(code)
+    }
+
+    /// Describes the auto-started nodes that have no valid status response; `None` if there are none. Nodes that fail
+    /// in the same way are grouped, and invalid responses come first.
+    #[must_use]
+    pub fn startup_failures(&self) -> Option<String> {
+        self.nodes.startup_failures(&self.run)
+    }
+
+    /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
+    /// observed.
+    #[must_use]
+    pub fn stall_confirmed_until(&self) -> Option<Ms> {
+        self.chain.stall_confirmed_until(&self.run, &self.nodes, &self.quorum)
+    }
+
+    /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
+    #[must_use]
+    pub fn is_fault_over(&self, id: &str) -> bool {
+        self.faults.is_over(id)
+    }
+
+    /// Whether no chaos fault is active.
+    #[must_use]
+    pub fn is_chaos_idle(&self) -> bool {
+        self.faults.is_chaos_idle()
+    }
+
+    /// Whether no fault keeps any of `nodes` stopped or paused. Failed faults and failed upgrade batches are ignored.
+    #[must_use]
+    pub fn are_free(&self, nodes: &[NodeName]) -> bool {
+        self.faults.are_free(&self.nodes, nodes)
+    }
+
+    /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
+    #[must_use]
+    pub fn upgraded_count(&self, id: &str) -> usize {
+        self.upgrades.upgraded_count(&self.run, id)
+    }
+
+    /// Returns whether a node has accepted a transaction whose result no node has reported yet.
+    #[must_use]
+    pub fn has_pending_txs(&self) -> bool {
+        self.txs.has_pending()
+    }
+
+    /// Returns the hash of a transaction if the node has restarted since it reported the commit.
+    #[must_use]
+    pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {
+        self.txs.stale_tx(&self.nodes, id, node)
+    }
+
+    /// Returns the commits that `node` has reported for `tx` steps, as (step ID, transaction hash, height).
+    #[must_use]
+    pub fn commits_of(&self, node: &str) -> Vec<(String, String, u64)> {
+        self.txs.commits_of(&self.nodes, node)
+    }
+
+    /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
+    #[must_use]
+    pub fn budget_conflict(&self, id: &str) -> Option<String> {
+        self.calculator().budget_conflict(id)
+    }
+
+    /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
+    /// height has reached `goal`.
+    #[must_use]
+    pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
+        self.recovery().gate_status(id, goal)
+    }
+
+    /// Whether the network has recovered after the last step, and the blocks of the steps are final.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.recovery().is_settled()
+    }
+
+    /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code
+    /// 0. Its last observed height before an exit may be up to `max_lag` lower, because polls can miss the last blocks.
+    #[must_use]
+    pub fn check_configured_halt(&self, node: &str, height: u64) -> HaltStatus {
+        self.upgrade_halts().check_configured_halt(node, height)
+    }
+
+    /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
+    /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
+    #[must_use]
+    pub fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
+        self.upgrade_halts().check_plan_halt(node, height)
+    }
+
+    /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
+    /// reason.
+    #[must_use]
+    pub fn halted_at_start(&self, node: &str) -> Option<u64> {
+        self.upgrade_halts().halted_at_start(node)
+    }
+
+    /// Returns the height that a quorum of nodes has reached.
+    #[must_use]
+    pub const fn quorum_height(&self) -> u64 {
+        self.chain.heights.quorum
+    }
+
+    /// Returns the last height that a node reported.
+    #[must_use]
+    pub fn height(&self, node: &str) -> Option<u64> {
+        self.nodes[self.nodes.index_of(node)?].height()
+    }
+
+    /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        // This runs for every record, and describing a large network is slow.
+        let responds = |node: &NodeTrack| !node.started || node.last.is_some();
+        self.chain.heights.quorum > 0
+            && self.nodes.chain_nodes().iter().all(responds)
+            && self.waiting_for_ready().is_none()
+    }
+
+    /// Whether every running node is within `max_lag` blocks of the quorum height; always `true` if `max_lag` is
+    /// disabled. At startup, a node may lag only because its pod started later than the others.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        let mut started = self.nodes.chain_nodes().iter().filter(|node| node.alive == Some(true));
+        self.run.is_disabled(Invariant::MaxLag) || started.all(|node| self.chain.has_joined(&self.run, node.max_height))
+    }
+
+    /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
+    #[must_use]
+    pub fn waiting_for_ready(&self) -> Option<String> {
+        let auto = |i: &usize| self.run.plan.network.nodes[*i].start == Start::Auto;
+        let missing = |i: &usize| auto(i) && (self.nodes[*i].last.is_none() || self.nodes[*i].rpc_failure.is_some());
+        let missing: Vec<usize> = self.nodes.indices_where(|i| missing(&i));
+        if !missing.is_empty() {
+            let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
+            return Some(format!("responses from {missing}"));
+        }
+        if self.chain.heights.quorum == 0 {
+            return Some(format!("the first block; {}", self.nodes.describe_heights()));
+        }
+        // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
+        let network = &self.run.plan.network;
+        let first = self.run.plan.network.initial_height.unwrap_or(1);
+        let is_loading = |i: usize| auto(&i) && self.nodes[i].max_height <= first;
+        (network.overrides.genesis_source.is_some() && (0..network.nodes.len()).any(is_loading))
+            .then(|| format!("the second block of every node; {}", self.nodes.describe_heights()))
+    }
+
+    /// Returns the highest finalized height that a node has reported; `None` if it has reported none.
+    #[must_use]
+    pub fn finalized_height(&self, node: &str) -> Option<u64> {
+        self.nodes[self.nodes.index_of(node)?].finalized
+    }
+
+    /// Returns the validator set that `node` last reported, as (height, voting power by node name).
+    #[must_use]
+    pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
+        let reported = self.nodes[self.nodes.index_of(node)?].validators.as_ref()?;
+        Some((reported.0, &reported.1))
+    }
+
+    /// Returns the latest height at which a reported validator set gives `node` this voting power. `None` unless the
+    /// validator set that most nodes report does so too.
+    #[must_use]
+    pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
+        let counts = self.chain.net.powers.get(self.nodes.index_of(node)?) == Some(&power);
+        let sets = self.nodes.iter().filter_map(|node| node.validators.as_ref());
+        let reported = sets.filter(|(_, set)| set.get(node).copied().unwrap_or(0) == power);
+        reported.map(|(height, _)| *height).max().filter(|_| counts)
+    }
+
+    /// Lists the current validators and their voting powers as `name=power`.
+    #[must_use]
+    pub fn describe_validators(&self) -> String {
+        let powers = self.nodes.iter().zip(&self.chain.net.powers);
+        let validators = powers.filter(|(_, power)| **power > 0);
+        join_list(validators.map(|(node, power)| format!("{}={power}", node.name)))
+    }
+
+    /// Whether the node's process is known to have exited.
+    #[must_use]
+    pub fn has_exited(&self, node: &str) -> bool {
+        self.nodes
+            .index_of(node)
+            .is_some_and(|i| self.nodes[i].alive == Some(false))
+    }
+
+    /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.
+    #[must_use]
+    pub fn restarts(&self, node: &str) -> Option<u64> {
+        Some(self.nodes[self.nodes.index_of(node)?].restarts)
+    }
+}

@@ -1,0 +1,209 @@
+//! Decides whether the targets of a reverted fault have caught up.
+
+use trialnet_model::NodeName;
+use trialnet_model::quorum::ExpectedLiveness;
+
+use crate::text::join_list;
+use crate::view::calculator::Calculator;
+use crate::view::chain::Chain;
+use crate::view::faults::Faults;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::{NodeTrack, Nodes};
+use crate::view::quorum::Quorum;
+use crate::view::run::Run;
+use crate::view::settle::{Settle, Settling};
+use crate::view::signatures::Signatures;
+
+/// The number of consecutive polls in which a node must be caught up to count as recovered.
+pub(crate) const RECOVERY_SAMPLES: u32 = 3;
+
+/// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GateStatus {
+    /// The upgraded nodes have caught up and the chain has grown. Holds the current quorum height.
+    Passed(u64),
+    /// The named node's process has exited, so the batch of upgraded nodes can no longer pass its health check.
+    Exited(NodeName),
+    /// The upgraded nodes are not healthy yet. Holds a node that is still behind, if any, and all nodes' heights as
+    /// text.
+    Waiting(Option<NodeName>, String),
+}
+
+/// Answers which nodes have yet to recover, from a fault or after the last step.
+pub(crate) struct RecoveryStatus<'a> {
+    pub(super) run: &'a Run,
+    pub(super) nodes: &'a Nodes,
+    pub(super) quorum: &'a Quorum,
+    pub(super) chain: &'a Chain,
+    pub(super) faults: &'a Faults,
+    pub(super) signatures: &'a Signatures,
+    pub(super) settle: &'a Settle,
+    pub(super) calculator: Calculator<'a>,
+}
+
+impl RecoveryStatus<'_> {
+    /// Returns the nodes that must recover from a fault: its targets and dependents, or all nodes for a partition.
+    /// Nodes that another fault holds down or disconnects are excluded.
+    pub(super) fn must_recover(&self, at: usize) -> Vec<usize> {
+        let tracked = &self.faults[at];
+        // A batch still waits for nodes that are only slowed down.
+        let batch = tracked.impact.upgrades;
+        let takes_out =
+            |FaultTrack { impact, .. }: &FaultTrack| impact.cuts_links || impact.explains_exit || impact.pauses;
+        let is_held_down = |node: &usize| {
+            // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
+            // fault that only slows nodes down.
+            let counts = |tracked: &FaultTrack| {
+                tracked.failed.is_none() && !tracked.impact.only_degrades() && (!batch || takes_out(tracked))
+            };
+            let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
+            let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
+            let is_cut_off = tracked.revert_verified.is_some() && self.quorum.liveness.disconnected.contains(node);
+            // A fault on a seed node ends only when that node has recovered.
+            let is_awaited = !tracked.impact.partitions && self.run.plan.network.discovery.seed_nodes().contains(node);
+            is_cut_off && !is_awaited || self.faults.iter().enumerate().any(by)
+        };
+        if tracked.impact.partitions {
+            return self.nodes.indices_where(|i| self.nodes[i].started && !is_held_down(&i));
+        }
+        let affected = tracked.targets.iter().chain(&tracked.dependents);
+        let awaited: Vec<usize> = affected.copied().filter(|i| !self.run.plan.is_twin(*i)).collect();
+        // A twin need not recover, so a fault on twins alone ends with the progress of the other nodes.
+        match awaited.is_empty() && !tracked.targets.is_empty() {
+            true => self.nodes.indices_where(|i| self.nodes[i].started && !is_held_down(&i)),
+            false => awaited.into_iter().filter(|i| !is_held_down(i)).collect(),
+        }
+    }
+
+    /// Returns the nodes that have not recovered from a fault yet.
+    pub(crate) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
+        let mut nodes = self.must_recover(at);
+        if let Some((mark, counts)) = &self.faults[at].recovery {
+            // The probe that verified the revert has seen the services pass their readiness checks.
+            nodes.retain(|node| !self.nodes.is_service(*node));
+            nodes.retain(|node| counts.get(node) < Some(&RECOVERY_SAMPLES) || self.lacks_signature(*node, *mark));
+        }
+        nodes
+    }
+
+    /// Whether node `i` is a validator that must still sign a block above `height` to count as recovered. The votes of
+    /// a validator that another fault slows down may always be too late for a block.
+    fn lacks_signature(&self, i: usize, height: u64) -> bool {
+        let slows = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact.upgrades && tracked.applies_to(i);
+        let is_validator = !self.nodes.is_service(i) && self.chain.net.powers[i] > 0;
+        is_validator && self.signatures.is_silent_above(i, height) && !self.faults.iter().any(slows)
+    }
+
+    /// If node `i` has caught up after a fault but has not signed since, returns the height above which it must sign.
+    pub(crate) fn awaited_signature(&self, i: usize) -> Option<u64> {
+        self.faults.iter().enumerate().find_map(|(at, tracked)| {
+            let (mark, counts) = tracked.recovery.as_ref().filter(|_| tracked.recovered.is_none())?;
+            let has_caught_up = counts.get(&i) >= Some(&RECOVERY_SAMPLES);
+            (has_caught_up && self.unrecovered_nodes(at).contains(&i)).then_some(*mark)
+        })
+    }
+
+    /// Returns a message suffix about the signatures and the finality that the recovery from the fault at index `at`
+    /// needs; empty if it needs none.
+    pub(crate) fn describe_awaited_votes(&self, at: usize) -> String {
+        let Some((height, _)) = self.faults[at].recovery else {
+            return String::new();
+        };
+        let mut silent = self.unrecovered_nodes(at);
+        silent.retain(|i| self.awaited_signature(*i).is_some());
+        if !silent.is_empty() {
+            let names = join_list(self.run.plan.node_names(&silent));
+            format!("; {names} caught up, but signed no block above {height}")
+        } else if self.quorum.liveness.recovery_needs_finality {
+            let now = self.chain.finality.height.unwrap_or(0);
+            format!("; the nodes must also finalize a block above {height}, and the chain has finalized {now}")
+        } else {
+            String::new()
+        }
+    }
+
+    /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
+    /// height has reached `goal`.
+    pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
+        let Some(at) = self.faults.index_of(id) else {
+            return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
+        };
+        let tracked = &self.faults[at];
+        let has_exited = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.faults.is_held_down(**i);
+        if let Some(i) = tracked.targets.iter().find(has_exited) {
+            return GateStatus::Exited(self.nodes[*i].name.clone());
+        }
+        let q = self.chain.heights.quorum;
+        let lag = self.run.plan.invariants.max_lag;
+        // A node that caught up once may have stalled since.
+        let is_caught_up = |i: &usize| {
+            let node = &self.nodes[*i];
+            let near = |height: u64| self.chain.blocks_behind(self.run, q, height) <= lag;
+            node.rpc_failure.is_none() && node.height().is_some_and(near)
+        };
+        let lagging = if tracked.recovered.is_some() {
+            tracked.targets.iter().copied().find(|i| !is_caught_up(i))
+        } else {
+            let returning = self.unrecovered_nodes(at);
+            returning.first().or(tracked.targets.first()).copied()
+        };
+        match lagging {
+            None if q >= goal => GateStatus::Passed(q),
+            lagging => {
+                let name = lagging.map(|i| self.nodes[i].name.clone());
+                let heights = self.nodes.describe_heights();
+                let finality = self.describe_awaited_votes(at);
+                GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
+            }
+        }
+    }
+
+    /// Whether the network has recovered after the last step, and the blocks of the steps are final.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_reverting = |tracked: &FaultTrack| tracked.is_declared() && !tracked.outlasts_run();
+        let is_over = |state: &Settling| matches!(state, Settling::Exempt | Settling::Done);
+        !self.faults.iter().any(is_reverting) && self.settling().is_some_and(|nodes| nodes.iter().all(is_over))
+    }
+
+    /// Returns the progress of each node; `None` before the last step has ended.
+    pub(crate) fn settling(&self) -> Option<Vec<Settling>> {
+        let (mark, _) = self.settle.mark?;
+        let goal = self.settle.goal?;
+        let remaining = Vec::from_iter((0..self.faults.len()).filter(|at| self.faults[*at].outlasts_run()));
+        let (required, quorum_side) = self.calculator.analyze_without(
+            &remaining,
+            &self.nodes.indices_where(|i| self.nodes.awaits_start(self.run, i)),
+        );
+        let progress = |(i, node): (usize, &NodeTrack)| {
+            let is_held_down = remaining.iter().any(|at| self.faults[*at].applies_to(i));
+            let is_up = node.started && !node.has_infra_error && !self.nodes.has_crashed(self.run, i) && !is_held_down;
+            if required != ExpectedLiveness::MustProgress || !is_up || !quorum_side[i] {
+                Settling::Exempt
+            } else if node.settled < RECOVERY_SAMPLES {
+                Settling::CatchingUp(mark)
+            } else if let Some(height) = self.awaited_signature(i) {
+                Settling::Signing(height)
+            } else if self.chain.final_height_of(self.nodes, i) < goal {
+                Settling::Finalizing(goal)
+            } else {
+                Settling::Done
+            }
+        };
+        Some(self.nodes.chain_nodes().iter().enumerate().map(progress).collect())
+    }
+
+    /// Describes what the final recovery still needs from node `i`; `None` if it needs nothing.
+    pub(crate) fn describe_settling(&self, i: usize, state: Settling) -> Option<String> {
+        let node = &self.nodes[i];
+        match state {
+            Settling::Exempt | Settling::Done => None,
+            Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
+            Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name)),
+            Settling::Finalizing(goal) => Some(format!(
+                "{} to finalize height {goal} (it is at {})",
+                node.name,
+                self.chain.final_height_of(self.nodes, i)
+            )),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Recognizes the halt of a node at the height of an upgrade.
+
+use trialnet_model::Ms;
+
+use crate::view::chain::Chain;
+use crate::view::faults::Faults;
+use crate::view::logs::Logs;
+use crate::view::nodes::Nodes;
+use crate::view::run::Run;
+use crate::view::upgrade::Upgrades;
+
+/// How long no node may gain a block for the chain to count as halted, unless three block times are longer.
+const MIN_HALT_TIME: Ms = Ms::secs(3);
+
+/// Whether a node has halted as an upgrade requires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HaltStatus {
+    /// The node has not halted yet, or a fault keeps it down so that its halt cannot be observed.
+    Waiting,
+    /// The node has halted at the required height.
+    Halted,
+    /// The node exited unexpectedly or passed the required height. Holds a description.
+    Deviated(String),
+}
+
+/// Answers whether a node has halted as an upgrade requires.
+pub(crate) struct UpgradeHalts<'a> {
+    pub(super) run: &'a Run,
+    pub(super) nodes: &'a Nodes,
+    pub(super) chain: &'a Chain,
+    pub(super) faults: &'a Faults,
+    pub(super) upgrades: &'a Upgrades,
+    pub(super) logs: &'a Logs,
+}
+
+impl UpgradeHalts<'_> {
+    /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code
+    /// 0. Its last observed height before an exit may be up to `max_lag` lower, because polls can miss the last blocks.
+    pub(crate) fn check_configured_halt(&self, node: &str, height: u64) -> HaltStatus {
+        let i = match self.nodes.index_of(node) {
+            Some(i) if self.has_logged_halt(i, height) => return HaltStatus::Halted,
+            Some(i) if self.nodes[i].alive == Some(false) => i,
+            _ => return HaltStatus::Waiting,
+        };
+        let near = height.saturating_sub(self.run.plan.invariants.max_lag)..=height;
+        if self.nodes[i].exit_code == Some(0) && near.contains(&self.nodes[i].max_height) {
+            return HaltStatus::Halted;
+        }
+        self.exit_status(i)
+    }
+
+    /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
+    /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
+    fn has_logged_halt(&self, i: usize, height: u64) -> bool {
+        let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
+        lines.any(|line| self.run.reports_halt(line, height))
+    }
+
+    /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
+    /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
+    pub(crate) fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
+        let Some(i) = self.nodes.index_of(node) else {
+            return HaltStatus::Waiting;
+        };
+        let node = &self.nodes[i];
+        let min_time = MIN_HALT_TIME.max(Ms(3 * self.run.plan.network.block_time.0));
+        let is_stable = |sent: Ms| node.rpc_failure.is_none() && sent.since(self.chain.heights.max_grew) >= min_time;
+        match &node.last {
+            _ if node.alive == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
+            _ if node.alive == Some(false) => self.exit_status(i),
+            Some(last) if last.height > height => {
+                HaltStatus::Deviated(format!("the node continued to height {}", last.height))
+            }
+            Some(last) if last.height == height && is_stable(last.sent) => HaltStatus::Halted,
+            _ => HaltStatus::Waiting,
+        }
+    }
+
+    /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
+    /// `Deviated`.
+    fn exit_status(&self, i: usize) -> HaltStatus {
+        if self.faults.is_held_down(i) {
+            return HaltStatus::Waiting;
+        }
+        let exit = self.nodes[i].exit.as_deref().unwrap_or("the process was terminated");
+        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
+    }
+
+    /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
+    /// reason.
+    pub(crate) fn halted_at_start(&self, node: &str) -> Option<u64> {
+        let node = &self.nodes[self.nodes.index_of(node)?];
+        let exit = (node.exit.as_ref()).filter(|_| node.restarted && node.exit_code.is_some())?;
+        let configured = self.run.plan.upgrades().filter_map(|(_, upgrade)| upgrade.halt);
+        let mut heights = configured.chain(self.upgrades.reached.iter().copied());
+        heights.find(|height| self.run.reports_halt(exit, *height))
+    }
+}
