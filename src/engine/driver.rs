@@ -178,10 +178,6 @@ impl RunDriver {
             }
             if self.engine.verdict().await < Verdict::Infrastructure {
                 Box::pin(diagnose(network)).await;
-                if let Some(run_dir) = self.deployer.run_dir() {
-                    let inputs = network.prepared.inputs.as_ref();
-                    diagnostics::collect(run_dir, self.chain, &network.plan, inputs, &network.rpc).await;
-                }
             }
         }
         watching.abort();
@@ -420,6 +416,8 @@ impl RunDriver {
             () = self.engine.call(|_| ()) => {}
             () = cancelled => self.engine.release_observer(),
         }
+        // The judge no longer observes the nodes, so these requests cannot change the verdict.
+        stop.run_until_cancelled(Box::pin(self.save_diagnostics())).await;
         // The judge is gone after a hold.
         let mut final_verdict = None;
         let should_hold = self.should_hold().await;
@@ -465,6 +463,17 @@ impl RunDriver {
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,
+        }
+    }
+
+    /// Saves the diagnostics that the chain's definition lists, if the chain has failed.
+    async fn save_diagnostics(&self) {
+        if let Some(network) = self.network.get()
+            && let Some(run_dir) = self.deployer.run_dir()
+            && self.engine.verdict().await < Verdict::Infrastructure
+        {
+            let inputs = network.prepared.inputs.as_ref();
+            diagnostics::collect(run_dir, self.chain, &network.plan, inputs, &network.rpc).await;
         }
     }
 

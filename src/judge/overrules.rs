@@ -54,7 +54,9 @@ pub(crate) fn describe_waiver(step: usize) -> String {
 /// Returns the IDs of the faults before `step` that no step has ended by then, in step order.
 fn unhealed_faults<'a>(plan: &'a Plan, step: &Step) -> Vec<&'a str> {
     let mut faults = Vec::new();
-    for earlier in plan.steps.iter().take(step.index) {
+    // A step of the file has a lower index than any sent step, even if it runs later.
+    let has_same_source = |other: &&Step| plan.is_sent(other.index) == plan.is_sent(step.index);
+    for earlier in plan.steps.iter().take(step.index).filter(has_same_source) {
         match &earlier.action {
             Action::Fault(fault) => faults.push(fault),
             Action::Heal { faults: healed } => faults.retain(|fault| !healed.contains(&fault.id)),

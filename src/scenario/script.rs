@@ -8,6 +8,7 @@ mod preparation;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use trialnet_model::codes::scenario as code;
@@ -17,6 +18,7 @@ use trialnet_model::{Ms, Plan};
 pub use self::document::{PreparedNodes, PreparedResource};
 use self::document::{Settings, StepText};
 use crate::diag::{Diagnostics, Problem, Severity};
+use crate::fault_type::FaultType;
 use crate::source::read_source;
 use crate::{LoadedScenario, Options, load_all, load_all_text, paths, raw};
 
@@ -62,12 +64,14 @@ pub fn to_session(
 }
 
 /// The moment at which a step is sent.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Position {
     /// The number of the file's steps that have begun.
     pub planned_steps: usize,
     /// The time since a step last began or ended, or else since the network became ready.
     pub idle: Ms,
+    /// The IDs of the faults whose revert has been verified, or that were skipped.
+    pub ended_faults: BTreeSet<String>,
 }
 
 /// A valid step that the run has not accepted yet.
@@ -79,7 +83,9 @@ pub struct Draft {
     pub step: SentStep,
     /// The warnings about the step.
     pub warnings: Diagnostics,
-    entry: Entry,
+    /// The step, after any steps that stand for the events since the previous one.
+    texts: Vec<StepText>,
+    planned_steps: usize,
 }
 
 /// The text of a sent step, and its place among the file's steps.
@@ -129,7 +135,7 @@ impl Script {
         &self,
         text: &str,
         id: Option<&str>,
-        position: Position,
+        position: &Position,
         options: &Options<'_>,
     ) -> Result<Draft, Diagnostics> {
         let mut problems = Vec::new();
@@ -141,7 +147,15 @@ impl Script {
             text.set_default("id", id);
         }
         let delay = Ms(position.idle.min(MAX_RUN_TIME).0 / DELAY_PRECISION.0 * DELAY_PRECISION.0);
-        let is_delayed = delay > Ms(0) && text.delay(delay);
+        let mut texts = if text.selects_targets() {
+            self.heal_ended_faults(position)
+        } else {
+            Vec::new()
+        };
+        let is_delayed = delay > Ms(0) && texts.is_empty() && text.delay(delay);
+        if delay > Ms(0) && !is_delayed {
+            texts.insert(0, StepText::wait(delay));
+        }
         let reject = |problem: Problem| {
             Diagnostics::new(
                 STEP_NAME,
@@ -161,10 +175,13 @@ impl Script {
             return Err(reject(problem.label("duplicate ID").help("choose another ID, or none")));
         }
 
-        let mut steps = self.merge_steps(position.planned_steps, |_| true);
-        let index = steps.len();
-        steps.push(&text);
-        let scenario = self.settings.with_run_timeout(MAX_RUN_TIME).join(steps);
+        // The quorum analysis of a step that has begun must not block the later ones.
+        let begun = self.merge_steps(position.planned_steps, |_| true);
+        let mut steps = Vec::from_iter(begun.into_iter().map(StepText::without_quorum_errors));
+        texts.push(text.clone());
+        steps.extend(texts.clone());
+        let index = steps.len() - 1;
+        let scenario = self.settings.with_run_timeout(MAX_RUN_TIME).join(&steps);
         let to_step = |diagnostics: &Diagnostics| quote_step(diagnostics, &scenario, text.body());
         let compiled = load_all_text(SCENARIO_NAME, &scenario, options)
             .map_err(|errors| to_step(&errors))?
@@ -184,11 +201,8 @@ impl Script {
             network,
             step,
             warnings: to_step(&compiled.warnings),
-            entry: Entry {
-                text,
-                planned_steps: position.planned_steps,
-                is_replayed: true,
-            },
+            texts,
+            planned_steps: position.planned_steps,
         })
     }
 
@@ -196,10 +210,15 @@ impl Script {
     /// `false` for a step that the command of another step has sent, because a replay runs that command again.
     pub fn commit(&mut self, draft: Draft, is_replayed: bool) -> usize {
         self.plans[draft.network].add_step(&draft.step);
-        self.sent.push(Entry {
-            is_replayed,
-            ..draft.entry
-        });
+        for text in draft.texts {
+            let omitted = self.sent.iter().filter(|entry| !entry.is_replayed);
+            let needs_omitted = omitted.filter_map(|entry| entry.text.id()).any(|id| text.refers_to(id));
+            self.sent.push(Entry {
+                text,
+                planned_steps: draft.planned_steps,
+                is_replayed: is_replayed && !needs_omitted,
+            });
+        }
         self.sent.len() - 1
     }
 
@@ -230,6 +249,27 @@ impl Script {
             }
         }
         steps
+    }
+
+    /// Returns a `heal` step for each fault that has ended without one. Validation has only a lower bound on the elapsed
+    /// time, so it would still avoid the fault's targets.
+    fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
+        let begun = self.merge_steps(position.planned_steps, |_| true);
+        let mut heals = Vec::new();
+        for plan in &self.plans {
+            for (step, fault) in plan.faults() {
+                let last_repeat = plan.repeats.iter().rfind(|repeat| repeat.step == step.index);
+                let has_ended = position
+                    .ended_faults
+                    .contains(last_repeat.map_or(&fault.id, |repeat| &repeat.fault.id));
+                let is_healable =
+                    step.change.is_none() && FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
+                if has_ended && is_healable && !begun.iter().any(|text| text.heals(&fault.id)) {
+                    heals.push(StepText::heal(&fault.id, plan.network_name()));
+                }
+            }
+        }
+        heals
     }
 
     fn has_id(&self, id: &str) -> bool {

@@ -224,7 +224,8 @@ async fn run_with_chain(
     Box::pin(run_with_driver(trialnet_engine::run, chain, plan, tamper, during)).await
 }
 
-async fn run_with_driver(driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
+async fn run_with_driver(
+    driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
     chain: &'static dyn trialnet_chain::Chain,
     plan: Plan,
     tamper: Tamper,
@@ -248,7 +249,8 @@ async fn run_with_driver(driver: impl AsyncFnOnce(Setup<'_>) -> Finished,
         events,
         chain,
         cancel: cancel.clone(),
-        control: Control::default(), sink: &mut sink,
+        control: Control::default(),
+        sink: &mut sink,
         keep: Keep::Never,
     })
     .await;

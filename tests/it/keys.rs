@@ -43,7 +43,13 @@ fn every_key_depends_on_the_secret_unless_the_scenario_opts_out() {
         let render = |network: &str, secret| {
             let plan = launch(network, secret);
             let addresses = placeholder_addresses(chain_by_name(&plan.network.chain), &plan);
-            let variables = NetworkVariables::new(chain_by_name(&plan.network.chain), &plan, &addresses, &JobOutputs::new()).of_node(0);
+            let variables = NetworkVariables::new(
+                chain_by_name(&plan.network.chain),
+                &plan,
+                &addresses,
+                &JobOutputs::new(),
+            )
+            .of_node(0);
             variables.render(&format!("{{{{ {variable} }}}}")).unwrap()
         };
         assert_ne!(render(network, 1), render(network, 2), "{variable}");
@@ -84,7 +90,10 @@ fn genesis_fields_have_the_addresses_of_the_run() {
     .unwrap();
     let file = &rendered.nodes[0].components[0].files[0];
     let genesis: Value = serde_json::from_slice(file.content.inline_bytes()).unwrap();
-    assert_eq!(genesis["app_state"]["admin"], describe_accounts(chain_by_name(&plan.network.chain), &plan)[0]["address"]);
+    assert_eq!(
+        genesis["app_state"]["admin"],
+        describe_accounts(chain_by_name(&plan.network.chain), &plan)[0]["address"]
+    );
 }
 
 #[test]

@@ -52,8 +52,10 @@ pub(crate) struct LiveRun {
     progress: Mutex<Progress>,
     /// Created on first use, which most runs never have.
     script: OnceLock<Mutex<Script>>,
-    /// Held while a step is validated and, if it changes the network, until it has ended. Validation assumes that order.
-    turn: tokio::sync::Mutex<()>,
+    /// Held from the validation of a step until it is in the script.
+    admission: tokio::sync::Mutex<()>,
+    /// Held while a step changes the network, because validation assumes that such steps run in order.
+    change: tokio::sync::Mutex<()>,
 }
 
 impl LiveRun {
@@ -73,7 +75,8 @@ impl LiveRun {
             started: Instant::now(),
             progress: Mutex::new(Progress::new()),
             script: OnceLock::new(),
-            turn: tokio::sync::Mutex::new(()),
+            admission: tokio::sync::Mutex::new(()),
+            change: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -147,27 +150,32 @@ impl LiveRun {
         request: StepRequest,
         sender: Sender,
     ) -> Result<StepResult, ControlError> {
-        let turn = self.turn.lock().await;
-        self.require_open()?;
-        let run = Arc::clone(self);
-        let compiled = tokio::task::spawn_blocking(move || run.compile(request)).await;
-        let draft = compiled.context(InfraCode::Internal, "cannot validate the step")??;
+        let mut change = None;
+        let (admission, draft) = loop {
+            let admission = self.admission.lock().await;
+            self.require_open()?;
+            let run = Arc::clone(self);
+            let request = request.clone();
+            let compiled = tokio::task::spawn_blocking(move || run.compile(request)).await;
+            let draft = compiled.context(InfraCode::Internal, "cannot validate the step")??;
+            if can_overlap(&draft.step.step.action) {
+                break (admission, draft);
+            }
+            change = change.or_else(|| self.change.try_lock().ok());
+            if change.is_some() {
+                break (admission, draft);
+            }
+            // Other steps may be accepted meanwhile, so this one is then validated again.
+            drop(admission);
+            change = Some(self.change.lock().await);
+        };
         let known_findings = lock(&self.progress).findings.len();
         let accepted = self.networks[draft.network].1.send(draft.step.clone()).await?;
         let number = self.script().commit(draft.clone(), sender == Sender::External);
         self.write_replay();
 
         let step = draft.step.step;
-        let only_waits = matches!(
-            step.action,
-            Action::Expect(_)
-                | Action::Resource(_)
-                | Action::Run(_)
-                | Action::Wait(_)
-                | Action::Load(_)
-                | Action::Join { .. }
-        );
-        let _turn = (!only_waits).then_some(turn);
+        drop(admission);
         let (state, observed) = match accepted.result.await {
             Ok(result) => (to_step_state(result.state, StepState::Running), result.observed),
             Err(_) => match self.wait_for_final_result(draft.network, accepted.index).await {
@@ -217,7 +225,10 @@ impl LiveRun {
             }
             if !of_sent_steps.is_empty() {
                 let mut step = serde_json::Map::new();
-                step.insert("heal".to_owned(), json!(of_sent_steps));
+                step.insert(
+                    "heal".to_owned(),
+                    json!(of_sent_steps.into_iter().unique().collect_vec()),
+                );
                 step.extend(plan.network_name().map(|name| ("network".to_owned(), name.into())));
                 let result = self
                     .run_step(
@@ -280,7 +291,7 @@ impl LiveRun {
         let position = lock(&self.progress).position();
         let compiled = self
             .script()
-            .compile(&text, request.id.as_deref(), position, &self.validation);
+            .compile(&text, request.id.as_deref(), &position, &self.validation);
         compiled.map_err(|diagnostics| {
             let first = diagnostics
                 .problems()
@@ -315,18 +326,21 @@ impl LiveRun {
 
     /// Returns for each network the IDs of the faults that `names` select or, if it is empty, of all active faults.
     fn select_faults(&self, names: &[String]) -> Result<Vec<Vec<String>>, ControlError> {
+        let ended = lock(&self.progress).position().ended_faults;
         let script = self.script();
         let mut selected = Vec::new();
         let mut unknown = names.to_vec();
         for (plan, (_, control)) in script.plans().iter().zip(&self.networks) {
             let active = control.inspector().map(|network| network.faults()).unwrap_or_default();
             let mut ids = Vec::from_iter(active.iter().rev().map(|active| active.fault.id.clone()));
+            // A repeated fault can also be healed between two occurrences.
+            let pending = plan.repeats.iter().filter(|repeat| !ended.contains(&repeat.fault.id));
+            ids.extend(
+                pending
+                    .filter_map(|repeat| find_sent_fault(plan, &repeat.fault.id))
+                    .map(str::to_owned),
+            );
             if !names.is_empty() {
-                // A repeated fault can also be healed between two occurrences.
-                let repeated = plan
-                    .faults()
-                    .filter(|(step, _)| plan.is_sent(step.index) && plan.repetitions(step.index).is_some());
-                ids.extend(repeated.map(|(_, fault)| fault.id.clone()));
                 let is_named = |id: &String, name: &String| id == name || qualify(plan, id) == *name;
                 ids.retain(|id| names.iter().any(|name| is_named(id, name)));
                 unknown.retain(|name| !ids.iter().any(|id| is_named(id, name)));
@@ -376,6 +390,20 @@ impl LiveRun {
             ..ControlError::new(code, message)
         }
     }
+}
+
+/// Returns whether a step with this action can begin while another one changes the network.
+const fn can_overlap(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Expect(_)
+            | Action::Resource(_)
+            | Action::Run(_)
+            | Action::Wait(_)
+            | Action::Load(_)
+            | Action::Join { .. }
+            | Action::Heal { .. }
+    )
 }
 
 /// If a sent step injects the fault `id`, returns the ID of its first occurrence.

@@ -1,13 +1,13 @@
 //! Follows the events of a run for the control API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anstream::adapter::strip_str;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 use trialnet_model::Plan;
-use trialnet_model::record::{Event, Phase, Record, StepState};
+use trialnet_model::record::{Event, FaultState, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::terminal::ProgressLines;
 use trialnet_scenario::script::Position;
@@ -30,6 +30,7 @@ pub(super) struct Progress {
     planned_steps: usize,
     /// When a step last began or ended, or else when the network became ready.
     last_activity: Option<Instant>,
+    ended_faults: BTreeSet<String>,
 }
 
 impl Progress {
@@ -42,6 +43,7 @@ impl Progress {
             lines: BTreeMap::new(),
             planned_steps: 0,
             last_activity: None,
+            ended_faults: BTreeSet::new(),
         }
     }
 
@@ -49,6 +51,7 @@ impl Progress {
     pub(super) fn position(&self) -> Position {
         Position {
             planned_steps: self.planned_steps,
+            ended_faults: self.ended_faults.clone(),
             idle: self.last_activity.map(|at| at.elapsed().into()).unwrap_or_default(),
         }
     }
@@ -96,6 +99,13 @@ impl Progress {
                 self.last_activity = Some(Instant::now());
             }
             Record::Phase(Phase::Settling | Phase::TearingDown) => self.state = RunState::Finishing,
+            Record::Fault {
+                id,
+                state: FaultState::RevertVerified | FaultState::Skipped,
+                ..
+            } => {
+                self.ended_faults.insert(id.clone());
+            }
             Record::Held => self.state = RunState::Held,
             Record::Step { step, state } => {
                 self.last_activity = Some(Instant::now());

@@ -106,6 +106,13 @@ impl RepeatedFaults {
         wait_for_injection(network.faults.inject(fault.clone(), targets)).await
     }
 
+    /// Skips the remaining occurrences of all repeated faults. The current ones stay active until they expire.
+    pub(super) fn skip_remaining(&self) {
+        for series in lock(&self.series).values() {
+            series.healed.cancel();
+        }
+    }
+
     /// Heals these faults. For a repeated fault, cancels the remaining occurrences and heals the current one.
     pub(super) async fn heal(&self, network: &Network, ids: &[String]) -> Result<(), FaultError> {
         let mut active = Vec::new();

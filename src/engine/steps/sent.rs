@@ -61,6 +61,8 @@ impl SentSteps {
             }
         }
         drop(inbox);
+        // The scenario's own repetitions have ended by now.
+        self.runner.repeated_faults.skip_remaining();
         while let Some(ended) = self.tasks.join_next().await {
             ended.map_err(panicked)?;
         }

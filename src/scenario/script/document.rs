@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use toml_edit::{Array, DocumentMut, InlineTable, Item, Table, Value, value};
+use trialnet_model::codes::scenario as code;
 use trialnet_model::{Ms, Plan};
 
 use crate::validate::step_keys::COMMON_KEYS;
@@ -105,9 +106,45 @@ impl StepText {
         true
     }
 
-    /// Makes the step begin after `delay`, unless it has a start condition. Returns whether it does.
+    /// Makes the step, and thereby all later ones, begin after `delay`. Returns `false` if the step cannot express that.
     pub(super) fn delay(&mut self, delay: Ms) -> bool {
-        self.set_default("when", InlineTable::from_iter([("after", delay.to_string())]))
+        let can_delay = !self.keys.contains_key("background") && !self.keys.contains_key("join");
+        can_delay && self.set_default("when", InlineTable::from_iter([("after", delay.to_string())]))
+    }
+
+    pub(super) fn wait(time: Ms) -> Self {
+        Self::new(Table::from_iter([("wait", time.to_string())]))
+    }
+
+    pub(super) fn heal(fault: &str, network: Option<&str>) -> Self {
+        let mut keys = Table::from_iter(network.map(|name| ("network", name)));
+        keys["heal"] = value(Array::from_iter([fault]));
+        Self::new(keys)
+    }
+
+    pub(super) fn heals(&self, fault: &str) -> bool {
+        self.keys.contains_key("heal") && self.refers_to(fault)
+    }
+
+    /// Returns whether the step has the string `id`, or the selector `@id`.
+    pub(super) fn refers_to(&self, id: &str) -> bool {
+        self.body.split(['"', '\'', '@']).any(|part| part == id)
+    }
+
+    /// Returns whether validation chooses or checks the step's nodes according to the active faults.
+    pub(super) fn selects_targets(&self) -> bool {
+        !["expect", "wait", "heal", "join"]
+            .iter()
+            .any(|action| self.keys.contains_key(action))
+    }
+
+    pub(super) fn without_quorum_errors(&self) -> Self {
+        let mut step = self.clone();
+        step.set_default(
+            "allow",
+            Array::from_iter([code::CONTRADICTION, code::RECOVERY_IMPOSSIBLE, code::BOUNDS]),
+        );
+        step
     }
 
     pub(super) fn continue_on_failure(&mut self) {

@@ -32,6 +32,20 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
         return Err(lacks_resource(message, PreparedResource::KubeNodes, node));
     }
     check_configuration(running, needed)?;
+    if let Action::Upgrade(upgrade) = &sent.step.action
+        && upgrade.halt.is_some()
+    {
+        let halted = running.upgrades().filter(|(_, earlier)| earlier.halt.is_some());
+        if let Some(node) = halted
+            .flat_map(|(_, earlier)| earlier.nodes())
+            .find(|node| upgrade.nodes().any(|own| own == *node))
+        {
+            return Err(not_prepared(
+                format!("an earlier upgrade has restarted `{node}` without this halt height"),
+                USE_A_FILE,
+            ));
+        }
+    }
     check_genesis(running, &extended)?;
     check_order(&extended, planned_steps)
 }

@@ -22,7 +22,7 @@ fn start_session(loaded: &LoadedScenario, extra: &[PreparedNodes]) -> Script {
 }
 
 fn send_at(script: &mut Script, text: &str, position: Position) -> Result<Draft, String> {
-    let draft = script.compile(text, None, position, &options());
+    let draft = script.compile(text, None, &position, &options());
     let draft = draft.map_err(|errors| {
         errors.render(RenderStyle {
             width: 500,
@@ -91,7 +91,7 @@ fn a_step_is_validated_after_the_steps_that_have_begun() {
     let mut script = Script::new(&load("devnode", &rest));
     let at = |planned_steps| Position {
         planned_steps,
-        idle: Ms(0),
+        ..Position::default()
     };
     let start = "start = { nodes = [\"validator-0\"] }";
     assert!(send_at(&mut script, start, at(1)).is_err());
@@ -161,4 +161,37 @@ fn a_step_goes_to_the_network_that_it_names() {
         send(&mut script, &format!("network = \"b\"\n{KILL}")).unwrap().network,
         1
     );
+}
+
+#[test]
+fn a_fault_that_has_expired_no_longer_excludes_its_targets() {
+    let mut script = start_session(&load("devnode", WAIT), &[]);
+    send(&mut script, "kill = { nodes = ['validator-0'], down = '1m' }").unwrap();
+    let position = Position {
+        ended_faults: ["kill-1".to_owned()].into(),
+        idle: Ms::secs(1),
+        ..Position::default()
+    };
+    let draft = send_at(
+        &mut script,
+        "background = true\nload = { rate = 1, for = '5s' }",
+        position,
+    )
+    .unwrap();
+    assert!(matches!(&draft.step.step.action, Action::Load(load) if load.nodes.len() == 4));
+    let replay = load_replay(&script);
+    assert_eq!(replay.steps[1].action, Action::Wait(Ms::secs(1)));
+    assert_eq!(replay.steps[3].action, draft.step.step.action);
+}
+
+#[test]
+fn a_step_that_contradicts_a_sent_fault_does_not_prevent_its_heal() {
+    let rest = format!("{WAIT}[[steps]]\nexpect.progress = {{ blocks = 5, within = '1m' }}\n");
+    let mut script = Script::new(&load("devnode", &rest));
+    let at = |planned_steps| Position {
+        planned_steps,
+        ..Position::default()
+    };
+    send_at(&mut script, "stop.nodes = ['validator-0', 'validator-1']", at(1)).unwrap();
+    send_at(&mut script, "heal = ['stop-1']", at(2)).unwrap();
 }

@@ -27,8 +27,11 @@ async fn run_with_client(plan: Plan, options: ControlOptions, client: impl Async
     let control = Control::new(options);
     let backend = OnceLock::new();
     let chain = trialnet_chain::chain_by_name("devnode");
-    let driver = async |setup: Setup<'_>| { let control = control.clone(); trialnet_engine::run(Setup { control, ..setup }).await };
-let run = run_with_driver(driver, chain, plan, Tamper::None, |memory, _, _| {
+    let driver = async |setup: Setup<'_>| {
+        let control = control.clone();
+        trialnet_engine::run(Setup { control, ..setup }).await
+    };
+    let run = run_with_driver(driver, chain, plan, Tamper::None, |memory, _, _| {
         backend.get_or_init(|| memory.clone());
     });
     let client = async { client(&control, backend.get().unwrap()).await };
