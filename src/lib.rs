@@ -10,7 +10,7 @@
 //! use trialnet::BackendKind;
 //!
 //! let scenario = trialnet::load("scenarios/quickstart.toml".as_ref(), BackendKind::Local, Some(1))?;
-//! assert_eq!(scenario.plan.network.nodes.len(), 5);
+//! assert_eq!(scenario.plan.networks()[0].network.nodes.len(), 5);
 //! assert!(scenario.warnings.is_empty());
 //! # Ok::<(), trialnet::Diagnostics>(())
 //! ```
@@ -83,7 +83,7 @@ pub use trialnet_model::record::Event;
 pub use trialnet_model::verdict::{
     CheckReport, ExcuseReport, Finding, ObligationReport, ObligationState, Report, Verdict,
 };
-pub use trialnet_model::{BackendKind, Plan};
+pub use trialnet_model::{BackendKind, Plan, ScenarioPlan};
 pub use trialnet_report::run_dir::RunDirError;
 pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 

@@ -80,7 +80,7 @@ fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
         return Err("the recording does not start with a `begin` record".into());
     };
     let loaded = run::load(scenario, backend, Some(seed)).map_err(|errors| errors.render(RenderStyle::PLAIN))?;
-    let mut judge = Judge::new(&loaded.plan);
+    let mut judge = Judge::new(loaded.plan.first());
     for record in &records {
         judge.feed(record);
     }
@@ -94,7 +94,7 @@ fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
             FindingCode::EvidenceNotEvaluated | FindingCode::EvidenceFaultEnded
         )
     };
-    if predates_audit && loaded.plan.outcome.is_none() && report.findings.iter().all(lacks_records) {
+    if predates_audit && loaded.plan.outcome().is_none() && report.findings.iter().all(lacks_records) {
         return Ok(report);
     }
     match trialnet_cli::check_outcome(&loaded.plan, &report) {

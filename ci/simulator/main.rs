@@ -35,8 +35,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         capabilities: trialnet_kubernetes::capabilities(),
     };
     let loaded = trialnet_scenario::load(&file, &options)?;
+    let plan = loaded.plan.into_first();
     let Some(path) = args.next() else {
-        return Ok(server::serve(&loaded.plan).await?);
+        return Ok(server::serve(&plan).await?);
     };
 
     let mut command = Command::new(std::env::current_exe()?);
@@ -46,19 +47,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .stdout(Stdio::piped())
         .spawn()?;
     let lines = BufReader::new(server.stdout.take().ok_or("the server has no output")?).lines();
-    let mut run_dir = RunDir::create(&path, &loaded.plan, &loaded.text)?;
+    let mut run_dir = RunDir::create(&path, &plan, &loaded.text)?;
     let mut backend = Simulated {
         addresses: BTreeMap::new(),
         logs: path.join(LOGS).into(),
     };
-    for (node, line) in loaded.plan.network.nodes.iter().zip(lines) {
+    for (node, line) in plan.network.nodes.iter().zip(lines) {
         backend.addresses.insert(node.name.clone(), line?.parse()?);
         std::fs::write(backend.log(&node.name, ""), "")?;
     }
     let (records, events) = tokio::sync::mpsc::unbounded_channel();
     Box::pin(trialnet_engine::run(Setup {
-        chain: trialnet_chain::chain_by_name(&loaded.plan.network.chain),
-        plan: loaded.plan.into(),
+        chain: trialnet_chain::chain_by_name(&plan.network.chain),
+        plan: plan.into(),
         run: "simulated".to_owned(),
         deployer: Arc::new(backend),
         records,

@@ -65,6 +65,9 @@ pub struct ClusterLocation {
     pub namespace: String,
     /// The name of the cluster, if it was created for this run and is deleted with it; `None` for an existing cluster.
     pub created: Option<String>,
+    /// Whether another network of the same scenario has created that cluster, and deletes it.
+    #[serde(default)]
+    pub is_guest: bool,
 }
 
 /// Returns an identifier for this process's PID namespace. Containers may share the registry directory but not PIDs, so
@@ -472,6 +475,7 @@ mod tests {
                 context: "kind-x".to_owned(),
                 namespace: "trialnet-s-1".to_owned(),
                 created: None,
+                is_guest: false,
             }),
             ..entry(dir.path(), "in-cluster", dead)
         };

@@ -105,7 +105,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
     }
 }

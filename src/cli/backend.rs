@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::attach::Attached;
-use trialnet_kubernetes::{Clusters, Kubernetes, KubernetesOptions};
+use trialnet_kubernetes::{Clusters, CreatedCluster, Kubernetes, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::ConsensusModel;
@@ -22,12 +22,13 @@ pub(crate) fn create_deployer(
     run_id: &str,
     run_dir: &Path,
     options: &RunOptions,
+    created_cluster: &CreatedCluster,
     lease: Ms,
     records: UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
     if plan.backend != BackendKind::Kubernetes {
         let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
-        local.scenario.clone_from(&plan.scenario);
+        local.scenario = plan.title();
         local.fuse_nodes = plan.fuse_nodes();
         return Arc::new(Local::new(local, records));
     }
@@ -36,9 +37,10 @@ pub(crate) fn create_deployer(
         exe: options.exe.clone(),
         run_dir: run_dir.to_owned(),
         run_id: run_id.to_owned(),
-        scenario: plan.scenario.clone(),
+        scenario: plan.title(),
         settings: plan.kubernetes.clone(),
         flags: options.cluster.clone(),
+        created_cluster: created_cluster.clone(),
         persistence: plan.network.persistence,
         lease,
         start: plan.timeouts.start,

@@ -19,7 +19,7 @@ use trialnet_agent::process_table::ProcessId;
 use trialnet_engine::Cancel;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
 use trialnet_model::record::{Event, Record, json_line};
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::run_dir::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
@@ -51,7 +51,7 @@ pub(crate) struct Detachment {
 /// The input of the detached process.
 #[derive(Serialize, Deserialize)]
 struct Order {
-    plan: Plan,
+    plan: ScenarioPlan,
     text: String,
     options: RunOptions,
     detachment: Detachment,
@@ -104,7 +104,7 @@ pub async fn up(loaded: &LoadedScenario, options: RunOptions) -> Result<RunHandl
     let session = to_session(
         loaded,
         &[],
-        &crate::run::options(loaded.plan.backend, Some(loaded.plan.seed)),
+        &crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed())),
     )?;
     let detachment = Detachment {
         mode: Mode::Session,
@@ -217,7 +217,7 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
         options,
         detachment,
     } = order;
-    let mut unready = plan.each_network().len();
+    let mut unready = plan.networks().len();
     let loaded = LoadedScenario {
         plan,
         text,

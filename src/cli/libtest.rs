@@ -9,7 +9,7 @@ use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::spec::Program;
 use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
-use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, env};
+use trialnet_model::{BackendKind, Kubernetes, Outcome, Plan, ScenarioPlan, env};
 use trialnet_report::describe::prefixed;
 use trialnet_report::run_dir;
 use trialnet_report::summary::summary;
@@ -61,9 +61,9 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let diagnostics = match run::load_all(file, backend, seed) {
         Ok(runs) => {
             let trial = |run: LoadedScenario| {
-                let name = match run.plan.matrix.is_empty() {
-                    true => path.clone(),
-                    false => format!("{path}::{}", run.plan.scenario),
+                let name = match run.plan.has_matrix() {
+                    true => format!("{path}::{}", run.plan.name()),
+                    false => path.clone(),
                 };
                 let (ignored, needs) = prerequisite(&run.plan, backend);
                 let file = file.to_owned();
@@ -87,15 +87,19 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
 
 /// Returns whether to mark a scenario's test as ignored, and a label for what this host lacks, such as
 /// `needs a cluster`. The label is empty if nothing is missing.
-fn prerequisite(plan: &Plan, backend: BackendKind) -> (bool, String) {
-    if let Some(binary) = plan.each_network().iter().find_map(missing_binary) {
+fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
+    if let Some(binary) = plan.networks().iter().find_map(missing_binary) {
         return (!env::requires("chains"), format!("needs {binary}"));
     }
     if backend == BackendKind::Kubernetes && !has_cluster() {
         return (!env::requires("cluster"), "needs a cluster".to_owned());
     }
     // Targeting cluster nodes requires a multi-node cluster.
-    if !plan.dedicated_nodes().is_empty() {
+    if plan
+        .networks()
+        .iter()
+        .any(|network| !network.dedicated_nodes().is_empty())
+    {
         return (!env::requires("multi-node"), "needs a multi-node cluster".to_owned());
     }
     (false, String::new())
@@ -126,7 +130,7 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     // In a workspace this is inside the package, where build output is not usually git-ignored.
     run_dir::create_git_ignored(&runs)?;
     let options = RunOptions {
-        run_dir: Some(runs.join(format!("{}-{}", plan.scenario, run::run_id()))),
+        run_dir: Some(runs.join(format!("{}-{}", plan.name(), run::run_id()))),
         ..RunOptions::new()?
     };
     let outcome = process::runtime()?.block_on(Box::pin(run::run(loaded, options, |_, _| {})))?;
@@ -160,23 +164,30 @@ pub enum OutcomeMismatch {
 ///
 /// # Errors
 /// The first difference between the report and the expected outcome.
-pub fn check_outcome(plan: &Plan, report: &Report) -> Result<(), OutcomeMismatch> {
-    let outcome = plan.outcome.as_ref();
+pub fn check_outcome(plan: &ScenarioPlan, report: &Report) -> Result<(), OutcomeMismatch> {
+    check_verdict(plan.outcome(), report)?;
+    for network in plan.networks() {
+        let Some(own) = report.of_network(network) else {
+            continue;
+        };
+        let outcome = network.outcome.as_ref();
+        // A network without an `outcome` may have been stopped by the expected failure of another one.
+        if outcome.is_some() || !own.findings.is_empty() {
+            check_verdict(outcome, own)?;
+        }
+        if let Some(mismatch) = outcome.and_then(|outcome| find_mismatch(outcome, own)) {
+            return Err(mismatch);
+        }
+    }
+    Ok(())
+}
+
+fn check_verdict(outcome: Option<&Outcome>, report: &Report) -> Result<(), OutcomeMismatch> {
     let expected = outcome.map_or(Verdict::Passed, |outcome| outcome.verdict);
     if report.verdict != expected {
         return Err(OutcomeMismatch::Verdict(report.verdict, expected));
     }
-    for network in &plan.networks {
-        // A network without an `outcome` may have been stopped by the expected failure of another one.
-        let own = network.network_name().and_then(|name| report.networks.get(name));
-        if let Some(own) = own.filter(|own| network.outcome.is_some() || !own.findings.is_empty()) {
-            check_outcome(network, own)?;
-        }
-    }
-    let outcome = outcome.filter(|_| plan.networks.is_empty());
-    outcome
-        .and_then(|outcome| find_mismatch(outcome, report))
-        .map_or(Ok(()), Err)
+    Ok(())
 }
 
 /// Returns the first difference between a report's findings and steps and the scenario's `outcome`.

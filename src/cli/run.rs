@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use trialnet_agent::{host, registry};
 use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
+use trialnet_kubernetes::CreatedCluster;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::exhaustion::is_exhaustion;
@@ -17,7 +18,7 @@ use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::spec::Capabilities;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
-use trialnet_model::{BackendKind, KeySecret, Ms, Plan, env};
+use trialnet_model::{BackendKind, KeySecret, Ms, ScenarioPlan, env};
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
@@ -129,8 +130,8 @@ pub async fn run(
 }
 
 /// Returns the run directory that `options` name, or else a new one in the default location.
-fn choose_run_dir(options: &RunOptions, plan: &Plan, run_id: &str) -> Result<PathBuf, RunDirError> {
-    let default = || default_path(Path::new("."), &plan.scenario, SystemTime::now(), run_id);
+fn choose_run_dir(options: &RunOptions, plan: &ScenarioPlan, run_id: &str) -> Result<PathBuf, RunDirError> {
+    let default = || default_path(Path::new("."), plan.name(), SystemTime::now(), run_id);
     options.run_dir.clone().map_or_else(default, Ok)
 }
 
@@ -148,7 +149,7 @@ pub(crate) enum Mode {
 /// A run that is ready to start: its directories exist, but no node runs yet.
 pub(crate) struct Launch {
     pub(crate) live: Arc<LiveRun>,
-    plan: Plan,
+    plan: ScenarioPlan,
     options: RunOptions,
     networks: Vec<NetworkLaunch>,
     /// The store of each network and, with `[networks]`, then that of the whole run.
@@ -168,15 +169,18 @@ impl Launch {
     /// Creates the run directories and the backends.
     pub(crate) fn prepare(loaded: LoadedScenario, options: RunOptions, mode: Mode) -> Result<Self, RunDirError> {
         let mut plan = loaded.plan.clone();
-        plan.key_secret = Some(KeySecret(rand::random()));
-        for network in &mut plan.networks {
-            network.key_secret = plan.key_secret;
+        let key_secret = KeySecret(rand::random());
+        for network in plan.networks_mut() {
+            network.key_secret = Some(key_secret);
         }
         let run = run_id();
         let path = choose_run_dir(&options, &plan, &run)?;
-        let mut outer = Some(RunDir::create(&path, &plan, &loaded.text)?);
+        let outer = match plan.is_combined() {
+            true => Some(RunDir::create_combined(&path, &plan, &loaded.text)?),
+            false => None,
+        };
         // Nodes run in other directories.
-        let run_dir = std::path::absolute(&path).unwrap_or(path);
+        let run_dir = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         // The backend reports a state directory that cannot be opened.
         let socket = registry::socket_path(
             &registry::state_dir().and_then(std::path::absolute).unwrap_or_default(),
@@ -187,19 +191,25 @@ impl Launch {
             holds_on_failure: mode != Mode::Foreground,
             host_env: [(env::CONTROL.to_owned(), socket.display().to_string())].into(),
         };
+        let cluster = CreatedCluster::default();
         let mut networks = Vec::new();
         let mut stores = Vec::new();
-        for network in plan.each_network() {
+        for network in plan.networks() {
             // The first network has the ID of the run, so its cleanup process also removes the control socket.
             let run_id = if networks.is_empty() { run.clone() } else { run_id() };
-            let directory = match outer.take_if(|_| plan.networks.is_empty()) {
-                Some(directory) => directory,
-                None => RunDir::create(&network_path(&run_dir, network), network, &loaded.text)?,
-            };
+            let directory = RunDir::create(&network_path(&path, network), network, &loaded.text)?;
             let (records, events) = mpsc::unbounded_channel();
             let store = EventStore::new(directory, records.clone());
             networks.push(NetworkLaunch {
-                deployer: create_deployer(network, &run_id, &store.path, &options, lease(), records.clone()),
+                deployer: create_deployer(
+                    network,
+                    &run_id,
+                    &store.path,
+                    &options,
+                    &cluster,
+                    lease(),
+                    records.clone(),
+                ),
                 control: Control::new(control_options.clone()),
                 run_id,
                 records,
@@ -210,8 +220,8 @@ impl Launch {
         stores.extend(outer.map(|directory| EventStore::new(directory, mpsc::unbounded_channel().0)));
         let info = RunInfo {
             run,
-            scenario: plan.scenario.clone(),
-            backend: plan.backend,
+            scenario: plan.name().to_owned(),
+            backend: plan.backend(),
             pid: std::process::id(),
             detached: mode != Mode::Foreground,
             run_dir,
@@ -223,7 +233,7 @@ impl Launch {
         let live = LiveRun::new(
             info,
             loaded,
-            self::options(plan.backend, Some(plan.seed)),
+            self::options(plan.backend(), Some(plan.seed())),
             controls.collect(),
         );
         Ok(Self {
@@ -257,7 +267,7 @@ impl Launch {
             sinks.push(move |event| lock(outputs).process(index, event));
         }
         let mut setups = Vec::new();
-        for ((network, plan), sink) in networks.into_iter().zip(plan.each_network()).zip(&mut sinks) {
+        for ((network, plan), sink) in networks.into_iter().zip(plan.networks()).zip(&mut sinks) {
             setups.push(Setup {
                 chain: trialnet_chain::chain_by_name(&plan.network.chain),
                 plan: Arc::new(plan.clone()),
@@ -289,7 +299,7 @@ impl Launch {
 /// Passes the events of all networks to the run directories, the control API and the caller.
 struct Outputs<'a> {
     live: &'a Arc<LiveRun>,
-    plan: &'a Plan,
+    plan: &'a ScenarioPlan,
     stores: Vec<EventStore>,
     /// The reports of the networks whose records have ended, by position.
     reports: BTreeMap<usize, Report>,
@@ -309,7 +319,7 @@ impl Outputs<'_> {
             }
             Event::Done(report) => {
                 self.reports.insert(network, report);
-                if self.reports.len() == self.plan.each_network().len() {
+                if self.reports.len() == self.plan.networks().len() {
                     self.combine_reports();
                 }
             }

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::{Class, FaultReport, Finding, Report};
-use trialnet_model::{Action, Ms, Plan, ScheduledFault, Step};
+use trialnet_model::{Action, Ms, Plan, ScenarioPlan, ScheduledFault, Step};
 use trialnet_report::describe::{count, elapsed};
 use trialnet_report::finding::blames_chain;
+use trialnet_report::run_dir::is_network_path;
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
@@ -26,7 +27,11 @@ use crate::exit;
 use crate::run::{self, RunOptions};
 
 /// A failed chaos run.
+#[derive(Clone)]
 pub(crate) struct Failure {
+    /// The plans of all networks of the run.
+    scenario: ScenarioPlan,
+    /// The plan of the network that has the finding. Only its chaos schedule is reduced.
     pub(crate) plan: Plan,
     /// The text of the run's scenario.
     text: String,
@@ -69,15 +74,17 @@ impl Failure {
     /// Reads the failure from a run directory. `code` selects one of several findings; the default is the most severe.
     pub(crate) fn read(path: &Path, code: Option<&str>) -> Result<Self> {
         let run = StoredRun::open(path)?;
-        if !run.plan.networks.is_empty() || run.plan.network_name().is_some() {
-            let error = CommandError::usage("a run with several networks cannot be shrunk");
-            return Err(error.with_help("reproduce the failure in a scenario with a single [network]"));
+        if !run.plan.is_combined() && run.plan.first().network_name.is_some() {
+            let error = CommandError::usage("this is the directory of only one network of a run");
+            return Err(error.with_help("pass the directory of the whole run, which contains `networks`"));
         }
-        let (report, text, plan) = (run.judge()?, run.scenario_text()?, run.plan);
-        let chaos = plan.chaos.as_ref().ok_or_else(|| {
-            CommandError::usage("the scenario of this run has no [chaos] table")
-                .with_help("only chaos runs can be shrunk; add [chaos] and run the scenario until it fails")
-        })?;
+        let report = run.judge()?;
+        let text = run.scenario_text()?;
+        let scenario = run.plan;
+        if scenario.networks().iter().all(|network| network.chaos.is_none()) {
+            return Err(CommandError::usage("the scenario of this run has no [chaos] table")
+                .with_help("only chaos runs can be shrunk; add [chaos] and run the scenario until it fails"));
+        }
         let is_selected =
             |finding: &&Finding| blames_chain(finding.class) && code.is_none_or(|code| finding.code == code);
         let finding = report.findings.iter().find(is_selected).ok_or_else(|| {
@@ -87,9 +94,22 @@ impl Failure {
                 "shrink a run with a safety, liveness or expectation finding; --code selects a different finding";
             CommandError::usage(message).with_help(help)
         })?;
+        let mut networks = scenario.networks().iter();
+        let plan = networks.find(|network| network.network_name == finding.network);
+        let plan = plan.expect("each finding belongs to a network").clone();
+        let faults = &report.of_network(&plan).expect("each network was judged").faults;
+        let Some(chaos) = &plan.chaos else {
+            let message = format!(
+                "{} has the finding {}, but no [chaos] table",
+                plan.title(),
+                finding.code
+            );
+            let help = "only the schedule of the failed network can be shrunk; --code selects a different finding";
+            return Err(CommandError::usage(message).with_help(help));
+        };
         // Faults that were skipped or never started cannot have caused the failure.
         let injected = chaos.schedule.iter().filter_map(|scheduled| {
-            let entry = report.faults.iter().find(|entry| entry.id == scheduled.fault.id)?;
+            let entry = faults.iter().find(|entry| entry.id == scheduled.fault.id)?;
             let at = Ms(elapsed(Some(0), entry.planned_ms.filter(|_| entry.skipped.is_none()))?);
             Some(ScheduledFault {
                 at,
@@ -106,36 +126,51 @@ impl Failure {
             class: finding.class,
             text: trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text),
             schedule,
+            scenario,
             plan,
         })
     }
 
-    /// Returns the failed run's plan with its chaos schedule replaced by that of `case`.
-    fn plan_of(&self, case: &Case) -> Plan {
-        let mut plan = self.plan.clone();
-        if let Some(chaos) = &mut plan.chaos {
-            chaos.schedule.clone_from(&case.schedule);
+    /// Returns the failed run's plan, in which the failed network has the chaos schedule of `case`.
+    fn plan_of(&self, case: &Case) -> ScenarioPlan {
+        let mut scenario = self.scenario.clone();
+        for network in scenario.networks_mut() {
+            if network.network_name == self.plan.network_name
+                && let Some(chaos) = &mut network.chaos
+            {
+                chaos.schedule.clone_from(&case.schedule);
+            }
+            if !case.with_steps {
+                remove_steps(network);
+            }
         }
-        if !case.with_steps {
-            plan.quorum = Vec::new();
-            plan.repeats = Vec::new();
-            let load = plan.whole_run_load().cloned();
-            plan.steps = vec![Step {
-                index: 0,
-                id: None,
-                name: None,
-                when: None,
-                change: None,
-                continue_on_failure: false,
-                background: false,
-                allow: Vec::new(),
-                line: 1,
-                action: Action::Wait(Ms::secs(1)),
-            }];
-            plan.steps.extend(load.map(|step| Step { index: 1, ..step }));
-        }
-        plan
+        scenario
     }
+
+    /// Returns whether a finding of the failed network is the one to reproduce.
+    fn matches(&self, finding: &Finding) -> bool {
+        finding.code == self.code.as_str() && finding.class == self.class
+    }
+}
+
+/// Replaces the steps of a network with a short wait. Keeps the load that lasts for the whole run.
+fn remove_steps(plan: &mut Plan) {
+    plan.quorum = Vec::new();
+    plan.repeats = Vec::new();
+    let load = plan.whole_run_load().cloned();
+    plan.steps = vec![Step {
+        index: 0,
+        id: None,
+        name: None,
+        when: None,
+        change: None,
+        continue_on_failure: false,
+        background: false,
+        allow: Vec::new(),
+        line: 1,
+        action: Action::Wait(Ms::secs(1)),
+    }];
+    plan.steps.extend(load.map(|step| Step { index: 1, ..step }));
 }
 
 /// Reruns a failed chaos run with ever smaller fault schedules, and turns the smallest failing one into a scenario.
@@ -219,7 +254,7 @@ impl Trials<'_> {
 
     /// Runs each of the (index, plan) pairs in `plans` up to `--repeat` times, until a run reproduces the failure.
     /// Returns the index of that run's pair; `None` if no run fails.
-    async fn find_failing_plan(&mut self, plans: Vec<(usize, Plan)>, text: &str) -> Option<usize> {
+    async fn find_failing_plan(&mut self, plans: Vec<(usize, ScenarioPlan)>, text: &str) -> Option<usize> {
         let options = self.options;
         let cancel = options.run.cancel.child();
         let mut waiting = (0..options.repeat).flat_map(|_| &plans);
@@ -235,9 +270,12 @@ impl Trials<'_> {
                     cancel: cancel.child(),
                     ..options.run.clone()
                 };
-                let (warnings, text) = (Diagnostics::default(), text.to_owned());
-                let (loaded, code) = (LoadedScenario { warnings, plan, text }, self.failure.code.clone());
-                let attempt = Box::pin(try_reproduce(loaded, options, code, self.failure.class));
+                let loaded = LoadedScenario {
+                    plan,
+                    text: text.to_owned(),
+                    warnings: Diagnostics::default(),
+                };
+                let attempt = Box::pin(try_reproduce(loaded, options, self.failure.clone()));
                 running.spawn(async move { (index, attempt.await) });
             }
             match running.join_next().await {
@@ -301,12 +339,14 @@ impl Trials<'_> {
     }
 }
 
-/// Runs a scenario, and returns the report if it has a finding with `code` and `class`. Deletes the run directory.
-async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, code: String, class: Class) -> Option<Report> {
-    let is_failure = |finding: &Finding| finding.code == code.as_str() && finding.class == class;
+/// Runs a scenario, and returns the failed network's report if it has the finding again. Deletes the run directory.
+async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, failure: Failure) -> Option<Report> {
     let cancel = options.cancel.clone();
-    let stop_at_failure = |_: &Path, event: &Event| {
-        if matches!(event, Event::Finding(finding) if is_failure(finding)) {
+    let stop_at_failure = |run_dir: &Path, event: &Event| {
+        if let Event::Finding(finding) = event
+            && failure.matches(finding)
+            && is_network_path(run_dir, &failure.plan)
+        {
             cancel.stop("the failure was reproduced");
         }
     };
@@ -316,7 +356,9 @@ async fn try_reproduce(loaded: LoadedScenario, options: RunOptions, code: String
         tracing::debug!("{error}");
     }
     // Check the final report: a finding is not attributed to the chain if a fault turned out to have no effect.
-    outcome.report.findings.iter().any(is_failure).then_some(outcome.report)
+    let report = outcome.report.of_network(&failure.plan)?;
+    let is_reproduced = report.findings.iter().any(|finding| failure.matches(finding));
+    is_reproduced.then(|| report.clone())
 }
 
 #[cfg(test)]
@@ -330,6 +372,61 @@ mod tests {
         trialnet_scenario::load_text("test.toml", text, &options).unwrap_or_else(|error| panic!("{error}\n{text}"))
     }
 
+    fn load_networks(text: &str) -> ScenarioPlan {
+        let options = run::options(BackendKind::Local, Some(1));
+        let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
+        runs.unwrap_or_else(|error| panic!("{error}\n{text}")).remove(0).plan
+    }
+
+    #[test]
+    fn only_the_failed_network_is_reduced_and_all_keep_their_order() {
+        let groups = "groups = { v = { role = 'validator', count = 4 }, a = { role = 'full', count = 1 } }";
+        let tables =
+            format!("[networks.zone]\nchain = 'devnode'\n{groups}\n[networks.hub]\nchain = 'devnode'\n{groups}");
+        let network = format!("{{ chain = 'devnode', {groups} }}");
+        let inline = format!("networks = {{ zone = {network}, hub = {network} }}");
+        let matrix = format!("{tables}\n[matrix]\n'hub.groups.v.count' = [5]");
+        let kill = "kill = { nodes = ['v-0'], down = '1s' }";
+        for networks in [tables, inline, matrix] {
+            let text = format!(
+                "format = 2\nname = 'two'\n{networks}\n[chaos]\n[[chaos.schedule]]\nat = '1s'\nid = 'one'\n{kill}\n\
+                 [[chaos.schedule]]\nat = '40s'\nid = 'two'\n{kill}\n[[steps]]\nwait = '5s'\n"
+            );
+            let scenario = load_networks(&text);
+            let plan = scenario.networks()[1].clone();
+            let failure = Failure {
+                schedule: plan.chaos.clone().unwrap().schedule,
+                text: trialnet_scenario::text_of_run(&text, &plan).unwrap_or(text),
+                scenario,
+                plan,
+                code: "safety/fork".to_owned(),
+                class: Class::SafetyViolated,
+            };
+            let case = |with_steps| Case {
+                schedule: failure.schedule[..1].to_vec(),
+                with_steps,
+            };
+            let mut results = vec![failure.plan_of(&case(false)), failure.plan_of(&case(true))];
+            for text in [
+                render::as_steps(&failure, &case(false), &BTreeMap::new()),
+                render::as_schedule(&failure, &case(false)),
+                render::as_schedule(&failure, &case(true)),
+            ] {
+                let written = load_networks(&text.unwrap());
+                assert!(written.networks()[0].outcome.is_none() && written.networks()[1].outcome.is_some());
+                results.push(written);
+            }
+            for result in results {
+                let networks = result.networks().iter();
+                let faults: Vec<_> = networks
+                    .map(|plan| (plan.network_name(), plan.every_fault().count()))
+                    .collect();
+                assert_eq!(faults, [(Some("zone"), 2), (Some("hub"), 1)]);
+                assert_eq!(result.networks()[1].network.nodes, failure.plan.network.nodes);
+            }
+        }
+    }
+
     #[test]
     fn candidates_and_results_keep_the_load() {
         let text = "format = 2\nname = 'busy'\nload = { rate = 7 }\n[network]\nchain = 'devnode'\n\
@@ -338,6 +435,7 @@ mod tests {
         let plan = load(text);
         let failure = Failure {
             schedule: plan.chaos.clone().unwrap().schedule,
+            scenario: plan.clone().into(),
             plan,
             text: text.to_owned(),
             code: "safety/fork".to_owned(),
@@ -351,7 +449,7 @@ mod tests {
             let case = Case { schedule, with_steps };
             let steps = render::as_steps(&failure, &case, &BTreeMap::new()).unwrap();
             let schedule = render::as_schedule(&failure, &case).unwrap();
-            for plan in [failure.plan_of(&case), load(&steps), load(&schedule)] {
+            for plan in [failure.plan_of(&case).into_first(), load(&steps), load(&schedule)] {
                 assert_eq!(load_of(&plan), original);
             }
         }

@@ -126,8 +126,7 @@ pub async fn run(setup: Setup<'_>) -> Finished {
     Box::pin(execute(setup, Coordinator::default())).await
 }
 
-/// Runs the networks of one scenario together, given one setup for each of [`Plan::each_network`]. Returns their
-/// results in the same order.
+/// Runs the networks of one scenario together, given one setup for each. Returns their results in the same order.
 pub async fn run_networks(setups: Vec<Setup<'_>>) -> Vec<Finished> {
     let all = Coordinator::default();
     let mut runs = Vec::new();
@@ -149,7 +148,7 @@ async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
         format: FORMAT,
         trialnet: env!("CARGO_PKG_VERSION").to_owned(),
         run: setup.run,
-        scenario: plan.scenario.clone(),
+        scenario: plan.title(),
         seed: plan.seed,
         backend: plan.backend,
         wall: Ms::from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()).0,

@@ -44,7 +44,7 @@ impl Judge {
         Report {
             format: FORMAT,
             verdict: derive_verdict(view, &findings, &checks),
-            scenario: view.run.plan.scenario.clone(),
+            scenario: view.run.plan.title(),
             seed: view.run.plan.seed,
             backend: view.run.plan.backend,
             coverage: self.checks.agreement.coverage(view),

@@ -154,7 +154,7 @@ fn plan(nodes: usize) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
     }
 }

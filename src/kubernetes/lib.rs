@@ -42,7 +42,7 @@ pub use self::clusters::Clusters;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::Kubernetes;
-pub use self::run::KubernetesOptions;
+pub use self::run::{CreatedCluster, KubernetesOptions};
 
 /// Returns which scenario features the Kubernetes backend supports: all of them.
 #[must_use]

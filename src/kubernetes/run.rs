@@ -1,5 +1,6 @@
 //! The state that the backends for deployed and for attached pods share: a run's cluster, namespace and pods.
 
+mod created_cluster;
 mod pods;
 mod user_objects;
 
@@ -18,6 +19,7 @@ use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
 
+pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
 use crate::api::access::{self, Need};
@@ -56,6 +58,8 @@ pub struct KubernetesOptions {
     pub settings: trialnet_model::Kubernetes,
     /// The command-line flags that select the cluster, such as `--context`.
     pub flags: Flags,
+    /// The cluster of `--create`, which all networks of the run share. Unused without that flag.
+    pub created_cluster: CreatedCluster,
     /// Where nodes keep their data, which decides whether it survives the deletion of a pod.
     pub persistence: Persistence,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
@@ -111,6 +115,9 @@ pub(crate) struct Environment {
 
 impl Run {
     pub(crate) fn new(options: KubernetesOptions, records: mpsc::UnboundedSender<Record>) -> Self {
+        if options.flags.create {
+            options.created_cluster.add_user(&options.run_id);
+        }
         Self {
             namespace: objects::namespace_name(&options.scenario, &options.run_id),
             options,
@@ -131,19 +138,9 @@ impl Run {
 
     async fn prepare(&self, need: Need<'_>) -> Result<Arc<Environment>, InfraError> {
         let options = self.options.clone();
-        let KubernetesOptions { exe, settings, .. } = &options;
+        let settings = &options.settings;
         self.check_in_progress()?;
-        let cluster = provider::choose_async(settings, &options.flags).await?;
-        if options.outages {
-            kube_nodes::check_outage_supported(&cluster)?;
-        }
-        if cluster.provider == Provider::Existing || cluster.created {
-            // Every pod needs the agent, so check for it before creating anything.
-            image::Agent::choose(settings, &image::Platform::assume(cluster.provider), exe)?;
-        }
-        // Start the reaper before creating anything that it must delete, including the cluster.
-        let reaper = self.start_reaper(&cluster).await?;
-        cluster.create(&options.run_id).await?;
+        let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let agents = options.agent_requirements.any().then_some(Need::NodeAgents);
         let kube_nodes = (!options.dedicated.is_empty() || options.outages).then_some(Need::KubeNodes);
@@ -172,6 +169,37 @@ impl Run {
         }))
     }
 
+    /// Selects or creates the cluster, and starts the reaper.
+    async fn acquire_cluster(&self) -> Result<(Cluster, Arc<Reaper>), InfraError> {
+        let options = &self.options;
+        let attempt = options.flags.create.then(|| options.created_cluster.claim()).flatten();
+        let is_guest = options.flags.create && attempt.is_none();
+        let cluster = match is_guest {
+            true => options.created_cluster.wait_until_ready().await?,
+            false => provider::choose_async(&options.settings, &options.flags).await?,
+        };
+        if options.outages {
+            kube_nodes::check_outage_supported(&cluster)?;
+        }
+        if cluster.provider == Provider::Existing || cluster.created {
+            // Every pod needs the agent, so check for it before creating anything.
+            image::Agent::choose(
+                &options.settings,
+                &image::Platform::assume(cluster.provider),
+                &options.exe,
+            )?;
+        }
+        // Start the reaper before creating anything that it must delete, including the cluster.
+        let reaper = self.start_reaper(&cluster, is_guest).await?;
+        if attempt.is_some() {
+            options
+                .created_cluster
+                .create(&cluster, &reaper, &options.run_id)
+                .await?;
+        }
+        Ok((cluster, reaper))
+    }
+
     pub(crate) fn record_milestone(&self, milestone: Milestone) {
         drop(self.records.send(Record::Milestone(milestone)));
     }
@@ -184,7 +212,7 @@ impl Run {
         }
     }
 
-    async fn start_reaper(&self, cluster: &Cluster) -> Result<Arc<Reaper>, InfraError> {
+    async fn start_reaper(&self, cluster: &Cluster, is_guest: bool) -> Result<Arc<Reaper>, InfraError> {
         let KubernetesOptions { exe, run_dir, .. } = &self.options;
         let logs = run_dir.join("logs");
         fs_err::create_dir_all(&logs).context(InfraCode::RunDirectory, "cannot create the log directory")?;
@@ -201,6 +229,7 @@ impl Run {
                 context: cluster.context.clone(),
                 namespace: self.namespace.clone(),
                 created: cluster.created.then(|| cluster.name.clone()),
+                is_guest,
             },
             expiry,
             renewal: Ms(expiry.0 / 4).min(RENEWAL),
@@ -249,11 +278,18 @@ impl Run {
 
     /// Removes everything that the run has created in the cluster. Returns a description of each leftover.
     pub(crate) async fn remove(&self) -> Vec<String> {
+        let options = &self.options;
+        if options.flags.create {
+            return options
+                .created_cluster
+                .release(&options.run_id, self.reaper.get())
+                .await;
+        }
         let Some(reaper) = self.reaper.get() else {
             return Vec::new();
         };
-        // Without an environment, only the cluster itself can have been created.
-        if self.environment.initialized() || reaper.creates_cluster() {
+        // Without an environment, nothing can have been created.
+        if self.environment.initialized() {
             return reaper.teardown(teardown::DEFAULT_TIMEOUT).await;
         }
         if let Err(error) = reaper.dismiss().await {

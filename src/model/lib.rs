@@ -58,6 +58,7 @@ pub use fault::*;
 pub use keys::{KeySecret, KeySeed};
 pub use kubernetes::*;
 pub use network::*;
+pub use networks::ScenarioPlan;
 pub use plan::*;
 pub use step::*;
 

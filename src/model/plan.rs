@@ -18,13 +18,17 @@ pub const FORMAT: u32 = 2;
 /// kubelet restarts an API server that has failed its liveness probe for 80 s.
 pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 
-/// A validated scenario, with its targets resolved, its defaults filled in, and the results of the quorum analysis.
+/// One network of a validated scenario, with its targets resolved, its defaults filled in, and the results of the
+/// quorum analysis.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// The format version of the plan; always [`FORMAT`].
     pub format: u32,
     /// The scenario's `name`.
     pub scenario: String,
+    /// The network's key in `[networks]`; `None` in a scenario with `[network]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_name: Option<String>,
     /// A one-sentence description of the scenario.
     pub description: Option<String>,
     /// The seed of all random choices; the same seed gives the same targets. It is not secret.
@@ -67,10 +71,6 @@ pub struct Plan {
     /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
-    /// The plan of each network of a scenario with `[networks]`, whose `scenario` is `SCENARIO/NETWORK`. This plan then
-    /// has no nodes and no steps of its own.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub networks: Vec<Self>,
 }
 
 /// The backend that runs the network.

@@ -131,7 +131,7 @@ struct Follower {
 
 impl Follower {
     fn new(run: StoredRun) -> Result<Self, RunDirError> {
-        let with_collector = |network: StoredRun| (Collector::new(network.plan.clone()), network);
+        let with_collector = |network: StoredRun| (Collector::new(network.plan.first().clone()), network);
         let networks = run.open_networks()?.into_iter().map(with_collector).collect();
         Ok(Self { run, networks })
     }
@@ -226,8 +226,8 @@ async fn request_heal(
         && let Ok(position) = position.parse::<usize>()
     {
         let networks = &snapshot.data["networks"];
-        let title = networks[position]["scenario"].as_str().unwrap_or_default();
-        fault = format!("{}/{id}", title.rsplit('/').next().unwrap_or_default());
+        let network = networks[position]["network_name"].as_str().unwrap_or_default();
+        fault = format!("{network}/{id}");
         run = &networks[0]["run"];
     }
     Json(match run.as_str() {

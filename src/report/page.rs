@@ -14,7 +14,7 @@ use std::path::Path;
 
 use collector::{Collector, PageData};
 use serde::Serialize;
-use trialnet_model::Plan;
+use trialnet_model::ScenarioPlan;
 
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
@@ -46,7 +46,7 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     for mut network in run.open_networks()? {
         networks.push(Collector::read(&mut network)?.data(&network.path, progress));
     }
-    Ok(html(&Document::new(&run.plan, networks), &run.plan.scenario))
+    Ok(html(&Document::new(&run.plan, networks), run.plan.name()))
 }
 
 /// The data of the whole page.
@@ -62,12 +62,12 @@ pub(super) enum Document {
 }
 
 impl Document {
-    /// Combines the data of each of [`Plan::each_network`].
-    pub(super) fn new(plan: &Plan, mut networks: Vec<PageData>) -> Self {
-        if plan.networks.is_empty() {
+    /// Combines the data of each of [`ScenarioPlan::networks`].
+    pub(super) fn new(plan: &ScenarioPlan, mut networks: Vec<PageData>) -> Self {
+        if !plan.is_combined() {
             return Self::One(Box::new(networks.remove(0)));
         }
-        let scenario = plan.scenario.clone();
+        let scenario = plan.name().to_owned();
         Self::Several { scenario, networks }
     }
 }

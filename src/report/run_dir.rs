@@ -19,7 +19,7 @@ use std::time::SystemTime;
 use fs_err as fs;
 use sha2::{Digest, Sha256};
 use trialnet_model::record::{Event, json_line};
-use trialnet_model::{FORMAT, Plan};
+use trialnet_model::{FORMAT, Plan, ScenarioPlan};
 
 use crate::{junit, page};
 
@@ -123,18 +123,35 @@ pub struct RunDir {
 }
 
 impl RunDir {
-    /// Creates the directory and writes the scenario and the plan.
+    /// Creates the directory of one network, and writes the scenario and the plan.
     ///
     /// # Errors
     /// If the directory is not empty, or on an I/O error.
     pub fn create(path: &Path, plan: &Plan, scenario: &str) -> Result<Self, RunDirError> {
+        Self::create_with(path, plan, scenario, LOGS)
+    }
+
+    /// Creates the directory of a run with `[networks]`, which will contain those of its networks.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn create_combined(path: &Path, plan: &ScenarioPlan, scenario: &str) -> Result<Self, RunDirError> {
+        Self::create_with(path, &plan.document(), scenario, NETWORKS)
+    }
+
+    fn create_with(
+        path: &Path,
+        plan: &impl serde::Serialize,
+        scenario: &str,
+        subdirectory: &str,
+    ) -> Result<Self, RunDirError> {
         match fs::read_dir(path).map(|mut entries| entries.next().is_some()) {
             Ok(true) => return Err(RunDirError::Exists(path.to_owned())),
             Ok(false) => {}
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
-        fs::create_dir_all(path.join(if plan.networks.is_empty() { LOGS } else { NETWORKS }))?;
+        fs::create_dir_all(path.join(subdirectory))?;
         fs::write(path.join(SCENARIO), scenario)?;
         let hash = hex::encode(Sha256::digest(scenario));
         fs::write(path.join(SCENARIO_HASH), format!("{hash}  {SCENARIO}\n"))?;
@@ -184,10 +201,19 @@ impl RunDir {
     }
 }
 
-/// Returns the run directory of `network`, an element of [`Plan::networks`], given the directory of the whole run.
+/// Returns the run directory of `network`, given that of the whole run. They are the same for an unnamed network.
 #[must_use]
 pub fn network_path(run_dir: &Path, network: &Plan) -> PathBuf {
-    run_dir.join(NETWORKS).join(network.network_name().unwrap_or_default())
+    match network.network_name() {
+        Some(name) => run_dir.join(NETWORKS).join(name),
+        None => run_dir.to_owned(),
+    }
+}
+
+/// Returns whether `path`, which is one of the directories of a run, is that of `network`.
+#[must_use]
+pub fn is_network_path(path: &Path, network: &Plan) -> bool {
+    path.ends_with(network_path(Path::new(""), network))
 }
 
 /// Returns the default run directory, `.trialnet/runs/<scenario>-<UTC time>-<short id>` under `base`. Creates
@@ -307,7 +333,7 @@ mod tests {
     fn written_files_round_trip() {
         let (_temp, path) = written();
         let run = StoredRun::open(&path).unwrap();
-        assert_eq!(run.plan, sample::plan());
+        assert_eq!(run.plan.networks(), [sample::plan()]);
         assert_eq!(records(&path).unwrap(), sample::records());
         assert_eq!(run.stored_report().unwrap(), Some(sample::violated()));
         assert!(fs::read_to_string(path.join(JUNIT)).unwrap().contains("safety/fork"));
@@ -317,6 +343,25 @@ mod tests {
         );
         assert!(path.join(LOGS).is_dir());
         assert!(!path.join("verdict.json.new").exists());
+    }
+
+    #[test]
+    fn a_combined_run_and_each_of_its_networks_can_be_opened() {
+        let temp = tempfile::tempdir().unwrap();
+        let named = |name: &str| Plan {
+            network_name: Some(name.to_owned()),
+            ..sample::plan()
+        };
+        let plan = ScenarioPlan::combine(vec![named("zone"), named("hub")]).unwrap();
+        RunDir::create_combined(temp.path(), &plan, "").unwrap();
+        for network in plan.networks() {
+            RunDir::create(&network_path(temp.path(), network), network, "").unwrap();
+        }
+        let run = StoredRun::open(temp.path()).unwrap();
+        assert_eq!(run.plan, plan);
+        assert_eq!(run.judge().unwrap().networks.len(), 2);
+        let hub = StoredRun::open(&temp.path().join("networks/hub")).unwrap();
+        assert_eq!(hub.judge().unwrap().scenario, format!("{}/hub", plan.name()));
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub fn plan() -> Plan {
         services: Vec::new(),
         quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
         steps,
         outcome: Some(Outcome {
@@ -628,5 +628,5 @@ pub fn load_plan(text: &str) -> Plan {
         },
     };
     let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
-    runs.unwrap().remove(0).plan
+    runs.unwrap().remove(0).plan.into_first()
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_judge::Judge;
 use trialnet_model::record::{Record, TimedRecord};
 use trialnet_model::verdict::Report;
-use trialnet_model::{FORMAT, Plan};
+use trialnet_model::{FORMAT, Plan, ScenarioPlan};
 
 use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT, network_path};
 
@@ -33,8 +33,8 @@ pub enum RunProgress {
 pub struct StoredRun {
     /// The path of the run directory.
     pub path: PathBuf,
-    /// The run's plan.
-    pub plan: Plan,
+    /// The run's plan. For the directory of one network, it has only that network.
+    pub plan: ScenarioPlan,
     records: BufReader<fs::File>,
     /// The bytes read so far of a record line that the run has not finished writing.
     line: Vec<u8>,
@@ -50,14 +50,7 @@ impl StoredRun {
         if !path.is_dir() {
             return Err(RunDirError::Missing(path.to_owned()));
         }
-        let plan: Plan = read_json(&path.join(PLAN))?.ok_or_else(|| RunDirError::NoPlan(path.to_owned()))?;
-        // The judge uses a step's index as its position.
-        if let Some((position, step)) = plan.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
-            return Err(RunDirError::BadPlan {
-                path: path.join(PLAN),
-                source: serde_json::Error::custom(format!("the step at position {position} has index {}", step.index)),
-            });
-        }
+        let plan = read_plan(path)?;
         let records = fs::File::open(path.join(RECORDS)).map_err(|error| match error.kind() {
             ErrorKind::NotFound => RunDirError::NoRecords(path.to_owned()),
             _ => error.into(),
@@ -87,16 +80,16 @@ impl StoredRun {
         read_json(&self.path.join(VERDICT))
     }
 
-    /// Opens the run directory of each of [`Plan::each_network`], at its first record.
+    /// Opens the run directory of each of [`ScenarioPlan::networks`], at its first record.
     ///
     /// # Errors
     /// As [`Self::open`].
     pub fn open_networks(&self) -> Result<Vec<Self>, RunDirError> {
-        if self.plan.networks.is_empty() {
+        if !self.plan.is_combined() {
             return Ok(vec![Self::open(&self.path)?]);
         }
         let open = |network| Self::open(&network_path(&self.path, network));
-        self.plan.networks.iter().map(open).collect()
+        self.plan.networks().iter().map(open).collect()
     }
 
     /// Recomputes the report from only the plan and the records.
@@ -106,7 +99,7 @@ impl StoredRun {
     pub fn judge(&self) -> Result<Report, RunDirError> {
         let mut reports = Vec::new();
         for mut network in self.open_networks()? {
-            let mut judge = Judge::new(&network.plan);
+            let mut judge = Judge::new(network.plan.first());
             network.read_all(|record| judge.feed(&record))?;
             reports.push(judge.report());
         }
@@ -176,6 +169,37 @@ impl StoredRun {
             _ => Ok(timed),
         }
     }
+}
+
+/// Reads the `plan.json` of a run directory; see [`ScenarioPlan::document`].
+fn read_plan(run_dir: &Path) -> Result<ScenarioPlan, RunDirError> {
+    #[derive(Deserialize)]
+    struct Combined {
+        networks: Option<Vec<Plan>>,
+    }
+
+    let path = run_dir.join(PLAN);
+    let missing = || RunDirError::NoPlan(run_dir.to_owned());
+    let invalid = |reason: &str| RunDirError::BadPlan {
+        path: path.clone(),
+        source: serde_json::Error::custom(reason),
+    };
+    let plan = match read_json::<Combined>(&path)?.ok_or_else(missing)?.networks {
+        Some(networks) => {
+            ScenarioPlan::combine(networks).ok_or_else(|| invalid("`networks` must list named networks"))?
+        }
+        None => ScenarioPlan::from(read_json::<Plan>(&path)?.ok_or_else(missing)?),
+    };
+    for network in plan.networks() {
+        // The judge uses a step's index as its position.
+        if let Some((position, step)) = network.steps.iter().enumerate().find(|(at, step)| step.index != *at) {
+            return Err(invalid(&format!(
+                "the step at position {position} has index {}",
+                step.index
+            )));
+        }
+    }
+    Ok(plan)
 }
 
 /// Reads a JSON file that has a `format` key; `None` if it does not exist.

@@ -16,7 +16,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
-use trialnet_model::{BackendKind, Invariant, Plan, StepQuorum};
+use trialnet_model::{BackendKind, Invariant, Plan, ScenarioPlan, StepQuorum};
 
 use crate::describe::{
     count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, keyword, prefixed, step_result,
@@ -49,26 +49,30 @@ const LOG_FILES: usize = 2;
 
 /// Renders the summary of a run of the scenario `file` as colored text, without a trailing newline.
 #[must_use]
-pub fn summary(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
+pub fn summary(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path) -> String {
     let replay = run_dir.join(REPLAY);
     let file = if replay.is_file() { &replay } else { file };
-    if !plan.networks.is_empty() {
-        return summarize_networks(report, plan, file, run_dir);
+    match plan.is_combined() {
+        true => summarize_networks(report, plan, file, run_dir),
+        false => summarize_network(report, plan.first(), file, run_dir),
     }
+}
+
+fn summarize_network(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
     let node = report.findings.first().and_then(|finding| finding.node.as_deref());
     let logs = node.map(|node| logs::tails(run_dir, node, TAIL_LINES));
     render(report, plan, file, run_dir, &logs.unwrap_or_default())
 }
 
 /// Renders the summary of each network that has findings or passed, followed by the verdicts of all networks.
-fn summarize_networks(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
+fn summarize_networks(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path) -> String {
     let (mut sections, mut rows) = (Vec::new(), Vec::new());
-    for network in &plan.networks {
+    for network in plan.networks() {
         let name = network.network_name().unwrap_or_default();
         let Some(own) = report.networks.get(name) else { continue };
         let mut reason = finding::first_label(own);
         if own.verdict == Verdict::Passed || !own.findings.is_empty() {
-            sections.push(summary(own, network, file, &network_path(run_dir, network)));
+            sections.push(summarize_network(own, network, file, &network_path(run_dir, network)));
         } else {
             "no findings; stopped because another network failed".clone_into(&mut reason);
         }
@@ -135,8 +139,7 @@ pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
 
 /// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
 fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
-    let name = report.scenario.split('/').next();
-    let only = prefixed(" --only ", name.filter(|_| !plan.matrix.is_empty()));
+    let only = prefixed(" --only ", (!plan.matrix.is_empty()).then_some(&plan.scenario));
     // A matrix seed is part of the run's name.
     let seed = prefixed(" --seed ", (!plan.matrix.contains_key("seed")).then_some(report.seed));
     let in_cluster = report.backend == BackendKind::Kubernetes;
@@ -641,7 +644,7 @@ mod tests {
         let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), report, plan);
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --seed 42");
         plan.matrix.insert("version".into(), "0.38.17".into());
-        report.scenario = "a-0-38-17".into();
+        plan.scenario = "a-0-38-17".into();
         report.backend = BackendKind::Kubernetes;
         assert_eq!(
             again(&report, &plan),

@@ -9,12 +9,12 @@ use trialnet_model::record::{
 };
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::{Class, Report};
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Ms, Plan, ScenarioPlan};
 
 use crate::describe::{
     count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed,
 };
-use crate::run_dir::{network_path, relative_path};
+use crate::run_dir::{is_network_path, relative_path};
 use crate::timings::Timings;
 use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
@@ -34,14 +34,19 @@ pub struct Terminal {
     ui: Ui,
     /// The scenario file, for the command that reproduces the run.
     file: PathBuf,
-    /// The scenario's name, printed before each line to tell concurrent runs apart; empty if not needed.
+    plan: ScenarioPlan,
+    networks: Vec<NetworkReporter>,
+}
+
+/// Prints the progress of one network.
+struct NetworkReporter {
+    ui: Ui,
+    /// The names of the scenario and the network, printed before each line if they are needed to tell lines apart.
     prefix: String,
     view: View,
     live: Option<LiveStatus>,
     /// The time of the next status update: a redraw of the status lines or, as in CI, a line with the nodes' heights.
     next_status: Ms,
-    /// The reporter of each network of a scenario with `[networks]`.
-    networks: Vec<Self>,
     /// The stages of the run; `None` unless they are to be printed.
     timings: Option<Timings>,
 }
@@ -50,45 +55,76 @@ impl Terminal {
     /// Creates the reporter for a run of the scenario `file`. `prefix_lines` starts each line with the scenario's name,
     /// to tell concurrent runs apart.
     #[must_use]
-    pub fn new(ui: &Ui, plan: &Plan, file: &Path, prefix_lines: bool) -> Self {
-        let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.scenario)) + " ");
+    pub fn new(ui: &Ui, plan: &ScenarioPlan, file: &Path, prefix_lines: bool) -> Self {
+        let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.name())) + " ");
         let prefix = prefix.unwrap_or_default();
-        let live = plan.networks.is_empty().then(|| ui.live_status()).flatten();
-        let names = plan.networks.iter().filter_map(Plan::network_name);
-        let width = names.clone().map(str::len).max().unwrap_or_default();
-        let networks = plan.networks.iter().zip(names).map(|(network, name)| Self {
-            prefix: format!("{prefix}{} ", paint::dim(&format!("{name:<width$}"))),
-            ..Self::new(ui, network, file, false)
-        });
+        let names = plan.networks().iter().filter_map(Plan::network_name);
+        let width = names.map(str::len).max().unwrap_or_default();
+        let mut networks = Vec::new();
+        for network in plan.networks() {
+            let prefix = match network.network_name() {
+                Some(name) => format!("{prefix}{} ", paint::dim(&format!("{name:<width$}"))),
+                None => prefix.clone(),
+            };
+            networks.push(NetworkReporter::new(ui, network, prefix));
+        }
         Self {
-            networks: networks.collect(),
-            timings: None,
             ui: ui.clone(),
             file: file.to_owned(),
-            prefix,
-            view: View::new(plan),
-            next_status: if live.is_some() { Ms(0) } else { HEARTBEAT_INTERVAL },
-            live,
+            plan: plan.clone(),
+            networks,
         }
     }
 
     /// Makes the reporter print the duration of each stage of the run, before the summary.
     pub fn show_timings(&mut self) {
-        self.timings = self.networks.is_empty().then(|| Timings::new(&self.view.plan));
-        self.networks.iter_mut().for_each(Self::show_timings);
+        for network in &mut self.networks {
+            network.timings = Some(Timings::new(&network.view.plan));
+        }
     }
 
     /// Prints an event of the run and updates the live status. `run_dir` is the directory that stores the event.
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
-        let is_source = |one: &&mut Self| run_dir.ends_with(network_path(Path::new(""), &one.view.plan));
+        let is_source = |network: &&mut NetworkReporter| is_network_path(run_dir, &network.view.plan);
         if let Some(network) = self.networks.iter_mut().find(is_source) {
-            match event {
-                // The summary of the whole run includes that of each network.
-                Event::Done(report) => network.finish(report),
-                _ => network.event(run_dir, event),
+            network.event(event);
+            // The report of the whole run follows those of its networks.
+            if self.plan.is_combined() {
+                return;
             }
-            return;
         }
+        if let Event::Done(report) = event {
+            self.print_summary(report, run_dir);
+        }
+    }
+
+    fn print_summary(&mut self, report: &Report, run_dir: &Path) {
+        // The views also have the steps that were sent during the run.
+        for (plan, network) in self.plan.networks_mut().iter_mut().zip(&self.networks) {
+            plan.clone_from(&network.view.plan);
+        }
+        // The displayed name may have a repetition number, which the command that reproduces the run must not have.
+        self.plan.rename(&report.scenario);
+        self.ui.err("");
+        let summary = summary::summary(report, &self.plan, &self.file, &relative_path(run_dir));
+        self.ui.out(&summary);
+    }
+}
+
+impl NetworkReporter {
+    fn new(ui: &Ui, plan: &Plan, prefix: String) -> Self {
+        let live = ui.live_status();
+        Self {
+            ui: ui.clone(),
+            prefix,
+            view: View::new(plan),
+            next_status: if live.is_some() { Ms(0) } else { HEARTBEAT_INTERVAL },
+            live,
+            timings: None,
+        }
+    }
+
+    fn event(&mut self, event: &Event) {
         for line in apply_event(&mut self.view, event).unwrap_or_default().lines() {
             self.print(line);
         }
@@ -98,13 +134,7 @@ impl Terminal {
                 self.show_status();
             }
             Event::Finding(_) => {}
-            Event::Done(report) => {
-                self.finish(report);
-                self.ui.err("");
-                self.view.plan.networks = self.networks.iter().map(|network| network.view.plan.clone()).collect();
-                let summary = summary::summary(report, &self.view.plan, &self.file, &relative_path(run_dir));
-                self.ui.out(&summary);
-            }
+            Event::Done(report) => self.finish(report),
         }
     }
 
@@ -187,7 +217,7 @@ fn apply_event(view: &mut View, event: &Event) -> Option<String> {
 /// applying the record to `view`.
 fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
     Some(match record {
-        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.scenario)),
+        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.title())),
         Record::Phase(Phase::Starting) => format!("starting {}", count(view.plan.network.nodes.len(), "node")),
         Record::Phase(phase) => phase_name(*phase),
         Record::Ready => {
@@ -409,7 +439,7 @@ mod tests {
     fn shown(several: bool) -> (String, String) {
         let (ui, captured) = Ui::memory();
         let plan = sample::plan();
-        let mut terminal = Terminal::new(&ui, &plan, Path::new("scenarios/devnode/kill-one.toml"), several);
+        let mut terminal = Terminal::new(&ui, &plan.into(), Path::new("scenarios/devnode/kill-one.toml"), several);
         for event in sample::events() {
             terminal.event(Path::new("run"), &event);
         }
@@ -450,7 +480,7 @@ mod tests {
             observed: "cannot create /data".into(),
             ..sample::fork()
         };
-        Terminal::new(&ui, &sample::plan(), Path::new("a"), false).event(Path::new("b"), &Event::Finding(error));
+        Terminal::new(&ui, &sample::plan().into(), Path::new("a"), false).event(Path::new("b"), &Event::Finding(error));
         let line = captured.err();
         assert!(line.ends_with("at height 13: error: cannot create /data\n"), "{line}");
     }

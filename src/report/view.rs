@@ -214,7 +214,7 @@ impl View {
             self.active_faults().join("; ")
         };
         [
-            format!("{}  {phase}  {clock}{steps}", self.plan.scenario),
+            format!("{}  {phase}  {clock}{steps}", self.plan.title()),
             format!("  nodes   {}", self.heights()),
             format!("  faults  {faults}"),
         ]

@@ -56,7 +56,10 @@ fn plan_step(action: &str) -> Plan {
         load_all_text("example", &text.replace("devnode", chain), &EXAMPLE_OPTIONS)
     };
     let runs = load("devnode", "volume").or_else(|problems| load("cometbft", "memory").map_err(|_| problems));
-    runs.unwrap_or_else(|problems| panic!("{problems}")).remove(0).plan
+    runs.unwrap_or_else(|problems| panic!("{problems}"))
+        .remove(0)
+        .plan
+        .into_first()
 }
 
 /// Formats a fault as the TOML of a step's action. Returns `None` if no TOML key can select the links that it affects.

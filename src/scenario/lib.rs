@@ -1,4 +1,4 @@
-//! The scenario language: compiles a scenario file to a [`Plan`] and reports every problem with its source location.
+//! The scenario language: compiles a scenario file to a [`ScenarioPlan`] and reports every problem with its location.
 //!
 //! There are three stages: `raw` parses tables and values with their spans, `validate` checks their semantics, and
 //! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
@@ -25,9 +25,10 @@ use std::path::Path;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 
 pub use options::Options;
-use toml::de::DeValue;
-use trialnet_model::Plan;
+use toml::de::{DeTable, DeValue};
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 use trialnet_model::codes::scenario as code;
+use trialnet_model::{Plan, ScenarioPlan};
 
 use crate::diag::{label_problems, merge_problems};
 use crate::raw::OptionalKey as _;
@@ -37,7 +38,7 @@ use crate::source::{Source, read_source};
 #[derive(Clone, Debug)]
 pub struct LoadedScenario {
     /// The validated scenario, with its defaults and node selectors resolved.
-    pub plan: Plan,
+    pub plan: ScenarioPlan,
     /// The scenario text that the plan was compiled from, with relative paths made absolute.
     pub text: String,
     /// The warnings about the scenario file. Each run of a `[matrix]` carries the warnings of all runs.
@@ -78,14 +79,19 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
     Ok(resolved.into_iter().zip(runs).map(keep_warnings).collect())
 }
 
-/// Validates the text of a scenario that has a single run. `name` is the file name shown in diagnostics.
+/// Validates the text of a scenario that has a single run, and returns the plan of its first network. `name` is the
+/// file name shown in diagnostics.
 ///
 /// # Errors
 /// All problems in the text, as for [`load`]. Warnings also count as errors; [`load_all_text`] tolerates them.
 pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, Diagnostics> {
     let runs = load_all_text(name, text, options)?;
     let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
-    if warnings.is_empty() { Ok(plan) } else { Err(warnings) }
+    if warnings.is_empty() {
+        Ok(plan.into_first())
+    } else {
+        Err(warnings)
+    }
 }
 
 /// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file
@@ -181,8 +187,34 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
     let cases = raw::cases(root, text, seed, &mut problems);
     let case = cases.into_iter().find(|case| case.values == run.matrix)?;
-    let table = toml::Table::try_from(raw::to_json(&DeValue::Table(case.root))).ok()?;
-    toml::to_string(&table).ok()
+    Some(DocumentMut::from(to_ordered_table(&case.root)?).to_string())
+}
+
+/// Converts a parsed table for writing. The keys stay in file order, which matters for networks and groups.
+fn to_ordered_table(parsed: &DeTable<'_>) -> Option<Table> {
+    let mut entries: Vec<_> = parsed.iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut table = Table::new();
+    table.set_implicit(!entries.is_empty());
+    for (key, value) in entries {
+        let name: &str = key.get_ref();
+        let item = match value.get_ref() {
+            DeValue::Table(inner) => Item::Table(to_ordered_table(inner)?),
+            DeValue::Array(list) if !list.is_empty() && list.iter().all(|one| one.get_ref().is_table()) => {
+                let mut tables = ArrayOfTables::new();
+                for element in list.iter() {
+                    tables.push(to_ordered_table(element.get_ref().as_table()?)?);
+                }
+                Item::ArrayOfTables(tables)
+            }
+            other => {
+                let text = toml::Value::try_from(raw::to_json(other)).ok()?.to_string();
+                text.parse::<Item>().ok()?
+            }
+        };
+        table.insert(name, item);
+    }
+    Some(table)
 }
 
 /// Parses and validates one run of a file. Returns its plan and warnings. `random_seed` is used if neither the file nor
@@ -192,7 +224,7 @@ fn build_plan(
     source: &Source,
     random_seed: u64,
     options: &Options<'_>,
-) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
+) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
     let (mut plan, warnings) = if root.contains_key("networks") {
         validate::networks::validate_networks(root, source, options, random_seed)?
@@ -202,16 +234,15 @@ fn build_plan(
             return Err(problems);
         };
         let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
-        validate::validate(&raw, source, problems, options, seed)?
+        let (network, warnings) = validate::validate(&raw, source, problems, options, seed)?;
+        (ScenarioPlan::from(network), warnings)
     };
     if !suffix.is_empty() {
-        plan.scenario = format!("{}-{suffix}", plan.scenario);
+        plan.rename(&format!("{}-{suffix}", plan.name()));
     }
-    for network in &mut plan.networks {
-        network.scenario = format!("{}/{}", plan.scenario, network.network_name().unwrap_or_default());
+    for network in plan.networks_mut() {
         network.matrix.clone_from(&values);
     }
-    plan.matrix = values;
     Ok((plan, warnings))
 }
 

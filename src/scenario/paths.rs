@@ -128,7 +128,7 @@ mod tests {
             let file = directory.path().join("scenario.toml");
             std::fs::write(&file, &text).unwrap();
             let loaded = crate::load(&file, &options()).unwrap();
-            let binary = loaded.plan.versions["mine"].binary.as_deref();
+            let binary = loaded.plan.first().versions["mine"].binary.as_deref();
             assert_eq!(binary, original.path().join("noded").to_str());
             text = loaded.text;
         }

@@ -57,7 +57,7 @@ pub fn to_session(
     options: &Options<'_>,
 ) -> Result<LoadedScenario, Diagnostics> {
     let (mut settings, _) = Settings::of_run(loaded);
-    for plan in loaded.plan.each_network() {
+    for plan in loaded.plan.networks() {
         settings.prepare_session(plan, extra);
     }
     Ok(load_all_text(SCENARIO_NAME, &settings.join([]), options)?.swap_remove(0))
@@ -77,7 +77,7 @@ pub struct Position {
 /// A valid step that the run has not accepted yet.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    /// The position of the step's network in [`Plan::each_network`].
+    /// The position of the step's network in [`trialnet_model::ScenarioPlan::networks`].
     pub network: usize,
     /// The step, for the engine.
     pub step: SentStep,
@@ -116,7 +116,7 @@ impl Script {
             settings,
             planned,
             sent: Vec::new(),
-            plans: loaded.plan.each_network().to_vec(),
+            plans: loaded.plan.networks().to_vec(),
         }
     }
 
@@ -187,7 +187,7 @@ impl Script {
             .map_err(|errors| to_step(&errors))?
             .swap_remove(0);
 
-        let mut networks = compiled.plan.each_network().iter().enumerate();
+        let mut networks = compiled.plan.networks().iter().enumerate();
         let owner = networks.find(|(_, plan)| plan.steps[index].remote().is_none());
         let (network, needed) = owner.expect("one network runs each step");
         let running = &self.plans[network];
@@ -265,7 +265,7 @@ impl Script {
                 let is_healable =
                     step.change.is_none() && FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
                 if has_ended && is_healable && !begun.iter().any(|text| text.heals(&fault.id)) {
-                    heals.push(StepText::heal(&fault.id, plan.network_name()));
+                    heals.push(StepText::heal(&fault.id, plan.network_name.as_deref()));
                 }
             }
         }

@@ -169,12 +169,12 @@ mod tests {
     fn paths_are_relative_to_their_file_and_survive_a_copy_of_the_scenario() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let loaded = load(&root, [SCENARIO, DEFINITION, "{{ node.name }}"]).unwrap();
-        let definition = loaded.plan.network.definition.as_ref().unwrap();
+        let definition = loaded.plan.first().network.definition.as_ref().unwrap();
         let binary = definition.components[0].executable.binary.as_deref();
         assert_eq!(binary, root.path().join("chains/noded").to_str());
         assert_eq!(definition.files["app"], "{{ node.name }}");
         let copy = load(&other, [&loaded.text, "", ""]).unwrap();
-        assert_eq!(copy.plan.network, loaded.plan.network);
+        assert_eq!(copy.plan.first().network, loaded.plan.first().network);
     }
 
     #[test]

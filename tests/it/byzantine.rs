@@ -371,7 +371,7 @@ fn read_run(dir: &Path, name: &str, stderr: &str) -> FinishedRun {
     run.read_all(|record| records.push(record)).unwrap();
     let report = run.stored_report().unwrap();
     FinishedRun {
-        plan: run.plan,
+        plan: run.plan.into_first(),
         records,
         report: report.unwrap_or_else(|| panic!("{name}: no verdict\n{stderr}")),
         dir: run_path,

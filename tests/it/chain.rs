@@ -252,7 +252,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
     }
 }
@@ -424,18 +424,10 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         endpoint: (*address).into(),
         client: trialnet_chain::BuiltinClient::Cometbft.into(),
     };
+    let chain = chain_by_name(&net.plan.network.chain);
     let key = |name: &String| {
-        (
-            validator_key(
-                chain_by_name(&net.plan.network.chain),
-                &net.plan,
-                &trialnet_chain::ExternalKeys::new(),
-                name,
-            )
-            .unwrap()
-            .address,
-            name.clone(),
-        )
+        let key = validator_key(chain, &net.plan, &trialnet_chain::ExternalKeys::new(), name);
+        (key.unwrap().address, name.clone())
     };
     let config = Config {
         targets: names.iter().zip(&net.addresses).map(target).collect(),

@@ -110,6 +110,7 @@ fn plan(seed: u64) -> Plan {
     trialnet_cli::run::load(&dir.path().join("chaos.toml"), BackendKind::Local, Some(seed))
         .unwrap()
         .plan
+        .into_first()
 }
 
 /// Returns whether the seed's schedule starts by killing both nodes of [`PAIR`] within a second, so that no earlier
@@ -169,7 +170,8 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     let text = fs::read_to_string(dir.path().join(file)).unwrap();
     let smallest = trialnet_cli::run::load(&dir.path().join(file), BackendKind::Local, None)
         .unwrap()
-        .plan;
+        .plan
+        .into_first();
     assert!(
         smallest.chaos.is_none(),
         "the shrunk scenario must have no chaos schedule:\n{text}"

@@ -291,7 +291,7 @@ fn keep_is_rejected_on_kubernetes() {
     ];
     let output = call(root(), &refused);
     assert_eq!(output.status.code(), Some(2), "{}", transcript(&output));
-    assert!(transcript(&output).contains("trialnet up"), "{}", transcript(&output));
+    assert!(transcript(&output).contains("--hold"), "{}", transcript(&output));
 }
 
 /// Snapshot filters for host-dependent numbers and for lines with nondeterministic timing.

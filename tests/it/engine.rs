@@ -117,7 +117,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
     }
 }

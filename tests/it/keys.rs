@@ -23,7 +23,7 @@ fn launch(network: &str, secret: u8) -> Plan {
     let loaded = trialnet_cli::run::load(file.path(), BackendKind::Local, Some(1));
     Plan {
         key_secret: Some(KeySecret([secret; 32])),
-        ..loaded.unwrap_or_else(|errors| panic!("{errors}")).plan
+        ..loaded.unwrap_or_else(|errors| panic!("{errors}")).plan.into_first()
     }
 }
 

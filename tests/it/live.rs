@@ -171,7 +171,7 @@ fn watch_follows_a_run_and_heals_its_fault() {
     let heal = |fault: &str| http_request("POST", &format!("{url}heal/{fault}"), "");
     let refused = heal("unknown");
     assert!(
-        refused.ends_with(r#"{"Err":"fault \"unknown\" is not active"}"#),
+        refused.ends_with(r#"{"Err":"fault \"unknown\" is not active; active faults: asleep"}"#),
         "{refused}"
     );
     let healed = heal("asleep");

@@ -168,6 +168,8 @@ fn every_code_is_covered_by_an_invalid_file() {
     let uncovered: Vec<&str> = trialnet_model::codes::scenario::CODES
         .iter()
         .map(|(code, _, _)| *code)
+        // Only a step that is sent to a run gets this code.
+        .filter(|code| *code != trialnet_model::codes::scenario::NOT_PREPARED)
         .filter(|code| !shown.contains(code))
         .collect();
     assert!(uncovered.is_empty(), "no invalid file covers {uncovered:?}");
@@ -215,12 +217,12 @@ fn shipped_scenarios_and_templates_are_valid() {
                 .iter()
                 .any(|dir| path.starts_with(root().join(dir)));
             let begin = if fails { "Caught" } else { "Passes because" };
-            let description = plan.description.as_deref().unwrap_or_default();
+            let description = plan.first().description.as_deref().unwrap_or_default();
             assert!(
                 description.starts_with(begin) && description.len() > begin.len() + 20,
                 "{path:?}: {description:?}"
             );
-            assert_eq!(plan.outcome.is_some(), fails, "{path:?}: {:?}", plan.outcome);
+            assert_eq!(plan.outcome().is_some(), fails, "{path:?}: {:?}", plan.outcome());
         }
     }
     for chain in [
@@ -311,7 +313,7 @@ fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
     };
     let runs = trialnet_scenario::load_all_text("matrix.toml", text, &options)
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
-    runs.into_iter().map(|run| run.plan).collect()
+    runs.into_iter().map(|run| run.plan.into_first()).collect()
 }
 
 #[test]
@@ -642,7 +644,7 @@ fn a_risky_scenario_loads_with_a_warning() {
     ] {
         let loaded = load_steps(steps).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
         assert_eq!(severities(&loaded.warnings), [(code, Severity::Warning)]);
-        assert_eq!(loaded.plan.quorum.len(), loaded.plan.steps.len());
+        assert_eq!(loaded.plan.first().quorum.len(), loaded.plan.first().steps.len());
     }
 }
 

@@ -144,7 +144,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
 
 /// Validates the definition, and returns a plan with the nodes to start.
 fn load_network(args: &CheckArgs) -> Result<Plan, Diagnostics> {
-    let plan_with = |nodes| load(args, QUERIES, nodes, &Network::default()).map(|loaded| loaded.plan);
+    let plan_with = |nodes| load(args, QUERIES, nodes, &Network::default()).map(|loaded| loaded.plan.into_first());
     match (args.nodes, plan_with(1)) {
         (None, Ok(plan)) if plan.network.peer_ports.is_empty() => Ok(plan),
         _ => plan_with(args.nodes.map_or(DEFAULT_NODES, usize::from)),

@@ -38,7 +38,7 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
         Some(file) => LoadArgs::default().load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
         None => Vec::new(),
     };
-    let plans: Vec<_> = (runs.iter().flat_map(|(_, run)| run.plan.each_network()))
+    let plans: Vec<_> = (runs.iter().flat_map(|(_, run)| run.plan.networks()))
         .cloned()
         .collect();
     let mut checks = host::checks(args.backend);

@@ -493,7 +493,8 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 20] = [
+    const NON_FAULT_KEYS: [&str; 21] = [
+        "allow",
         "apply",
         "patch",
         "start",

@@ -57,7 +57,7 @@ impl LoadArgs {
         }
     }
 
-    /// Loads exactly one run, for commands that work on a single network.
+    /// Loads exactly one run.
     pub(super) fn load_one(
         &self,
         file: &Path,
@@ -66,13 +66,6 @@ impl LoadArgs {
         ui: &Ui,
     ) -> Result<LoadedScenario> {
         let runs = self.load(&[file.to_owned()], backend, seed, ui)?;
-        if runs.iter().any(|(_, run)| !run.plan.networks.is_empty()) {
-            let message = format!(
-                "{} has [networks], but this command needs a single [network]",
-                file.display()
-            );
-            return Err(CommandError::usage(message).with_help("use `trialnet run`, or write one file per network"));
-        }
         require_one(runs, file)
     }
 
@@ -160,8 +153,8 @@ pub(crate) fn print_diagnostics(diagnostics: &Diagnostics, ui: &Ui) {
 /// Selects the runs with this name or, if there are none, those whose names contain it.
 fn select_runs(mut runs: Vec<FileRun>, name: &str) -> Result<Vec<FileRun>> {
     let available = list_names(&runs);
-    let is_exact = runs.iter().any(|(_, run)| run.plan.scenario == name);
-    runs.retain(|(_, run)| run.plan.scenario == name || !is_exact && run.plan.scenario.contains(name));
+    let is_exact = runs.iter().any(|(_, run)| run.plan.name() == name);
+    runs.retain(|(_, run)| run.plan.name() == name || !is_exact && run.plan.name().contains(name));
     if runs.is_empty() {
         let error = CommandError::new(exit::NOTHING_SELECTED, format!("no run matches {name}"));
         return Err(error.with_help(format!("available runs: {available}")));
@@ -170,7 +163,7 @@ fn select_runs(mut runs: Vec<FileRun>, name: &str) -> Result<Vec<FileRun>> {
 }
 
 fn list_names(runs: &[FileRun]) -> String {
-    list(&runs.iter().map(|(_, run)| &run.plan.scenario).collect_vec(), MAX_NAMES)
+    list(&runs.iter().map(|(_, run)| run.plan.name()).collect_vec(), MAX_NAMES)
 }
 
 #[cfg(test)]
@@ -192,7 +185,11 @@ mod tests {
         let runs = only
             .load(&[file], BackendKind::Local, Some(1), &ui)
             .map_err(|error| error.print(&ui));
-        let names = runs.map(|runs| runs.into_iter().map(|(_, loaded)| loaded.plan.scenario).collect());
+        let names = runs.map(|runs| {
+            runs.into_iter()
+                .map(|(_, loaded)| loaded.plan.name().to_owned())
+                .collect()
+        });
         (names, captured.err())
     }
 

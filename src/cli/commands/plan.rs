@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::{Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScheduledFault, Start, Step, env};
+use trialnet_model::{
+    Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, env,
+};
 use trialnet_report::describe::{
     count, describe_clusters, describe_fault, describe_step, describe_when, format_node_names, keyword, prefixed,
     table, table_with_header, title, wrap_indented,
@@ -47,8 +49,8 @@ pub(super) fn run(args: &PlanArgs, ui: &Ui) -> Result {
     let runs = args.load.load(files, args.backend.into(), args.seed, ui)?;
     let plans = runs.iter().map(|(_, run)| &run.plan);
     match args.json {
-        true => plans.for_each(|plan| super::print_json(ui, plan)),
-        false => ui.out(&plans.flat_map(Plan::each_network).map(render_plan).join("\n\n")),
+        true => plans.for_each(|plan| super::print_json(ui, &plan.document())),
+        false => ui.out(&plans.flat_map(ScenarioPlan::networks).map(render_plan).join("\n\n")),
     }
     for warning in runs
         .iter()
@@ -68,7 +70,7 @@ pub fn render_plan(plan: &Plan) -> String {
     let links = network.attach.is_none().then(|| count(network.links.len(), "link"));
     let nodes = paint::bold(&format!("nodes ({})", network.nodes.len()));
     let mut sections = vec![
-        paint::bold(&plan.scenario) + &prefixed("\n", description),
+        paint::bold(&plan.title()) + &prefixed("\n", description),
         table("  ", &overview_rows(plan)),
         format!("{nodes}\n{}{}", node_table(network), prefixed("\n  ", links)),
     ];

@@ -1,4 +1,4 @@
-//! `trialnet render`: prints a network's Kubernetes objects without contacting a cluster.
+//! `trialnet render`: prints a scenario's Kubernetes objects without contacting a cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use trialnet_kubernetes::objects::{Image, Options};
 use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, env};
+use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, ScenarioPlan, env};
 use trialnet_report::ui::Ui;
 
 use super::load::LoadArgs;
@@ -47,13 +47,13 @@ pub(crate) struct RenderArgs {
     agents: bool,
 }
 
-/// Prints the objects of a scenario's network in the order they are applied. `exe` is the trialnet binary.
+/// Prints the objects of a scenario's networks in the order they are applied. `exe` is the trialnet binary.
 pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
     let plan = args
         .load
         .load_one(&args.file, BackendKind::Kubernetes, args.seed, ui)?
         .plan;
-    let (objects, options) = objects_with_images(&plan, args.namespace.as_deref(), |specs| {
+    let networks = render_networks(&plan, args.namespace.as_deref(), |plan, specs| {
         let platform = Platform::assume(plan.kubernetes.provider.unwrap_or(Provider::Kind));
         let mut images = Images::new(&plan.kubernetes, platform, exe)?;
         Ok(PodImages {
@@ -61,30 +61,71 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
             own: images.agent,
         })
     })?;
-    let needs_agents = plan.agent_requirements().any();
-    let yaml: Result<String, _> = match (args.agents, needs_agents) {
-        (true, false) => Ok(String::new()),
-        (true, true) => node_agents::objects(&options).iter().map(Manifest::yaml).collect(),
+    // All networks share one set of node agents.
+    let agent_user = plan
+        .networks()
+        .iter()
+        .position(|network| network.agent_requirements().any());
+    let yaml: Result<String, _> = match (args.agents, agent_user) {
+        (true, None) => Ok(String::new()),
+        (true, Some(position)) => {
+            let (_, options) = &networks[position];
+            node_agents::objects(options).iter().map(Manifest::yaml).collect()
+        }
         (false, _) => {
             let redact = |object: Manifest| if args.show_secrets { object } else { object.redacted() };
-            objects.into_iter().map(|object| redact(object).yaml()).collect()
+            let objects = networks.into_iter().flat_map(|(objects, _)| objects);
+            objects.map(|object| redact(object).yaml()).collect()
         }
     };
     ui.out(&yaml?);
-    for group in plan.kubernetes.deployed.iter().filter(|_| !args.agents) {
+    if args.agents {
+        return Ok(exit::PASSED);
+    }
+    for group in plan.networks().iter().flat_map(|network| &network.kubernetes.deployed) {
         let reason = "they depend on addresses that the cluster assigns";
         ui.err(&format!(
             "the objects of the group {} are not shown: {reason}",
             group.name
         ));
     }
-    if !plan.kubernetes.contexts.is_empty() && !args.agents {
+    if plan
+        .networks()
+        .iter()
+        .any(|network| !network.kubernetes.contexts.is_empty())
+    {
         ui.err("the objects are shown as for one cluster, without the Services that connect the clusters");
     }
-    if needs_agents && !args.agents {
+    if agent_user.is_some() {
         ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
     }
     Ok(exit::PASSED)
+}
+
+/// Renders the objects of each network in a namespace of its own. A network's name is appended to `namespace`.
+fn render_networks(
+    plan: &ScenarioPlan,
+    namespace: Option<&str>,
+    images: impl Fn(&Plan, &[NodeSpec]) -> Result<PodImages, InfraError>,
+) -> Result<Vec<(Vec<Manifest>, Options)>, InfraError> {
+    let mut rendered = Vec::new();
+    for (position, network) in (0..).zip(plan.networks()) {
+        let namespace = match (namespace, network.network_name()) {
+            (Some(prefix), Some(name)) => format!("{prefix}-{name}"),
+            (Some(namespace), None) => namespace.to_owned(),
+            // Long titles are truncated, so only the IDs are certain to differ.
+            (None, _) => objects::namespace_name(&network.title(), &derive_run_id(plan.seed().wrapping_add(position))),
+        };
+        rendered.push(objects_with_images(network, Some(&namespace), |specs| {
+            images(network, specs)
+        })?);
+    }
+    Ok(rendered)
+}
+
+/// Derives a run ID from a seed, to make the output reproducible. A real run has a random ID.
+fn derive_run_id(seed: u64) -> String {
+    format!("{:08x}", seed & 0xffff_ffff)
 }
 
 /// The images that the pods of a network use.
@@ -119,15 +160,14 @@ pub fn objects_with_images(
     // Like a run, fail if an upgrade cannot be rendered.
     trialnet_engine::render_upgrades(plan, &rendered, chain.info().halt_key, render)
         .context(InfraCode::Render, failure)?;
-    // A real run has a random ID; derive it from the seed to make the output reproducible.
-    let run = format!("{:08x}", plan.seed & 0xffff_ffff);
-    let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.scenario, &run), str::to_owned);
+    let run = derive_run_id(plan.seed);
+    let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.title(), &run), str::to_owned);
     let settings = &plan.kubernetes;
     let images = images(&rendered.nodes)?;
     let (voting, min_available) = backend::min_available(plan).unzip();
     let options = Options {
         run,
-        scenario: plan.scenario.clone(),
+        scenario: plan.title(),
         owner: None,
         namespace,
         settings: settings.clone(),
@@ -153,4 +193,52 @@ pub fn objects_with_images(
         objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
     }
     Ok((objects, options))
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::PullPolicy;
+
+    use super::*;
+
+    fn choose_images(specs: &[NodeSpec]) -> PodImages {
+        let own = Image {
+            name: "image".to_owned(),
+            program: Some("node".to_owned()),
+            pull: PullPolicy::Never,
+        };
+        let mut components = BTreeMap::new();
+        for spec in specs {
+            for component in &spec.components {
+                components.insert((spec.name.clone(), component.name.clone()), own.clone());
+            }
+        }
+        PodImages { own, components }
+    }
+
+    #[test]
+    fn each_network_is_rendered_in_its_own_namespace() {
+        let network = "chain = 'devnode'\ngroups.v = { role = 'validator', count = 4 }";
+        let text = format!(
+            "format = 2\nname = 'two'\n[networks.zone]\n{network}\n[networks.hub]\n{network}\n\
+             [services.relayer]\nbinary = 'sleep'\nargs = '{{{{ networks.hub.nodes[0].rpc }}}}'\n\
+             [[steps]]\nwait = '1s'\n"
+        );
+        let options = crate::run::options(BackendKind::Kubernetes, Some(1));
+        let runs = trialnet_scenario::load_all_text("two.toml", &text, &options).unwrap();
+        for (namespace, expected) in [
+            (None, ["trialnet-two-zone-00000001", "trialnet-two-hub-00000002"]),
+            (Some("test"), ["test-zone", "test-hub"]),
+        ] {
+            let networks = render_networks(&runs[0].plan, namespace, |_, specs| Ok(choose_images(specs))).unwrap();
+            assert_eq!(networks.len(), expected.len());
+            for ((objects, _), namespace) in networks.iter().zip(expected) {
+                assert!(!objects.is_empty());
+                for object in objects {
+                    let yaml = object.yaml().unwrap();
+                    assert!(yaml.contains(namespace), "{yaml}");
+                }
+            }
+        }
+    }
 }

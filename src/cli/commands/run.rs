@@ -128,10 +128,6 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     let options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
     let runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
-    if args.create && runs.iter().any(|(_, run)| !run.plan.networks.is_empty()) {
-        let error = CommandError::usage("--create does not support a scenario with several networks");
-        return Err(error.with_help("create a cluster with `kind create cluster`, and run without --create"));
-    }
     append_markdown(args, markdown::HEADER)?;
     let default_times = if args.until_fail { usize::MAX } else { 1 };
     let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
@@ -159,13 +155,13 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
             };
             let mut shown_plan = loaded.plan.clone();
             if is_repeated {
-                shown_plan.scenario = format!("{} #{repetition}", shown_plan.scenario);
+                shown_plan.rename(&format!("{} #{repetition}", loaded.plan.name()));
             }
             let mut terminal = Terminal::new(ui, &shown_plan, &file, prefix_lines);
             if args.timings {
                 terminal.show_timings();
             }
-            let run_dir = run_dirs.as_mut().map(|dirs| dirs.allocate(&loaded.plan.scenario));
+            let run_dir = run_dirs.as_mut().map(|dirs| dirs.allocate(loaded.plan.name()));
             let options = RunOptions {
                 run_dir,
                 ..options.clone()
@@ -243,7 +239,7 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
 fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
     let options = run::options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
-    let same = runs.into_iter().find(|run| run.plan.scenario == loaded.plan.scenario);
+    let same = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name());
     Ok((file.clone(), same.unwrap_or_else(|| loaded.clone())))
 }
 
@@ -259,7 +255,7 @@ async fn run_one(
     let mut server = None;
     let keeps_data = options.keep != trialnet_engine::Keep::Never;
     // The events of several networks come with the paths `RUN_DIR/networks/NAME`.
-    let depth = if loaded.plan.networks.is_empty() { 0 } else { 2 };
+    let depth = if loaded.plan.is_combined() { 2 } else { 0 };
     let show = |run_dir: &Path, event: &Event| {
         if let Some((port, run_dir)) = port.zip(run_dir.ancestors().nth(depth)) {
             server.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));

@@ -159,7 +159,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let loaded = args
         .load
         .load_networks(&args.file, args.backend.into(), args.seed, ui)?;
-    let validation = crate::run::options(loaded.plan.backend, Some(loaded.plan.seed));
+    let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     let options = context.run_options(args.run_dir.clone(), args.cluster.flags());
     let detachment = Detachment {

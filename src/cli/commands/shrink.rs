@@ -68,8 +68,9 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         run: context.run_options(None, args.cluster.flags()),
     };
     ui.err(&format!(
-        "shrinking the chaos schedule ({}) of {scenario}, which failed with {code}",
-        count(injected, "fault")
+        "shrinking the chaos schedule ({}) of {}, which failed with {code}",
+        count(injected, "fault"),
+        failure.plan.title()
     ));
     let smallest = Box::pin(shrink::shrink(&failure, &options, ui)).await;
     if options.dir.exists()

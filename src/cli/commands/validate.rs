@@ -43,7 +43,7 @@ pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
 /// Formats the size of a scenario, such as `(4 nodes, 5 steps)`. A `[matrix]` gets one line for each of its runs.
 fn format_sizes(runs: &[LoadedScenario]) -> String {
     let size = |run: &LoadedScenario| {
-        let plans = run.plan.each_network().iter();
+        let plans = run.plan.networks().iter();
         let nodes: usize = plans.clone().map(|plan| plan.network.nodes.len()).sum();
         let steps = plans
             .flat_map(|plan| &plan.steps)
@@ -52,9 +52,9 @@ fn format_sizes(runs: &[LoadedScenario]) -> String {
         format!("({}, {})", count(nodes, "node"), count(steps, "step"))
     };
     match runs {
-        [run] if run.plan.matrix.is_empty() => size(run),
+        [run] if !run.plan.has_matrix() => size(run),
         runs => {
-            let mut lines = runs.iter().map(|run| format!("{} {}", run.plan.scenario, size(run)));
+            let mut lines = runs.iter().map(|run| format!("{} {}", run.plan.name(), size(run)));
             format!("({})\n  {}", count(runs.len(), "run"), lines.join("\n  "))
         }
     }

@@ -80,9 +80,9 @@ impl LiveRun {
         }
     }
 
-    /// Processes an event of the network at this position in [`Plan::each_network`].
+    /// Processes an event of the network at this position in [`trialnet_model::ScenarioPlan::networks`].
     pub(crate) fn apply(&self, network: usize, event: &Event) {
-        lock(&self.progress).apply(&self.loaded.plan.each_network()[network], event);
+        lock(&self.progress).apply(&self.loaded.plan.networks()[network], event);
     }
 
     pub(crate) fn state(&self) -> RunState {
@@ -256,14 +256,8 @@ impl LiveRun {
         self.request_finish(request.interrupt);
         let leftovers = self.leftovers.wait().await.clone();
         let report = self.report.wait().await.clone();
-        let mut plans = self.script().plans().to_vec();
-        let plan = match self.loaded.plan.networks.is_empty() {
-            true => plans.remove(0),
-            false => Plan {
-                networks: plans,
-                ..self.loaded.plan.clone()
-            },
-        };
+        let mut plan = self.loaded.plan.clone();
+        plan.networks_mut().clone_from_slice(self.script().plans());
         let run_dir = self.info.run_dir.clone();
         let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir);
         FinishResult {
@@ -318,7 +312,7 @@ impl LiveRun {
     /// Waits until the records have ended, and returns the result of a step from the report.
     async fn wait_for_final_result(&self, network: usize, step: usize) -> Option<&StepReport> {
         let mut report = self.report.wait().await;
-        if let Some(name) = self.loaded.plan.each_network()[network].network_name() {
+        if let Some(name) = self.loaded.plan.networks()[network].network_name() {
             report = report.networks.get(name)?;
         }
         report.steps.iter().find(|result| result.index == step)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use toml_edit::{DocumentMut, InlineTable, Item, Table, value};
 use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
 use trialnet_report::describe::count;
 use trialnet_scenario::fault_text::{write_duration, write_fault};
@@ -20,10 +21,10 @@ pub(crate) enum RenderError {
     Fault,
     #[error("the scenario has no [chaos] table")]
     NoChaos,
+    #[error("the scenario does not have the network that failed")]
+    NoNetwork,
     #[error(transparent)]
-    Parse(#[from] toml::de::Error),
-    #[error(transparent)]
-    Write(#[from] toml::ser::Error),
+    Parse(#[from] toml_edit::TomlError),
 }
 
 /// Renders a scenario with the faults as ordinary steps. `verified` holds how long each fault took to inject and
@@ -33,10 +34,16 @@ pub(crate) enum RenderError {
 /// # Errors
 /// If the original is not valid TOML, or a fault cannot be expressed as a step.
 pub(super) fn as_steps(failure: &Failure, case: &Case, verified: &BTreeMap<String, Ms>) -> Result<String, RenderError> {
+    let header = step_header(&failure.plan);
     let mut steps = Vec::new();
     let (mut now, mut end) = (Ms(0), Ms(0));
     for ScheduledFault { at, fault } in &case.schedule {
-        let mut lines = vec!["[[steps]]".to_owned(), format!("id = {}", quoted(&fault.id))];
+        // The ID of a step applies to all networks, and the schedule of another one may have a fault with this ID.
+        let id = match failure.plan.network_name() {
+            Some(network) => format!("{network}-{}", fault.id),
+            None => fault.id.clone(),
+        };
+        let mut lines = vec![header.clone(), format!("id = {}", quoted(&id))];
         let wait = Ms(at.since(now).0 / 10 * 10);
         if wait > Ms(0) {
             lines.push(format!("when = {{ after = {} }}", duration(wait)));
@@ -56,8 +63,8 @@ pub(super) fn as_steps(failure: &Failure, case: &Case, verified: &BTreeMap<Strin
     }
     // All faults are reverted after the last step, so wait until the last one has expired.
     let wait = Ms(end.since(now).0 + 1_000);
-    steps.push(format!("[[steps]]\nwait = {}", duration(wait)));
-    Ok(format!("{}\n{}\n", preamble(failure, case)?, steps.join("\n\n")))
+    steps.push(format!("{header}\nwait = {}", duration(wait)));
+    Ok(format!("{}\n{}\n", preamble(failure, case, false)?, steps.join("\n\n")))
 }
 
 /// Renders a scenario with the faults in `[[chaos.schedule]]`. It also has the original steps if `case.with_steps`.
@@ -66,7 +73,11 @@ pub(super) fn as_steps(failure: &Failure, case: &Case, verified: &BTreeMap<Strin
 /// If the original is not valid TOML, or a fault cannot be expressed in a schedule.
 pub(super) fn as_schedule(failure: &Failure, case: &Case) -> Result<String, RenderError> {
     let chaos = failure.plan.chaos.as_ref().ok_or(RenderError::NoChaos)?;
-    let mut lines = vec!["[chaos]".to_owned(), format!("recovery = {}", duration(chaos.recovery))];
+    let table = match failure.plan.network_name() {
+        Some(name) => format!("networks.{name}.chaos"),
+        None => "chaos".to_owned(),
+    };
+    let mut lines = vec![format!("[{table}]"), format!("recovery = {}", duration(chaos.recovery))];
     if chaos.allow_halt {
         lines.push("allow_halt = true".to_owned());
         if let Some(budget) = chaos.max_targets {
@@ -77,20 +88,29 @@ pub(super) fn as_schedule(failure: &Failure, case: &Case) -> Result<String, Rend
     for ScheduledFault { at, fault } in &case.schedule {
         let action = write_fault(&failure.plan, fault).ok_or(RenderError::Fault)?;
         let (at, id) = (duration(*at), quoted(&fault.id));
-        parts.push(format!("[[chaos.schedule]]\nat = {at}\nid = {id}\n{action}"));
+        parts.push(format!("[[{table}.schedule]]\nat = {at}\nid = {id}\n{action}"));
     }
-    if case.with_steps {
-        let mut table = failure.text.parse::<toml::Table>()?;
-        table.retain(|key, _| key == "steps");
-        parts.push(toml::to_string(&table)?);
-    } else {
-        parts.push("[[steps]]\nwait = \"1s\"\n".to_owned());
+    if !case.with_steps {
+        parts.push(format!("{}\nwait = \"1s\"", step_header(&failure.plan)));
     }
-    Ok(format!("{}\n{}", preamble(failure, case)?, parts.join("\n\n")))
+    Ok(format!(
+        "{}\n{}\n",
+        preamble(failure, case, case.with_steps)?,
+        parts.join("\n\n")
+    ))
 }
 
-/// Renders the start of the generated scenario: its metadata, then the original's tables except for chaos and steps.
-fn preamble(failure: &Failure, case: &Case) -> Result<String, RenderError> {
+/// Renders the first lines of a step that belongs to the network of `plan`.
+fn step_header(plan: &Plan) -> String {
+    match plan.network_name() {
+        Some(name) => format!("[[steps]]\nnetwork = {}", quoted(name)),
+        None => "[[steps]]".to_owned(),
+    }
+}
+
+/// Renders the start of the generated scenario: its metadata, then the original's tables in their original order,
+/// except for the failed network's chaos.
+fn preamble(failure: &Failure, case: &Case, keeps_steps: bool) -> Result<String, RenderError> {
     let (Plan { scenario, seed, .. }, code) = (&failure.plan, &failure.code);
     let stem: String = scenario.chars().take(MAX_NAME_LEN - SUFFIX.len()).collect();
     let name = format!("{}{SUFFIX}", stem.trim_end_matches('-'));
@@ -99,19 +119,53 @@ fn preamble(failure: &Failure, case: &Case) -> Result<String, RenderError> {
         "The smallest chaos schedule with which `{scenario}` produces {code}. `trialnet shrink` kept {kept} of the \
          {all} that the run with seed {seed} injected."
     );
-    let mut table = failure.text.parse::<toml::Table>()?;
-    for key in ["format", "name", "description", "seed", "outcome", "chaos", "steps"] {
-        table.remove(key);
+    let mut document: DocumentMut = failure.text.parse()?;
+    for key in ["format", "name", "description", "seed", "outcome"] {
+        document.remove(key);
     }
-    let rest = toml::to_string(&table)?;
-    let verdict = failure.class.to_string().replace(' ', "-");
+    if !keeps_steps {
+        document.remove("steps");
+    }
+    let own = match failure.plan.network_name() {
+        Some(name) => separate_network(&mut document, name).ok_or(RenderError::NoNetwork)?,
+        None => document.as_table_mut(),
+    };
+    own.remove("chaos");
+    let mut outcome = InlineTable::new();
+    outcome.insert("verdict", failure.class.to_string().replace(' ', "-").into());
+    outcome.insert("code", code.as_str().into());
+    own.insert("outcome", value(outcome));
     Ok(format!(
-        "format = 2\nname = {}\ndescription = {}\nseed = {seed}\noutcome = {{ verdict = {}, code = {} }}\n\n{rest}",
+        "format = 2\nname = {}\ndescription = {}\nseed = {seed}\n{document}",
         quoted(&name),
-        quoted(&description),
-        quoted(&verdict),
-        quoted(code)
+        quoted(&description)
     ))
+}
+
+/// Moves the shared `[chaos]` into the networks that use it, so that one of them can go without, and removes their
+/// outcomes. Returns the table of the network `name`.
+fn separate_network<'a>(document: &'a mut DocumentMut, name: &str) -> Option<&'a mut Table> {
+    let shared_chaos = document.remove("chaos").and_then(|chaos| chaos.into_value().ok());
+    document.key_mut("networks")?.fmt();
+    let networks = make_standard_table(document.get_mut("networks")?)?;
+    networks.set_implicit(true);
+    for (mut key, network) in networks.iter_mut() {
+        key.fmt();
+        let network = make_standard_table(network)?;
+        network.remove("outcome");
+        if let Some(chaos) = &shared_chaos {
+            network.entry("chaos").or_insert(value(chaos.clone()));
+        }
+    }
+    networks.get_mut(name)?.as_table_mut()
+}
+
+/// Gives an inline or dotted table a header, so that later text can add tables to it. `None` if `item` is no table.
+fn make_standard_table(item: &mut Item) -> Option<&mut Table> {
+    let mut table = std::mem::take(item).into_table().ok()?;
+    table.set_dotted(false);
+    *item = Item::Table(table);
+    item.as_table_mut()
 }
 
 fn duration(time: Ms) -> String {

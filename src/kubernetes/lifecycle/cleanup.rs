@@ -25,6 +25,8 @@ pub(super) async fn connect(cluster: &ClusterLocation) -> Result<Api, InfraError
 /// each resource that remains. If any remains, the run stays in the run registry, so that `trialnet gc` tries again.
 pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
     let left = match &cluster.created {
+        // The namespace disappears with the cluster.
+        Some(_) if cluster.is_guest => Vec::new(),
         Some(name) => Box::pin(delete_cluster(run, name)).await,
         None => Box::pin(remove_from_cluster(run, cluster, timeout)).await,
     };

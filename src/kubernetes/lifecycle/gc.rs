@@ -189,6 +189,7 @@ pub async fn sweep_registered(
         }
         let run = &entry.run;
         let what = match &cluster.created {
+            Some(name) if cluster.is_guest => format!("the registry entry of a network in the cluster {name}"),
             Some(name) => format!("the cluster {name}"),
             None => format!("the namespace {} in the context {}", cluster.namespace, cluster.context),
         };

@@ -360,9 +360,9 @@ impl Reaper {
         self.main.pid()
     }
 
-    /// Returns whether the run has its own kind cluster (`--create`), which the reaper must delete.
-    pub(crate) const fn creates_cluster(&self) -> bool {
-        self.launcher.setup.cluster.created.is_some()
+    /// Returns whether the run is in a kind cluster (`--create`) that the reaper of another network deletes.
+    pub(crate) const fn is_guest(&self) -> bool {
+        self.launcher.setup.cluster.is_guest
     }
 
     /// Starts the `reaper --lease` process, unless it is running. Call this before injecting a cluster node fault.
@@ -448,6 +448,7 @@ mod tests {
                 context: "c".to_owned(),
                 namespace: "n".to_owned(),
                 created: None,
+                is_guest: false,
             },
             expiry: Ms::secs(120),
             renewal: Ms::secs(30),

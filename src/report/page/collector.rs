@@ -48,6 +48,8 @@ pub(crate) struct PageData {
     trialnet: String,
     run: String,
     scenario: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    network_name: Option<String>,
     description: Option<String>,
     backend: BackendKind,
     /// The run's seed, as a string because JavaScript would round the number.
@@ -188,9 +190,9 @@ impl Collector {
         }
     }
 
-    /// Collects all records of a run.
+    /// Collects all records in the directory of one network.
     pub(crate) fn read(run: &mut StoredRun) -> Result<Self, RunDirError> {
-        let mut collector = Self::new(run.plan.clone());
+        let mut collector = Self::new(run.plan.first().clone());
         run.read_all(|record| collector.feed(&record))?;
         Ok(collector)
     }
@@ -386,7 +388,8 @@ impl Collector {
         PageData {
             trialnet,
             run,
-            scenario: plan.scenario.clone(),
+            scenario: plan.title(),
+            network_name: plan.network_name.clone(),
             description: plan.description.clone(),
             backend: plan.backend,
             seed: plan.seed.to_string(),

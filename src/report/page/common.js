@@ -113,7 +113,7 @@ function selectNetwork(index, name) {
 // Selects each network in turn, and returns the results of calling `render`.
 function eachNetwork(render) {
   const results = networks.map((one, index) => {
-    selectNetwork(index, page.networks ? one.data.scenario.split("/").pop() : null);
+    selectNetwork(index, page.networks ? one.data.network_name : null);
     return render();
   });
   selectNetwork(0, null);

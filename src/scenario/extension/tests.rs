@@ -16,7 +16,7 @@ fn load(chain: &str, definition: &str, rest: &str) -> Result<Plan, Diagnostics> 
     );
     std::fs::write(root.path().join("x.toml"), scenario).unwrap();
     std::fs::write(root.path().join("own.toml"), format!("format = 2\n{definition}")).unwrap();
-    crate::load(&root.path().join("x.toml"), &options()).map(|loaded| loaded.plan)
+    crate::load(&root.path().join("x.toml"), &options()).map(|loaded| loaded.plan.into_first())
 }
 
 fn extend(base: &str, keys: &str, rest: &str) -> Result<Plan, Diagnostics> {

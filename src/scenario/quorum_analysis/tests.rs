@@ -76,7 +76,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
-        networks: Vec::new(),
+        network_name: None,
         chaos: None,
     })
 }

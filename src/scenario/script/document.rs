@@ -195,10 +195,10 @@ impl Settings {
                 step.set_default("id", format!("step-{}", index + 1));
             }
         }
-        settings.select_run(&loaded.plan);
+        settings.select_run(loaded.plan.first());
         let directory = settings.directory();
         settings.table("commands")["directory"] = value(directory.to_string_lossy().as_ref());
-        for plan in loaded.plan.each_network() {
+        for plan in loaded.plan.networks() {
             let twins = plan.network.nodes.iter().filter_map(|node| node.twin_of.clone());
             settings.add_prepared(plan, PreparedResource::Twins, twins);
             settings.add_prepared(plan, PreparedResource::Validators, plan.future_sealers());

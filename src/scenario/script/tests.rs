@@ -42,6 +42,7 @@ fn load_replay(script: &Script) -> Plan {
         .unwrap()
         .remove(0)
         .plan
+        .into_first()
 }
 
 #[test]

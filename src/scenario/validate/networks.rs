@@ -3,7 +3,7 @@
 
 use toml::de::DeTable;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Plan, Step};
+use trialnet_model::{Action, Plan, ScenarioPlan, Step};
 
 use super::checked::Networks;
 use super::definition::validate_chain;
@@ -18,7 +18,7 @@ use crate::source::Source;
 /// The maximum length of a network's name, which becomes part of its chain ID.
 const MAX_NAME: usize = 20;
 
-/// Validates a document with `[networks]`. Returns the plan that holds the plans of all networks, and the warnings.
+/// Validates a document with `[networks]`. Returns the plans of all networks, and the warnings.
 ///
 /// # Errors
 /// The problems of all networks.
@@ -27,7 +27,7 @@ pub(crate) fn validate_networks(
     source: &Source,
     options: &Options<'_>,
     random_seed: u64,
-) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
+) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
     let mut problems = Vec::new();
     let mut parsed = Vec::new();
     let documents = raw::split_networks(root, &mut problems);
@@ -80,28 +80,17 @@ pub(crate) fn validate_networks(
             Ok((plan, warnings)) => (Some(plan), warnings),
             Err(problems) => (None, problems),
         };
-        networks.extend(plan);
+        networks.extend(plan.map(|plan| Plan {
+            network_name: Some(name.clone()),
+            ..plan
+        }));
         merge_problems(&mut merged, &format!("network `{name}`"), found);
     }
     problems.extend(label_problems(merged, all.len()));
-    let Some(first) = networks.first().filter(|_| networks.len() == all.len()) else {
-        return Err(problems);
-    };
-    let outcomes = networks.iter().filter_map(|network| network.outcome.clone());
-    let mut plan = Plan {
-        format: first.format,
-        scenario: first.scenario.clone(),
-        description: first.description.clone(),
-        seed: first.seed,
-        backend: first.backend,
-        outcome: outcomes.min_by_key(|outcome| outcome.verdict),
-        networks,
-        ..Plan::default()
-    };
-    for (network, name) in plan.networks.iter_mut().zip(&names) {
-        network.scenario = format!("{}/{name}", network.scenario);
+    match ScenarioPlan::combine(networks) {
+        Some(plan) if plan.networks().len() == all.len() => Ok((plan, problems)),
+        _ => Err(problems),
     }
-    Ok((plan, problems))
 }
 
 /// Rejects the steps that disrupt cluster nodes or the API server, which all networks share.

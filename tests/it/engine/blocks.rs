@@ -10,7 +10,7 @@ async fn run_rejecting(rejecting: usize) -> EndedRun {
     plan.network.definition = Some(Definition {
         blocks_need_txs: true,
         queries: trialnet_chain::BuiltinClient::Cometbft.into(),
-        ..Definition::default()
+        ..trialnet_chain::chain_by_name("devnode").definition(&plan.network)
     });
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(

@@ -79,13 +79,13 @@ async fn a_failed_step_decides_the_verdict_but_does_not_end_the_session() {
         control.finish();
     })
     .await;
-    ended.assert_verdict(Verdict::ExpectationFailed);
+    ended.assert_verdict(Verdict::LivenessFailed);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_that_still_runs_is_awaited_by_finish_and_cannot_pass_after_an_interruption() {
     for (end, verdict) in [
-        (Control::finish as fn(&Control), Verdict::ExpectationFailed),
+        (Control::finish as fn(&Control), Verdict::LivenessFailed),
         (Control::interrupt, Verdict::Interrupted),
     ] {
         let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {

@@ -33,24 +33,17 @@ async fn run_defined_change(with_keys: bool) -> EndedRun {
         pointer: String::new(),
     };
     plan.network.definition = Some(Definition {
-        validator_id: Some(String::new()),
+        validator_id: Some("{{ node.name }}".to_owned()),
         queries: Queries {
             set_validator: Some(SendTxQuery { query, code: None }),
             ..trialnet_chain::BuiltinClient::Cometbft.into()
         },
-        ..Definition::default()
+        ..trialnet_chain::chain_by_name("devnode").definition(&plan.network)
     });
-    let key_of = |name: &str| {
-        trialnet_chain::validator_key(
-            trialnet_chain::chain_by_name(&plan.network.chain),
-            &plan,
-            &trialnet_chain::ExternalKeys::new(),
-            name,
-        )
-    };
-    let keys = plan.network.nodes.iter().filter(|_| with_keys);
-    let keys = keys.filter_map(|node| key_of(&node.name));
-    let keys: Vec<_> = keys.map(|key| (key.public, key.address)).collect();
+    let nodes = plan.network.nodes.iter().filter(|_| with_keys);
+    let keys: Vec<_> = nodes
+        .map(|node| (node.name.clone(), node.name.to_uppercase()))
+        .collect();
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(first) if matches!(first.record, Record::Begin { .. })) {
             memory.set_keys(keys.clone());

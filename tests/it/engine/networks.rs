@@ -1,5 +1,6 @@
 //! Several networks in one scenario: the order of their steps, and the attribution of failures.
 
+use trialnet_model::ScenarioPlan;
 use trialnet_model::networks::RemoteStep;
 use trialnet_model::record::StepState;
 use trialnet_model::verdict::Report;
@@ -9,7 +10,7 @@ use super::*;
 const NAMES: [&str; 2] = ["hub", "zone"];
 
 /// Returns the plan of a scenario in which each step is given with the position of its network in [`NAMES`].
-fn plan_networks(steps: &[(usize, Action)]) -> Plan {
+fn plan_networks(steps: &[(usize, Action)]) -> ScenarioPlan {
     let network = |(own, name): (usize, &&str)| {
         let action = |(owner, action): &(usize, Action)| {
             let remote = Action::Remote(RemoteStep {
@@ -19,23 +20,20 @@ fn plan_networks(steps: &[(usize, Action)]) -> Plan {
             ("", if *owner == own { action.clone() } else { remote })
         };
         Plan {
-            scenario: format!("double/{name}"),
+            network_name: Some((*name).to_owned()),
             ..plan(steps.iter().map(action).collect())
         }
     };
-    Plan {
-        networks: NAMES.iter().enumerate().map(network).collect(),
-        ..Plan::default()
-    }
+    ScenarioPlan::combine(NAMES.iter().enumerate().map(network).collect()).unwrap()
 }
 
 /// Runs both networks, and calls `during` on every event with the position of its network and all backends.
 async fn run_both(
-    plan: &Plan,
+    plan: &ScenarioPlan,
     during: impl Fn(usize, &[Memory], &Cancel, &Event) + Send + Sync,
 ) -> (Report, Vec<EndedRun>) {
     let (mut memories, mut channels, cancel) = (Vec::new(), Vec::new(), Cancel::default());
-    for network in &plan.networks {
+    for network in plan.networks() {
         let (memory, sender, receiver) = Memory::new(Arc::new(network.clone()), Tamper::None);
         memories.push(memory);
         channels.push((sender, receiver));

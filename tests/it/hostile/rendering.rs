@@ -15,7 +15,11 @@ use crate::trials::SeededRng;
 
 /// Renders the plan output, the node files of every revision, the Kubernetes objects, the transactions and an empty
 /// report. Any of them may be an error.
-pub(super) fn render(LoadedScenario { plan, .. }: &LoadedScenario) {
+pub(super) fn render(loaded: &LoadedScenario) {
+    loaded.plan.networks().iter().for_each(render_network);
+}
+
+fn render_network(plan: &Plan) {
     assert!(!trialnet_cli::commands::plan::render_plan(plan).is_empty());
     let stored: Plan = serde_json::from_slice(&serde_json::to_vec(plan).unwrap()).unwrap();
     drop(Judge::new(&stored).report());

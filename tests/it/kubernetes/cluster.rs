@@ -467,6 +467,7 @@ fn setup(ns: &RunNamespace, state: &tempfile::TempDir, owner: u32) -> Setup {
             context: ns.api.context().unwrap().to_owned(),
             namespace: ns.name.clone(),
             created: None,
+            is_guest: false,
         },
         expiry: Ms::secs(600),
         renewal: Ms::secs(1),

@@ -46,6 +46,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
         scenario: "six-components".to_owned(),
         settings: trialnet_model::Kubernetes::default(),
         flags: Flags::default(),
+        created_cluster: trialnet_kubernetes::CreatedCluster::default(),
         persistence: Persistence::Ephemeral,
         // Longer than the first half of the test. The second half waits for the lease to expire.
         lease: Ms::secs(30),

@@ -26,6 +26,7 @@ struct Paths {
 fn read_modules() -> BTreeMap<String, Paths> {
     let comment = Regex::new(r"(?m)^\s*//.*$").unwrap();
     let path = Regex::new(r"(?<public>pub\S* )?(?<use>use )?(?<prefix>(?:\w+::)+)(?<names>\w+|\{[^;]*\})").unwrap();
+    let test_module = Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod tests \{").unwrap();
     let mut modules = BTreeMap::new();
     for (file, text) in super::product_sources() {
         let module = match file.strip_prefix("chain/") {
@@ -33,7 +34,7 @@ fn read_modules() -> BTreeMap<String, Paths> {
             Some("lib.rs") => "crate".to_owned(),
             Some(file) => format!("crate::{}", file.trim_end_matches(".rs").replace('/', "::")),
         };
-        let text = text.split("#[cfg(test)]\npub(super) mod tests").next().unwrap();
+        let text = test_module.split(&text).next().unwrap();
         let mut paths = Paths::default();
         for found in path.captures_iter(&comment.replace_all(text, "")) {
             for name in found["names"]

@@ -1,6 +1,6 @@
 //! Estimates whether a scenario's networks fit on this host. `docs/sizing.md` has the measurements behind it.
 
-use trialnet_model::{BackendKind, Plan, Provider};
+use trialnet_model::{BackendKind, Plan, Provider, ScenarioPlan};
 
 /// The kubelet's default `maxPods` of 110, less the pods of Kubernetes itself.
 const PODS_PER_KUBE_NODE: usize = 100;
@@ -25,13 +25,13 @@ impl Host {
 
 /// Returns a warning for each resource that is likely to run short. A cluster is assumed to run on this host, unless
 /// the scenario says otherwise.
-pub(super) fn check(plan: &Plan, host: Host) -> Vec<String> {
-    let in_pods = plan.backend == BackendKind::Kubernetes;
+pub(super) fn check(plan: &ScenarioPlan, host: Host) -> Vec<String> {
+    let in_pods = plan.backend() == BackendKind::Kubernetes;
     let is_on_host = |plan: &&Plan| {
         plan.network.attach.is_none() && !(in_pods && plan.kubernetes.provider == Some(Provider::Existing))
     };
     let (mut nodes, mut cpus, mut memory) = (0, 0.0, 0);
-    for Plan { network, .. } in plan.each_network().iter().filter(is_on_host) {
+    for Plan { network, .. } in plan.networks().iter().filter(is_on_host) {
         let (cost, count) = (
             trialnet_chain::chain_by_name(&network.chain).info().node_cost,
             network.nodes.len(),
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    fn plan(full_nodes: usize, backend: BackendKind, more: &str) -> Option<Plan> {
+    fn plan(full_nodes: usize, backend: BackendKind, more: &str) -> Option<ScenarioPlan> {
         let text = format!(
             "format = 2\nname = \"a\"\n[network]\nchain = \"devnode\"\n\
              groups.validator = {{ role = \"validator\", count = 4 }}\n\
@@ -95,7 +95,13 @@ mod tests {
 
     #[test]
     fn a_large_network_is_observed_from_the_cluster_by_default() {
-        let from = |nodes, more| plan(nodes, BackendKind::Kubernetes, more).unwrap().kubernetes.observe;
+        let from = |nodes, more| {
+            plan(nodes, BackendKind::Kubernetes, more)
+                .unwrap()
+                .into_first()
+                .kubernetes
+                .observe
+        };
         assert_eq!(from(16, ""), ObserveFrom::Host);
         assert_eq!(from(17, ""), ObserveFrom::Cluster);
         assert_eq!(from(17, "[observe]\nfrom = \"host\""), ObserveFrom::Host);

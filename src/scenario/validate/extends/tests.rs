@@ -15,7 +15,7 @@ fn load(network: &str, [a, b]: [&str; 2]) -> Result<Plan, Diagnostics> {
     for (path, text) in [("a.toml", a), ("b.toml", b)] {
         std::fs::write(root.path().join(path), format!("format = 2\n{text}")).unwrap();
     }
-    crate::load(&root.path().join("x.toml"), &options()).map(|loaded| loaded.plan)
+    crate::load(&root.path().join("x.toml"), &options()).map(|loaded| loaded.plan.into_first())
 }
 
 #[test]
