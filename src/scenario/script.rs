@@ -94,6 +94,9 @@ struct Entry {
     text: StepText,
     planned_steps: usize,
     is_replayed: bool,
+    has_failed: bool,
+    /// Whether the step has failed before its action, so that later steps must not count on its effect.
+    was_skipped: bool,
 }
 
 /// The scenario of a run in progress.
@@ -146,7 +149,7 @@ impl Script {
         if let Some(id) = id.map(str::to_owned).or_else(|| self.choose_id(&text)) {
             text.set_default("id", id);
         }
-        let delay = Ms(position.idle.min(MAX_RUN_TIME).0 / DELAY_PRECISION.0 * DELAY_PRECISION.0);
+        let delay = round_delay(position.idle);
         let mut texts = if text.selects_targets() {
             self.heal_ended_faults(position)
         } else {
@@ -176,8 +179,10 @@ impl Script {
         }
 
         // The quorum analysis of a step that has begun must not block the later ones.
-        let begun = self.merge_steps(position.planned_steps, |_| true);
-        let mut steps = Vec::from_iter(begun.into_iter().map(StepText::without_quorum_errors));
+        let begun = self.merge_steps(position.planned_steps, |entry| {
+            (!entry.was_skipped).then(|| entry.text.clone())
+        });
+        let mut steps = Vec::from_iter(begun.iter().map(StepText::without_quorum_errors));
         texts.push(text.clone());
         steps.extend(texts.clone());
         let index = steps.len() - 1;
@@ -217,35 +222,45 @@ impl Script {
                 text,
                 planned_steps: draft.planned_steps,
                 is_replayed: is_replayed && !needs_omitted,
+                has_failed: false,
+                was_skipped: false,
             });
         }
         self.sent.len() - 1
     }
 
-    /// Notes that the run has continued after the sent step with this number failed.
-    pub fn continue_after(&mut self, number: usize) {
-        self.sent[number].text.continue_on_failure();
+    /// Notes that the sent step with this number has failed: in its action if it `has_begun`, and else in its `when`.
+    pub fn mark_failed(&mut self, number: usize, has_begun: bool) {
+        self.sent[number].has_failed = true;
+        self.sent[number].was_skipped = !has_begun;
     }
 
-    /// Returns the text of a scenario that replays the run, which has lasted for `elapsed`.
+    /// Returns the text of a scenario that replays the run, which has lasted for `elapsed`. The scenario continues for
+    /// `tail` after the last step.
     #[must_use]
-    pub fn replay(&self, elapsed: Ms) -> String {
-        let limit = self.plans[0].timeouts.run + Ms::secs(elapsed.0 / 1000);
-        let steps = self.merge_steps(self.planned.len(), |entry| entry.is_replayed);
-        self.settings.with_run_timeout(limit.min(MAX_RUN_TIME)).join(steps)
+    pub fn replay(&self, elapsed: Ms, tail: Ms) -> String {
+        let limit = self.plans[0].timeouts.run + Ms::secs((elapsed + tail).0 / 1000);
+        let mut steps = self.merge_steps(self.planned.len(), |entry| {
+            let mut text = entry.text.clone();
+            if entry.has_failed {
+                text.continue_on_failure();
+            }
+            entry.is_replayed.then_some(text)
+        });
+        if tail >= DELAY_PRECISION {
+            steps.push(StepText::wait(round_delay(tail)));
+        }
+        self.settings.with_run_timeout(limit.min(MAX_RUN_TIME)).join(&steps)
     }
 
-    /// Returns the first `planned_steps` of the file and the selected sent steps, in the order in which they began.
-    fn merge_steps(&self, planned_steps: usize, selects: impl Fn(&Entry) -> bool) -> Vec<&StepText> {
+    /// Returns the first `planned_steps` of the file and the sent steps that have a text, in chronological order.
+    fn merge_steps(&self, planned_steps: usize, text_of: impl Fn(&Entry) -> Option<StepText>) -> Vec<StepText> {
         let mut steps = Vec::new();
         for begun in 0..=planned_steps {
-            let sent = self
-                .sent
-                .iter()
-                .filter(|entry| entry.planned_steps == begun && selects(entry));
-            steps.extend(sent.map(|entry| &entry.text));
+            let sent = self.sent.iter().filter(|entry| entry.planned_steps == begun);
+            steps.extend(sent.filter_map(&text_of));
             if begun < planned_steps {
-                steps.extend(self.planned.get(begun));
+                steps.extend(self.planned.get(begun).cloned());
             }
         }
         steps
@@ -254,7 +269,9 @@ impl Script {
     /// Returns a `heal` step for each fault that has ended without one. Validation has only a lower bound on the elapsed
     /// time, so it would still avoid the fault's targets.
     fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
-        let begun = self.merge_steps(position.planned_steps, |_| true);
+        let begun = self.merge_steps(position.planned_steps, |entry| {
+            (!entry.was_skipped).then(|| entry.text.clone())
+        });
         let mut heals = Vec::new();
         for plan in &self.plans {
             for (step, fault) in plan.faults() {
@@ -283,6 +300,10 @@ impl Script {
         let mut ids = (1..=usize::MAX).map(|number| format!("{stem}-{number}"));
         ids.find(|id| !self.has_id(id))
     }
+}
+
+fn round_delay(delay: Ms) -> Ms {
+    Ms(delay.min(MAX_RUN_TIME).0 / DELAY_PRECISION.0 * DELAY_PRECISION.0)
 }
 
 /// Returns the step of `compiled` with this index, together with the parts of that plan that `running` lacks for it.

@@ -237,7 +237,7 @@ fn a_session_is_controlled_from_several_processes() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_log_expectation_counts_the_lines_since_the_last_action() {
+fn inject_fails_for_an_old_log_line_and_for_a_failed_background_step() {
     let sandbox = Sandbox::new();
     sandbox.up("lines");
     let expect = |text: &str, window: &str| {
@@ -254,6 +254,16 @@ fn a_log_expectation_counts_the_lines_since_the_last_action() {
     assert_eq!(expect("second-line", "within = \"60s\""), Some(0));
     assert_eq!(expect("first-line", "within = \"1s\""), Some(100));
     assert_eq!(expect("first-li", "never = true"), Some(100));
+    sandbox.trialnet(&[
+        "inject",
+        "--id",
+        "late",
+        "background = true\nexpect.height = { at_least = 9999, within = '1s' }",
+    ]);
+    assert_eq!(
+        sandbox.trialnet(&["inject", "join = { id = 'late', within = '1m' }"]).0,
+        Some(100)
+    );
     assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
 }
 

@@ -213,7 +213,7 @@ pub struct StepResult {
 #[serde(default, deny_unknown_fields)]
 pub struct HealRequest {
     /// The IDs of the faults. Default: all active faults, newest first.
-    pub faults: Vec<String>,
+    pub faults: Option<Vec<String>>,
 }
 
 /// The faults whose revert is verified.

@@ -145,7 +145,7 @@ impl RunHandle {
         self.post(
             "heal",
             &HealRequest {
-                faults: faults.to_vec(),
+                faults: (!faults.is_empty()).then(|| faults.to_vec()),
             },
         )
         .await

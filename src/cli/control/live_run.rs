@@ -12,7 +12,7 @@ use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::record::Event;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Finding, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, Plan};
+use trialnet_model::{Action, Ms, Plan};
 use trialnet_report::run_dir::{REPLAY, SCENARIO};
 use trialnet_report::{finding, summary};
 use trialnet_scenario::script::{Draft, Script};
@@ -28,6 +28,8 @@ use crate::exit;
 
 /// The maximum length of each part of a finding that an error quotes, in characters.
 const FINDING_WIDTH: usize = 300;
+/// How much longer than a failed session its replay lasts, because the failure may come a little later there.
+const FAILURE_MARGIN: Ms = Ms::secs(5);
 
 /// Who has sent a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub(crate) struct LiveRun {
     /// The run ID and the handle of each network.
     networks: Vec<(String, Control)>,
     started: Instant,
+    /// How long the replay of a session continues after the last step; set when the session ends.
+    tail: OnceLock<Ms>,
     progress: Mutex<Progress>,
     /// Created on first use, which most runs never have.
     script: OnceLock<Mutex<Script>>,
@@ -73,6 +77,7 @@ impl LiveRun {
             validation,
             networks,
             started: Instant::now(),
+            tail: OnceLock::new(),
             progress: Mutex::new(Progress::new()),
             script: OnceLock::new(),
             admission: tokio::sync::Mutex::new(()),
@@ -82,7 +87,19 @@ impl LiveRun {
 
     /// Processes an event of the network at this position in [`trialnet_model::ScenarioPlan::networks`].
     pub(crate) fn apply(&self, network: usize, event: &Event) {
+        let was_running = self.state() == RunState::Running;
         lock(&self.progress).apply(&self.loaded.plan.networks()[network], event);
+        if was_running && self.state() != RunState::Running && self.networks[network].1.is_open_ended() {
+            let progress = lock(&self.progress);
+            let margin = if progress.findings.is_empty() {
+                Ms(0)
+            } else {
+                FAILURE_MARGIN
+            };
+            self.tail.get_or_init(|| progress.position().idle + margin);
+            drop(progress);
+            self.write_replay();
+        }
     }
 
     pub(crate) fn state(&self) -> RunState {
@@ -158,7 +175,7 @@ impl LiveRun {
             let request = request.clone();
             let compiled = tokio::task::spawn_blocking(move || run.compile(request)).await;
             let draft = compiled.context(InfraCode::Internal, "cannot validate the step")??;
-            if can_overlap(&draft.step.step.action) {
+            if self.can_overlap(&draft) {
                 break (admission, draft);
             }
             change = change.or_else(|| self.change.try_lock().ok());
@@ -173,24 +190,42 @@ impl LiveRun {
         let accepted = self.networks[draft.network].1.send(draft.step.clone()).await?;
         let number = self.script().commit(draft.clone(), sender == Sender::External);
         self.write_replay();
-
-        let step = draft.step.step;
         drop(admission);
-        let (state, observed) = match accepted.result.await {
-            Ok(result) => (to_step_state(result.state, StepState::Running), result.observed),
-            Err(_) => match self.wait_for_final_result(draft.network, accepted.index).await {
-                Some(result) => (to_step_state(result.state, StepState::Aborted), result.observed.clone()),
-                None => (StepState::Aborted, String::new()),
-            },
+
+        let (result, undecided) = match accepted.result.await {
+            Ok(result) => (Some(result), StepState::Running),
+            Err(_) => (
+                self.wait_for_final_result(draft.network, accepted.index).await.cloned(),
+                StepState::Aborted,
+            ),
         };
+        let mut state = result
+            .as_ref()
+            .map_or(undecided, |result| to_step_state(result.state, undecided));
+        let has_begun = result.as_ref().is_some_and(|result| result.began_ms.is_some());
+        let mut observed = result.map(|result| result.observed).unwrap_or_default();
+        let mut findings = lock(&self.progress).findings[known_findings..].to_vec();
+        // An action can complete although the judge has a finding about it.
+        if let Some(own) = self
+            .find_worst_finding(draft.network, accepted.index)
+            .filter(|_| state == StepState::Passed)
+        {
+            state = if own.class == Verdict::Inconclusive {
+                StepState::Inconclusive
+            } else {
+                StepState::Failed
+            };
+            observed.clone_from(&own.observed);
+            if !findings.contains(&own) {
+                findings.push(own);
+            }
+        }
         if state == StepState::Failed {
-            self.script().continue_after(number);
+            self.script().mark_failed(number, has_begun);
         }
         self.write_replay();
-        let progress = lock(&self.progress);
-        let findings = progress.findings[known_findings..].to_vec();
         Ok(StepResult {
-            id: step.id,
+            id: draft.step.step.id,
             state,
             exit_code: step_exit_code(state, &findings),
             observed,
@@ -201,7 +236,7 @@ impl LiveRun {
                 .iter()
                 .map(|problem| problem.message.clone())
                 .collect(),
-            last_event: progress.last_event,
+            last_event: lock(&self.progress).last_event,
         })
     }
 
@@ -214,7 +249,7 @@ impl LiveRun {
         self.require_open()?;
         let mut healed = Vec::new();
         // One step reverts all faults of a network before it verifies any revert, which another fault could hide.
-        for (network, ids) in self.select_faults(&request.faults)?.into_iter().enumerate() {
+        for (network, ids) in self.select_faults(request.faults.as_deref())?.into_iter().enumerate() {
             let plan = self.script().plans()[network].clone();
             let mut of_sent_steps = Vec::new();
             for id in &ids {
@@ -299,11 +334,46 @@ impl LiveRun {
         })
     }
 
+    /// Returns whether a step can begin while another one changes the network.
+    fn can_overlap(&self, draft: &Draft) -> bool {
+        match &draft.step.step.action {
+            Action::Expect(_)
+            | Action::Resource(_)
+            | Action::Run(_)
+            | Action::Wait(_)
+            | Action::Load(_)
+            | Action::Join { .. } => true,
+            // The other step may be the injection of one of these faults.
+            Action::Heal { faults } => faults
+                .iter()
+                .all(|id| lock(&self.progress).verified_faults.contains(id)),
+            _ => false,
+        }
+    }
+
+    /// Returns the worst finding about a step or, for a `join`, about the step that it has waited for.
+    fn find_worst_finding(&self, network: usize, step: usize) -> Option<Finding> {
+        let findings = self.findings();
+        let script = self.script();
+        let plan = &script.plans()[network];
+        let subject = match &plan.steps[step].action {
+            Action::Join { id, .. } => plan.steps.iter().position(|other| other.id.as_ref() == Some(id))?,
+            _ => step,
+        };
+        let own = findings
+            .into_iter()
+            .filter(|finding| finding.step == Some(subject) && finding.network == plan.network_name);
+        own.min_by_key(|finding| finding.class)
+    }
+
     fn write_replay(&self) {
         let script = self.script();
         if let Err(error) = fs_err::write(
             self.info.run_dir.join(REPLAY),
-            script.replay(self.started.elapsed().into()),
+            script.replay(
+                self.started.elapsed().into(),
+                self.tail.get().copied().unwrap_or_default(),
+            ),
         ) {
             tracing::warn!("{error}");
         }
@@ -318,12 +388,12 @@ impl LiveRun {
         report.steps.iter().find(|result| result.index == step)
     }
 
-    /// Returns for each network the IDs of the faults that `names` select or, if it is empty, of all active faults.
-    fn select_faults(&self, names: &[String]) -> Result<Vec<Vec<String>>, ControlError> {
+    /// Returns for each network the IDs of the faults that `names` select or, without `names`, of all active faults.
+    fn select_faults(&self, names: Option<&[String]>) -> Result<Vec<Vec<String>>, ControlError> {
         let ended = lock(&self.progress).position().ended_faults;
         let script = self.script();
         let mut selected = Vec::new();
-        let mut unknown = names.to_vec();
+        let mut unknown = names.unwrap_or_default().to_vec();
         for (plan, (_, control)) in script.plans().iter().zip(&self.networks) {
             let active = control.inspector().map(|network| network.faults()).unwrap_or_default();
             let mut ids = Vec::from_iter(active.iter().rev().map(|active| active.fault.id.clone()));
@@ -334,7 +404,7 @@ impl LiveRun {
                     .filter_map(|repeat| find_sent_fault(plan, &repeat.fault.id))
                     .map(str::to_owned),
             );
-            if !names.is_empty() {
+            if let Some(names) = names {
                 let is_named = |id: &String, name: &String| id == name || qualify(plan, id) == *name;
                 ids.retain(|id| names.iter().any(|name| is_named(id, name)));
                 unknown.retain(|name| !ids.iter().any(|id| is_named(id, name)));
@@ -384,20 +454,6 @@ impl LiveRun {
             ..ControlError::new(code, message)
         }
     }
-}
-
-/// Returns whether a step with this action can begin while another one changes the network.
-const fn can_overlap(action: &Action) -> bool {
-    matches!(
-        action,
-        Action::Expect(_)
-            | Action::Resource(_)
-            | Action::Run(_)
-            | Action::Wait(_)
-            | Action::Load(_)
-            | Action::Join { .. }
-            | Action::Heal { .. }
-    )
 }
 
 /// If a sent step injects the fault `id`, returns the ID of its first occurrence.

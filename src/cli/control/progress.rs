@@ -31,6 +31,8 @@ pub(super) struct Progress {
     /// When a step last began or ended, or else when the network became ready.
     last_activity: Option<Instant>,
     ended_faults: BTreeSet<String>,
+    /// The IDs of the faults whose injection is complete, even if they have ended since.
+    pub(super) verified_faults: BTreeSet<String>,
 }
 
 impl Progress {
@@ -44,6 +46,7 @@ impl Progress {
             planned_steps: 0,
             last_activity: None,
             ended_faults: BTreeSet::new(),
+            verified_faults: BTreeSet::new(),
         }
     }
 
@@ -105,6 +108,13 @@ impl Progress {
                 ..
             } => {
                 self.ended_faults.insert(id.clone());
+            }
+            Record::Fault {
+                id,
+                state: FaultState::Verified,
+                ..
+            } => {
+                self.verified_faults.insert(id.clone());
             }
             Record::Held => self.state = RunState::Held,
             Record::Step { step, state } => {

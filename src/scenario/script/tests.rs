@@ -38,7 +38,7 @@ fn send(script: &mut Script, text: &str) -> Result<Draft, String> {
 }
 
 fn load_replay(script: &Script) -> Plan {
-    load_all_text("replay", &script.replay(Ms(0)), &options())
+    load_all_text("replay", &script.replay(Ms(0), Ms(0)), &options())
         .unwrap()
         .remove(0)
         .plan
@@ -58,7 +58,7 @@ fn the_replay_has_the_sent_steps_and_the_pauses_between_them() {
     let heal = send_at(&mut script, "heal = [\"kill-1\"]", later).unwrap();
     assert_eq!(heal.step.step.when, None);
     send(&mut script, "[expect.progress]\nblocks = 1\nwithin = \"5s\"").unwrap();
-    script.continue_after(2);
+    script.mark_failed(2, true);
 
     let replay = load_replay(&script);
     let actions = |plan: &Plan| Vec::from_iter(plan.steps.iter().map(|step| step.action.clone()));
@@ -66,6 +66,7 @@ fn the_replay_has_the_sent_steps_and_the_pauses_between_them() {
     assert_eq!(replay.network, script.plans[0].network);
     assert_eq!(replay.steps[1].when, Some(StartCondition::After(Ms(2500))));
     assert!(replay.steps[2].continue_on_failure);
+    assert!(script.replay(Ms(0), Ms(7010)).ends_with("wait = \"7s\"\n"));
 }
 
 #[test]
@@ -195,4 +196,13 @@ fn a_step_that_contradicts_a_sent_fault_does_not_prevent_its_heal() {
     };
     send_at(&mut script, "stop.nodes = ['validator-0', 'validator-1']", at(1)).unwrap();
     send_at(&mut script, "heal = ['stop-1']", at(2)).unwrap();
+}
+
+#[test]
+fn a_step_whose_condition_has_failed_has_no_effect_on_later_ones() {
+    let mut script = start_session(&load("devnode", WAIT), &[]);
+    send(&mut script, KILL).unwrap();
+    assert!(send(&mut script, KILL).is_err());
+    script.mark_failed(0, false);
+    send(&mut script, KILL).unwrap();
 }
