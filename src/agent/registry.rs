@@ -231,10 +231,9 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
         }
     }
     // A run on attached pods may have no cleanup process.
-    for socket in list_sockets(state_dir) {
-        let connection = std::os::unix::net::UnixStream::connect(&socket);
-        if !dry_run && connection.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-            drop(std::fs::remove_file(socket));
+    if !dry_run {
+        for socket in list_sockets(state_dir) {
+            remove_stale_socket(&socket);
         }
     }
     GcReport { done, left: failures }
@@ -285,11 +284,19 @@ pub fn write_entry(state_dir: &Path, entry: &RunEntry) -> io::Result<()> {
     files::write_atomically(&entry_path(state_dir, &entry.run), &serde_json::to_vec(entry)?, 0o644)
 }
 
-/// Removes a run's registry entry and its control socket. Ignores missing files.
+/// Removes a run's registry entry and, if the run has exited, its control socket. Ignores missing files.
 pub fn remove_entry(state_dir: &Path, run: &str) {
+    remove_stale_socket(&socket_path(state_dir, run));
     // An entry that cannot be removed is listed as left over, and the next `gc` retries.
-    drop(std::fs::remove_file(socket_path(state_dir, run)));
     drop(std::fs::remove_file(entry_path(state_dir, run)));
+}
+
+/// Removes a control socket unless a process listens on it. A held run can outlive its network.
+fn remove_stale_socket(socket: &Path) {
+    let connection = std::os::unix::net::UnixStream::connect(socket);
+    if connection.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        drop(std::fs::remove_file(socket));
+    }
 }
 
 /// Adds a Kubernetes run to the registry, and creates its directory for files on the host.

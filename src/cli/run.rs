@@ -283,8 +283,12 @@ impl Launch {
         }
         let results = trialnet_engine::run_networks(setups).await;
         let leftovers = Vec::from_iter(results.into_iter().flat_map(|finished| finished.leftovers));
-        drop(live.leftovers.set(leftovers.clone()));
         let server = lock(outputs).server.take();
+        // Setting the leftovers lets `trialnet down` return, and nothing may be left by then.
+        if let Some(server) = &server {
+            server.remove_socket();
+        }
+        drop(live.leftovers.set(leftovers.clone()));
         if let Some(server) = server {
             server.close().await;
         }

@@ -38,6 +38,12 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Makes the run unreachable for new clients.
+    pub(crate) fn remove_socket(&self) {
+        // `trialnet gc` removes a socket that remains.
+        drop(std::fs::remove_file(&self.socket));
+    }
+
     /// Waits until the pending responses have been sent. Call it once [`LiveRun::leftovers`] is set.
     pub(crate) async fn close(mut self) {
         drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.task).await);
@@ -46,8 +52,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The process that cleans up after the run has usually removed it.
-        drop(std::fs::remove_file(&self.socket));
+        self.remove_socket();
     }
 }
 
