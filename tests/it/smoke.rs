@@ -19,7 +19,9 @@ fn assert_passes(scenario: &str) {
 #[track_caller]
 fn run_to_verdict(scenario: &str, verdict: Verdict) -> Report {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
+    // The keys determine the order of the proposers, which must not vary in the gate.
+    let scenario = scenario.replace("\n[network]\n", "\n[network]\nkeys = \"seed\"\n");
+    fs::write(dir.path().join("scenario.toml"), with_hang_guards(&scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
     // The user's own chain settings must not reach the nodes.
     let elsewhere = ["CMTHOME", "GETH_DATADIR"].map(|name| (name, dir.path().join("elsewhere")));
