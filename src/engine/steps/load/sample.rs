@@ -21,6 +21,10 @@ use crate::steps::tx_results::{POLL_INTERVAL, is_final, record_tx_failure};
 
 /// How many of a load's transactions are polled at once.
 const MAX_TRACKED: u16 = 256;
+/// How many lookups of transactions a load sends to one node at once.
+const MAX_LOOKUPS: usize = 4;
+/// How long a failed lookup delays the next one that takes its place.
+const FAILURE_DELAY: Ms = Ms(500);
 /// How long to poll for the commit of a load's transaction. Until the load's first commit, there is no time limit.
 const TRACK_TIMEOUT: Ms = Ms::secs(60);
 
@@ -40,6 +44,7 @@ pub(super) struct LoadTracker {
     sampler: Arc<Mutex<Sampler>>,
     /// Limits how many transactions are polled for their commit at once; each holds one permit.
     slots: Arc<Semaphore>,
+    lookups: Arc<BTreeMap<NodeName, LookupLimiter>>,
     /// Cancelled when polling first finds one of the load's transactions committed.
     first_commit: CancellationToken,
     /// Cancelled when a block first lists one of the load's transactions, or no block will.
@@ -62,6 +67,12 @@ impl LoadTracker {
             load: Arc::new(load.clone()),
             sampler: Arc::new(Sampler::new(load.rate, tracked_rate, load.nodes.len()).into()),
             slots: Arc::new(Semaphore::new(MAX_TRACKED.into())),
+            lookups: Arc::new(
+                load.nodes
+                    .iter()
+                    .map(|node| (node.clone(), LookupLimiter::new()))
+                    .collect(),
+            ),
             first_commit: CancellationToken::new(),
             first_inclusion,
             failures: Arc::default(),
@@ -117,7 +128,7 @@ impl LoadTracker {
         let mut has_result = false;
         // A load may be sent into a halt of any length.
         while begun.elapsed() < timeout.duration() || counted && !self.first_commit.is_cancelled() {
-            let response = network.rpc[node].tx(hash).await;
+            let response = self.lookups[node].run(async { network.rpc[node].tx(hash).await }).await;
             // Tracking is impossible on a node without a transaction index.
             if response.is_ok() && !counted {
                 counted = true;
@@ -180,6 +191,27 @@ async fn wait_for_finalized_above(network: &Network, node: &NodeName, height: u6
     network.engine.wait_within(TRACK_TIMEOUT, above).await
 }
 
+/// Limits the lookups of transactions on one node.
+///
+/// Each concurrent request, and each request to a node that is down, needs a new connection. On Kubernetes that is a
+/// port-forward, and hundreds of them per second take the CPU that the node needs to restart.
+struct LookupLimiter(Semaphore);
+
+impl LookupLimiter {
+    fn new() -> Self {
+        Self(Semaphore::new(MAX_LOOKUPS))
+    }
+
+    async fn run<T, E>(&self, lookup: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let _permit = self.0.acquire().await;
+        let result = lookup.await;
+        if result.is_err() {
+            tokio::time::sleep(FAILURE_DELAY.duration()).await;
+        }
+        result
+    }
+}
+
 /// Selects transactions that are evenly spaced on each node, regardless of the chain's progress.
 struct Sampler {
     /// One in this many transactions is selected.
@@ -206,6 +238,16 @@ impl Sampler {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failing_node_gets_few_lookups_per_second() {
+        for (result, seconds) in [(Ok(()), 0), (Err(()), 10)] {
+            let limiter = LookupLimiter::new();
+            let begun = Instant::now();
+            futures::future::join_all((0..80).map(|_| limiter.run(async { result }))).await;
+            assert_eq!(begun.elapsed().as_secs(), seconds);
+        }
+    }
 
     #[test]
     fn transactions_are_tracked_evenly_across_nodes() {
