@@ -32,7 +32,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let options = trialnet_scenario::Options {
         seed: Some(1),
         backend: BackendKind::Kubernetes,
-        capabilities: trialnet_kubernetes::capabilities(),
     };
     let loaded = trialnet_scenario::load(&file, &options)?;
     let plan = loaded.plan.into_first();

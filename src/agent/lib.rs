@@ -16,6 +16,7 @@ pub mod large_files;
 pub mod launch;
 pub mod lease;
 pub mod link_probe;
+pub mod monitor;
 #[cfg(target_os = "linux")]
 mod netlink;
 pub mod node_agent;
@@ -24,6 +25,7 @@ pub mod process_group;
 pub mod process_table;
 pub mod proxy;
 pub mod registry;
+pub mod relay;
 pub mod runner;
 pub mod shim;
 pub mod snapshots;
@@ -38,7 +40,10 @@ pub mod udp_probe;
 mod usage;
 pub mod wire;
 
-use std::process::Command;
+use std::io::{self, Write as _};
+use std::process::{Command, ExitCode};
+
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The environment variable that holds the run ID in every process of a run. Used to find leftover processes.
 pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
@@ -60,6 +65,25 @@ pub const INSTALL: &str = "supervise-install";
 
 /// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
+
+/// Runs `server` as the main process of a container, until SIGTERM or until it fails. Logs its error.
+#[must_use]
+#[tokio::main(flavor = "current_thread")]
+pub async fn run_until_terminated(server: impl Future<Output = io::Result<()>>) -> ExitCode {
+    let result = match signal(SignalKind::terminate()) {
+        Ok(mut terminate) => tokio::select! {
+            result = server => result,
+            _ = terminate.recv() => Ok(()),
+        },
+        Err(error) => Err(error),
+    };
+    let Err(error) = result else {
+        return ExitCode::SUCCESS;
+    };
+    // There is nowhere to report a failure to log.
+    drop(writeln!(io::stderr(), "error: {error}"));
+    ExitCode::FAILURE
+}
 
 /// Keeps `command` from inheriting the environment variables that name the run, the node and the component, so that its
 /// process is not mistaken for a node.

@@ -5,25 +5,25 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_engine::backend::Deployer;
-use trialnet_kubernetes::attach::Attached;
-use trialnet_kubernetes::{Clusters, CreatedCluster, Kubernetes, KubernetesOptions};
+use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
+use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Start, quorum};
+use trialnet_model::{BackendKind, NodeName, Plan, ScenarioPlan, Start, quorum};
 
-use crate::run::RunOptions;
+use crate::run::{RunOptions, lease};
 
-/// Creates the backend that the plan names, without starting anything. The backend sends its records to `records`.
-/// In a cluster, a fault is reverted automatically if trialnet has not renewed it for the duration `lease`.
+/// Creates the backend for `plan`, a network of `scenario`, without starting anything. It sends its records to
+/// `records`.
 pub(crate) fn create_deployer(
+    scenario: &ScenarioPlan,
     plan: &Plan,
     run_id: &str,
     run_dir: &Path,
     options: &RunOptions,
     created_cluster: &CreatedCluster,
-    lease: Ms,
     records: UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
     if plan.backend != BackendKind::Kubernetes {
@@ -42,23 +42,17 @@ pub(crate) fn create_deployer(
         flags: options.cluster.clone(),
         created_cluster: created_cluster.clone(),
         persistence: plan.network.persistence,
-        lease,
+        lease: lease(),
         start: plan.timeouts.start,
         voting: voting.unwrap_or_default(),
         min_available,
         agent_requirements: plan.agent_requirements(),
         dedicated: plan.dedicated_nodes(),
+        kube_node_demand: KubeNodeDemand::default(),
         fuse_nodes: plan.fuse_nodes(),
         outages: plan.has_cluster_outage(),
     };
-    match plan.network.attach.clone() {
-        None if !plan.kubernetes.contexts.is_empty() => {
-            let nodes: Vec<NodeName> = plan.target_names().cloned().collect();
-            Arc::new(Clusters::new(&options, &nodes, &records))
-        }
-        None => Arc::new(Kubernetes::new(options, records)),
-        Some(attach) => Arc::new(Attached::new(options, attach, records)),
-    }
+    trialnet_kubernetes::create_deployer(scenario, plan, options, records)
 }
 
 /// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if there are no
@@ -76,7 +70,7 @@ pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let voting: Vec<usize> = (0..nodes.len()).filter(votes).collect();
     // The user's objects may have a budget of their own, and Kubernetes refuses to evict a pod that has two.
     let is_deployed = |index: &usize| plan.kubernetes.is_deployed(&nodes[*index].name);
-    if voting.is_empty() || voting.iter().any(is_deployed) || !plan.kubernetes.contexts.is_empty() {
+    if voting.is_empty() || voting.iter().any(is_deployed) || plan.has_validators_in_several_clusters() {
         return None;
     }
     let nets = nets_of(plan, plan.network.consensus);

@@ -15,7 +15,6 @@ use trialnet_kubernetes::provider::Flags;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Phase, Record};
-use trialnet_model::spec::Capabilities;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, KeySecret, Ms, ScenarioPlan, env};
@@ -63,7 +62,7 @@ impl RunOptions {
 /// The default lease: a fault in a cluster is reverted if trialnet does not renew it for this long, as after a crash.
 const LEASE: Ms = Ms::secs(10);
 
-fn lease() -> Ms {
+pub(crate) fn lease() -> Ms {
     let configured = env::lease().unwrap_or_else(|error| {
         tracing::warn!("{error}; using the default of {LEASE}");
         None
@@ -99,19 +98,8 @@ pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<
 }
 
 /// Returns the options for validating scenarios against a backend.
-pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scenario::Options<'static> {
-    trialnet_scenario::Options {
-        seed,
-        backend,
-        capabilities: capabilities(backend),
-    }
-}
-
-pub(crate) fn capabilities(backend: BackendKind) -> &'static Capabilities {
-    match backend {
-        BackendKind::Kubernetes => trialnet_kubernetes::capabilities(),
-        BackendKind::Local | BackendKind::Memory => trialnet_local::capabilities(),
-    }
+pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scenario::Options {
+    trialnet_scenario::Options { seed, backend }
 }
 
 /// Runs a scenario on the backend for which it was loaded. Each event is first stored in the run directory, and then
@@ -202,12 +190,12 @@ impl Launch {
             let store = EventStore::new(directory, records.clone());
             networks.push(NetworkLaunch {
                 deployer: create_deployer(
+                    &plan,
                     network,
                     &run_id,
                     &store.path,
                     &options,
                     &cluster,
-                    lease(),
                     records.clone(),
                 ),
                 control: Control::new(control_options.clone()),
@@ -493,11 +481,5 @@ mod tests {
                 "{emitted:#?}"
             );
         }
-    }
-
-    #[test]
-    fn capabilities_match_backend() {
-        assert_eq!(capabilities(BackendKind::Kubernetes).backend, "kubernetes");
-        assert_eq!(capabilities(BackendKind::Local).backend, "local");
     }
 }

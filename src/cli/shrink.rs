@@ -372,7 +372,7 @@ mod tests {
         trialnet_scenario::load_text("test.toml", text, &options).unwrap_or_else(|error| panic!("{error}\n{text}"))
     }
 
-    fn load_networks(text: &str) -> ScenarioPlan {
+    fn load_without_steps(text: &str) -> ScenarioPlan {
         let options = run::options(BackendKind::Local, Some(1));
         let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
         runs.unwrap_or_else(|error| panic!("{error}\n{text}")).remove(0).plan
@@ -392,7 +392,7 @@ mod tests {
                 "format = 2\nname = 'two'\n{networks}\n[chaos]\n[[chaos.schedule]]\nat = '1s'\nid = 'one'\n{kill}\n\
                  [[chaos.schedule]]\nat = '40s'\nid = 'two'\n{kill}\n[[steps]]\nwait = '5s'\n"
             );
-            let scenario = load_networks(&text);
+            let scenario = load_without_steps(&text);
             let plan = scenario.networks()[1].clone();
             let failure = Failure {
                 schedule: plan.chaos.clone().unwrap().schedule,
@@ -412,7 +412,7 @@ mod tests {
                 render::as_schedule(&failure, &case(false)),
                 render::as_schedule(&failure, &case(true)),
             ] {
-                let written = load_networks(&text.unwrap());
+                let written = load_without_steps(&text.unwrap());
                 assert!(written.networks()[0].outcome.is_none() && written.networks()[1].outcome.is_some());
                 results.push(written);
             }

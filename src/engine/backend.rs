@@ -1,8 +1,8 @@
 //! The backend traits: a [`Deployer`] creates and removes nodes, and the traits in [`NodeOps`] act on them.
 //!
 //! Every backend implements [`Deployer`], [`Nodes`] and [`Links`]; the other traits are optional. Validation rejects a
-//! plan that needs more than the backend's [`Capabilities`](trialnet_model::spec::Capabilities). A backend never knows
-//! which chain it runs.
+//! plan that needs more than the [capabilities](trialnet_model::capability) of its nodes. A backend never knows which
+//! chain it runs.
 //!
 //! A method that injects a fault does not check its effect. The `probe_*` methods, [`Nodes::state`] and
 //! [`Volumes::digests`] do, through the operating system or the cluster rather than the code that injected the fault.
@@ -53,6 +53,11 @@ pub trait Deployer: Send + Sync {
     /// Called again after `apply` for each upgrade that is sent during the run.
     async fn prepare_replacements(&self, _specs: &[NodeSpec]) -> Result<(), InfraError> {
         Ok(())
+    }
+
+    /// Returns the backend whose namespace, images and objects a deployed group uses; `None` for this one.
+    fn of_group(&self, _group: &str) -> Option<&dyn Deployer> {
+        None
     }
 
     /// Returns the name of the Kubernetes namespace of the nodes; empty if they are in none.
@@ -209,9 +214,14 @@ impl NodeOps {
         self.cluster.as_deref().ok_or_else(|| unsupported("disrupt a cluster"))
     }
 
-    /// Returns the backend's [`Objects`] implementation, or an `infra/unsupported` error if it has none.
-    pub fn objects(&self) -> Result<&dyn Objects, InfraError> {
-        (self.objects.as_deref()).ok_or_else(|| unsupported("access Kubernetes objects"))
+    /// Returns the [`Objects`] in the namespace of a deployed `group`, by default in that of the primary cluster, or an
+    /// `infra/unsupported` error if the backend has none.
+    pub fn objects(&self, group: Option<&str>) -> Result<&dyn Objects, InfraError> {
+        let objects = self
+            .objects
+            .as_deref()
+            .ok_or_else(|| unsupported("access Kubernetes objects"))?;
+        Ok(group.and_then(|group| objects.of_group(group)).unwrap_or(objects))
     }
 }
 
@@ -427,6 +437,11 @@ pub trait Pods: Send + Sync {
 /// Reads and changes the Kubernetes objects in the nodes' namespace.
 #[async_trait]
 pub trait Objects: Send + Sync {
+    /// Returns the objects in the namespace of a deployed group; `None` if they are these.
+    fn of_group(&self, _group: &str) -> Option<&dyn Objects> {
+        None
+    }
+
     /// Reads the object `KIND/NAME`; `None` if it does not exist.
     async fn read(&self, object: &str) -> Result<Option<serde_json::Value>, InfraError>;
 

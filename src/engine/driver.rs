@@ -346,10 +346,7 @@ impl RunDriver {
             })
             .await
         {
-            let mut error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
-            if let Err(cause) = Box::pin(network.faults.check_cluster_links()).await {
-                error = error.caused_by(cause);
-            }
+            let error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
             return Err(match first_tx.borrow().clone() {
                 Ok(()) => error,
                 Err(cause) => error.caused_by(no_blocks(cause)),
@@ -357,7 +354,6 @@ impl RunDriver {
         }
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
-        Box::pin(network.faults.check_cluster_links()).await?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
         engine
             .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())

@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use itertools::Itertools as _;
 use trialnet_chain::template::{NetworkVariables, RenderedGroup, Variables};
 use trialnet_chain::{Chain, JobOutputs};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -15,9 +16,16 @@ use crate::backend::Deployer;
 /// The values of the variables that only the templates of objects have.
 #[derive(Default)]
 pub(crate) struct ObjectVariables {
+    /// The namespace in the primary cluster.
     namespace: String,
     /// The deployed groups in each state that the plan gives them.
-    groups: Mutex<Vec<(GroupState, RenderedGroup)>>,
+    groups: Mutex<Vec<PreparedGroup>>,
+}
+
+struct PreparedGroup {
+    state: GroupState,
+    namespace: String,
+    rendered: RenderedGroup,
 }
 
 impl ObjectVariables {
@@ -41,6 +49,7 @@ impl ObjectVariables {
         this.add_states(states, plan, chain, deployer, addresses, outputs)
             .await?;
         for group in deployed {
+            let deployer = deployer.of_group(&group.name).unwrap_or(deployer);
             let variables = this.add_variables(shared.clone(), Some(&plan.initial_state(group)));
             for change in &group.changes {
                 let failure = format!("cannot render the objects of the group {}", group.name);
@@ -63,22 +72,26 @@ impl ObjectVariables {
         addresses: &Addresses,
         outputs: &JobOutputs,
     ) -> Result<(), InfraError> {
-        if states.is_empty() {
-            return Ok(());
+        for (name, states) in states.into_iter().into_group_map_by(|state| state.name.clone()) {
+            let deployer = deployer.of_group(&name).unwrap_or(deployer);
+            let mut groups = Vec::new();
+            let mut specs = Vec::new();
+            for state in states {
+                let failure = format!("cannot generate the files of the group {name}");
+                let rendered = RenderedGroup::new(chain, plan, addresses, outputs, &state);
+                let rendered = rendered.context(InfraCode::Render, failure)?;
+                specs.extend(rendered.specs.first().cloned());
+                groups.push(PreparedGroup {
+                    state,
+                    namespace: deployer.namespace().to_owned(),
+                    rendered,
+                });
+            }
+            for (group, images) in groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
+                group.rendered.images = images;
+            }
+            lock(&self.groups).extend(groups);
         }
-        let mut groups = Vec::new();
-        let mut specs = Vec::new();
-        for state in states {
-            let failure = format!("cannot generate the files of the group {}", state.name);
-            let group = RenderedGroup::new(chain, plan, addresses, outputs, &state);
-            let group = group.context(InfraCode::Render, failure)?;
-            specs.extend(group.specs.first().cloned());
-            groups.push((state, group));
-        }
-        for ((_, group), images) in groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
-            group.images = images;
-        }
-        lock(&self.groups).extend(groups);
         Ok(())
     }
 
@@ -90,14 +103,15 @@ impl ObjectVariables {
         shared: &Variables,
     ) -> Result<(), InfraError> {
         for step in steps {
-            let (change, state) = match (&step.action, &step.change) {
+            let (change, state, group) = match (&step.action, &step.change) {
                 (Action::Resource(check), _) => {
                     let (object, fields) = (check.object.clone(), serde_json::Value::Null);
-                    (Change::Patch { object, fields }, None)
+                    (Change::Patch { object, fields }, None, check.group.as_ref())
                 }
                 // Helm can render a step's values only together with those of the installed release.
                 (_, Some(step)) if !matches!(step.change, Change::Release { .. }) => {
-                    (step.change.clone(), step.group.as_ref())
+                    let state = step.group.as_ref();
+                    (step.change.clone(), state, state.map(|state| &state.name))
                 }
                 _ => continue,
             };
@@ -105,6 +119,7 @@ impl ObjectVariables {
             let Ok(change) = self.add_variables(shared.clone(), state).render_change(&change) else {
                 continue;
             };
+            let deployer = group.and_then(|group| deployer.of_group(group)).unwrap_or(deployer);
             deployer.check_objects(&change).await?;
         }
         Ok(())
@@ -112,10 +127,11 @@ impl ObjectVariables {
 
     /// Returns `variables` with `namespace` and, if there is a group in `state`, with `group` and `version`.
     pub(crate) fn add_variables(&self, variables: Variables, state: Option<&GroupState>) -> Variables {
-        let variables = variables.with("namespace", &self.namespace.as_str().into());
-        match lock(&self.groups).iter().find(|(known, _)| Some(known) == state) {
-            Some((_, group)) => group.add_variables(variables),
-            None => variables,
+        match lock(&self.groups).iter().find(|group| Some(&group.state) == state) {
+            Some(group) => group
+                .rendered
+                .add_variables(variables.with("namespace", &group.namespace.as_str().into())),
+            None => variables.with("namespace", &self.namespace.as_str().into()),
         }
     }
 }

@@ -1,35 +1,82 @@
 //! The backend for a network whose groups are in several clusters.
 //!
-//! Each cluster has a [`Kubernetes`] backend of its own, with its own namespace and reaper. A peer port that another
-//! cluster dials gets a NodePort Service, and the dialing pod's link proxy connects to that. So link faults work across
-//! clusters as they do within one.
+//! Each cluster has a [`Kubernetes`] backend of its own, with its own namespace and reaper. Every cluster sees the whole
+//! network: a relay pod represents each node of another cluster, and forwards to that node's NodePorts. A connection
+//! between clusters passes one relay, in the cluster of the node that dials, and link faults act on that first segment.
+
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
-use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
+use trialnet_chain::endpoint::Dialer;
+use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
+use trialnet_model::objects::Change;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, NodeName};
+use trialnet_model::{AgentRequirements, NodeName, Plan, ScenarioPlan};
 
-use crate::managed::Kubernetes;
+use self::placement::Placement;
+use crate::attach::Attached;
+use crate::managed::{Kubernetes, PortsByNode};
 use crate::router::Router;
 use crate::run::{KubernetesOptions, in_context};
 
+/// Creates the backend for one `network` of a `scenario`, without starting anything. It sends its records to `records`.
+#[must_use]
+pub fn create_deployer(
+    scenario: &ScenarioPlan,
+    network: &Plan,
+    options: KubernetesOptions,
+    records: mpsc::UnboundedSender<Record>,
+) -> Arc<dyn Deployer> {
+    if let Some(attach) = &network.network.attach {
+        return Arc::new(Attached::new(options, attach.clone(), records));
+    }
+    let placement = Placement { scenario, network };
+    match placement.contexts()[..] {
+        [context] => Arc::new(Kubernetes::new(options_in(context, placement, options), records)),
+        _ => Arc::new(Clusters::new(placement, &options, &records)),
+    }
+}
+
+/// Narrows a network's `options` to its part in one cluster.
+fn options_in(context: Option<&str>, placement: Placement<'_>, mut options: KubernetesOptions) -> KubernetesOptions {
+    if let Some(context) = context {
+        options.flags.context = Some(context.to_owned());
+        options.flags.cluster = None;
+        options.flags.create = false;
+    }
+    let is_here = |node: &NodeName| placement.context_of(node) == context;
+    options
+        .settings
+        .deployed
+        .retain(|group| group.nodes.iter().all(is_here));
+    options.dedicated.retain(is_here);
+    options.fuse_nodes.retain(is_here);
+    options.kube_node_demand = placement.kube_node_demand(context);
+    options
+}
+
 /// The backend that deploys each node in the cluster that its group names.
-pub struct Clusters {
+struct Clusters {
+    /// The first is the primary cluster. It also runs the observer, and the setup jobs that belong to no node.
     members: Vec<Member>,
     /// The index in `members` of each node's cluster.
     indices: BTreeMap<NodeName, usize>,
-    /// The links between nodes in different clusters.
-    crossing: Mutex<Vec<LinkId>>,
+    /// The index in `members` of each deployed group's cluster.
+    groups: BTreeMap<String, usize>,
+    /// See [`Placement::needs_all_ports`].
+    exposes_all_ports: bool,
+    /// The ports that other clusters must reach.
+    exposed_ports: Mutex<PortsByNode>,
 }
 
 struct Member {
@@ -41,34 +88,41 @@ struct Member {
 }
 
 impl Clusters {
-    /// Creates a backend for `nodes`, which the settings in `options` assign to contexts. The first node's cluster also
-    /// runs the setup jobs.
-    #[must_use]
-    pub fn new(options: &KubernetesOptions, nodes: &[NodeName], records: &mpsc::UnboundedSender<Record>) -> Self {
-        let context_of = |node: &NodeName| options.settings.contexts.get(node).cloned();
-        let contexts: Vec<Option<String>> = nodes.iter().map(context_of).unique().collect();
-        let index_of = |node: &NodeName| contexts.iter().position(|context| *context == context_of(node));
-        let member = |(index, context): (usize, &Option<String>)| {
-            let mut options = options.clone();
-            if context.is_some() {
-                let flags = &mut options.flags;
-                (flags.context, flags.cluster, flags.create) = (context.clone(), None, false);
-            }
+    fn new(placement: Placement<'_>, options: &KubernetesOptions, records: &mpsc::UnboundedSender<Record>) -> Self {
+        let contexts = placement.contexts();
+        let index_of = |node: &NodeName| {
+            contexts
+                .iter()
+                .position(|context| *context == placement.context_of(node))
+        };
+        let member = |(index, context): (usize, &Option<&str>)| {
+            let mut options = options_in(*context, placement, options.clone());
             let directory = (index > 0).then(|| options.run_dir.join(format!("cluster-{}", index + 1)));
             if let Some(directory) = &directory {
                 options.run_id = format!("{}-{}", options.run_id, index + 1);
                 options.run_dir.clone_from(directory);
             }
             Member {
-                context: context.clone(),
+                context: context.map(str::to_owned),
                 backend: Kubernetes::new(options, records.clone()),
                 directory,
             }
         };
         Self {
             members: contexts.iter().enumerate().map(member).collect(),
-            indices: (nodes.iter().filter_map(|node| Some((node.clone(), index_of(node)?)))).collect(),
-            crossing: Mutex::default(),
+            indices: placement
+                .network
+                .target_names()
+                .filter_map(|node| Some((node.clone(), index_of(node)?)))
+                .collect(),
+            groups: options
+                .settings
+                .deployed
+                .iter()
+                .filter_map(|group| Some((group.name.clone(), index_of(group.nodes.first()?)?)))
+                .collect(),
+            exposes_all_ports: placement.needs_all_ports(),
+            exposed_ports: Mutex::default(),
         }
     }
 
@@ -117,11 +171,23 @@ impl Deployer for Clusters {
     }
 
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-        let crosses = |link: &&LinkId| self.index_of(&link.from) != self.index_of(&link.to);
-        *lock(&self.crossing) = links.iter().filter(crosses).cloned().collect();
-        // The addresses inside the pods do not depend on the cluster.
-        let mut reserved = self.on_each(|_, cluster| cluster.reserve(requests, links)).await?;
-        Ok(reserved.swap_remove(0))
+        let reserved = self.on_each(|_, cluster| cluster.reserve(requests, links)).await?;
+        // Nodes without link proxies use the IP addresses of Services, which differ between the clusters.
+        let mut addresses = reserved[0].clone();
+        for (link, address) in &mut addresses.links {
+            *address = reserved[self.index_of(&link.from)].links[link];
+        }
+        let crossing = links
+            .iter()
+            .filter(|link| self.index_of(&link.from) != self.index_of(&link.to));
+        let dialed: BTreeSet<_> = crossing.map(|link| (&link.to, &link.port)).collect();
+        for (name, node) in &mut addresses.nodes {
+            node.clone_from(&reserved[self.index_of(name)].nodes[name]);
+            let mut ports = node.ports.clone();
+            ports.retain(|port, _| self.exposes_all_ports || dialed.contains(&(name, port)));
+            lock(&self.exposed_ports).insert(name.clone(), ports);
+        }
+        Ok(addresses)
     }
 
     async fn run_job(&self, job: &Job) -> Result<JobOutput, InfraError> {
@@ -144,29 +210,47 @@ impl Deployer for Clusters {
         self.members[0].backend.namespace()
     }
 
+    fn of_group(&self, group: &str) -> Option<&dyn Deployer> {
+        Some(&self.members[*self.groups.get(group)?].backend)
+    }
+
+    async fn check_objects(&self, change: &Change) -> Result<(), InfraError> {
+        self.members[0].backend.check_objects(change).await
+    }
+
+    fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
+        self.members[0].backend.add_observer(observer)
+    }
+
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
-        let crossing = lock(&self.crossing).clone();
         let exposed = self.on_each(|index, cluster| {
-            let mut ports: BTreeMap<NodeName, BTreeSet<String>> = BTreeMap::new();
-            for link in crossing.iter().filter(|link| self.index_of(&link.to) == index) {
-                ports.entry(link.to.clone()).or_default().insert(link.port.clone());
-            }
-            cluster.expose(ports)
+            let mut ports = lock(&self.exposed_ports).clone();
+            ports.retain(|node, _| self.index_of(node) == index);
+            async move { cluster.expose(&ports).await }
         });
         let exposed = exposed.await?;
         let backends = self.on_each(|index, cluster| {
-            let remote = exposed.iter().enumerate().filter(|(other, _)| *other != index);
-            remote.for_each(|(_, nodes)| cluster.add_remote_nodes(nodes));
+            let mut remote = exposed.clone();
+            remote.remove(index);
+            cluster.set_remote_clusters(remote);
             let own = self.specs_in(index, specs);
             async move { cluster.apply(&own).await }
         });
-        Ok(Router::combine(backends.await?, self.indices.clone()))
+        Ok(Router::combine(
+            backends.await?,
+            self.indices.clone(),
+            self.groups.clone(),
+        ))
     }
 
     async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
         self.on_each(|_, cluster| cluster.prepare_agents(requirements))
             .await
             .map(drop)
+    }
+
+    async fn check_outages(&self) -> Result<(), InfraError> {
+        self.on_each(|_, cluster| cluster.check_outages()).await.map(drop)
     }
 
     fn pending_reason(&self) -> String {

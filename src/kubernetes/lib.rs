@@ -9,7 +9,7 @@
 //! 4. `lifecycle` removes what a run holds in a cluster, also after trialnet has died ([`reaper`], [`gc`]).
 //! 5. `faults` injects and probes faults, through the supervisors, the node agents and the cluster nodes.
 //! 6. `run` has what the two backends share.
-//! 7. [`attach`] and `managed` are the backends, and [`Clusters`] combines one `managed` backend per cluster.
+//! 7. [`attach`] and `managed` are the backends, and [`create_deployer`] combines one `managed` backend per cluster.
 
 pub mod api;
 pub mod attach;
@@ -30,30 +30,16 @@ mod run;
 #[cfg(test)]
 mod mock;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::LazyLock;
 
 pub use kube::Client;
-use trialnet_model::spec::Capabilities;
 
 pub use self::api::{access, inspect, logs, port_forward, storage, watch};
-pub use self::clusters::Clusters;
+pub use self::clusters::create_deployer;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::Kubernetes;
 pub use self::run::{CreatedCluster, KubernetesOptions};
-
-/// Returns which scenario features the Kubernetes backend supports: all of them.
-#[must_use]
-pub fn capabilities() -> &'static Capabilities {
-    static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
-        backend: "kubernetes",
-        // The node agents cover the faults that a proxy cannot inject.
-        unsupported: BTreeMap::new(),
-    });
-    &CAPABILITIES
-}
 
 /// Returns the directory of trialnet's run registry and lock files; a temporary directory in unit tests.
 fn state_dir() -> std::io::Result<PathBuf> {

@@ -9,6 +9,7 @@ mod job;
 mod links;
 mod milestones;
 mod network;
+mod relays;
 mod replace;
 mod supervisor;
 #[cfg(test)]
@@ -16,12 +17,11 @@ mod tests;
 mod upload;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use k8s_openapi::api::core::v1;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
@@ -30,20 +30,22 @@ use trialnet_model::link::LinkId;
 use trialnet_model::objects::{Change, ComponentImage};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, SCRATCH};
+use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, Ms, NodeName};
+use trialnet_model::{AgentRequirements, Ms};
 
 use self::job::Jobs;
 use self::network::Network;
+pub(crate) use self::relays::PortsByNode;
 use self::replace::Deployment;
 use crate::api::access::{self, Need};
+use crate::api::port_forward;
 use crate::api::watch::{NamespaceView, PodWatcher};
-use crate::api::{Api, port_forward};
 use crate::attach::AttachedNetwork;
-use crate::lifecycle::kube_nodes::{check_outage_supported, reserve_kube_nodes};
+use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::objects::images::ComponentImages;
-use crate::objects::{self, Image, observer};
+use crate::objects::relay::{self, ExposedCluster};
+use crate::objects::{self, Image, ReservedKubeNodes, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
 
 /// The backend that deploys a network as StatefulSets in a new namespace. Clones share their state.
@@ -54,6 +56,7 @@ struct Inner {
     run: Run,
     jobs: Jobs,
     blueprint: Mutex<Blueprint>,
+    reserved_kube_nodes: OnceCell<ReservedKubeNodes>,
     /// Set once [`Deployer::apply`] has created the objects.
     deployment: OnceLock<Arc<Deployment>>,
 }
@@ -68,8 +71,8 @@ struct Blueprint {
     replacements: Vec<NodeSpec>,
     /// The rendered changes that create the objects of the deployed groups.
     changes: Vec<Change>,
-    /// Whether a node has files that trialnet uploads to its pod.
-    has_uploads: bool,
+    /// The network's other clusters.
+    remote: Vec<ExposedCluster>,
 }
 
 impl Kubernetes {
@@ -81,6 +84,7 @@ impl Kubernetes {
             run: Run::new(options, records),
             jobs: Jobs::default(),
             blueprint: Mutex::default(),
+            reserved_kube_nodes: OnceCell::new(),
             deployment: OnceLock::new(),
         }))
     }
@@ -89,52 +93,21 @@ impl Kubernetes {
         self.0.run.environment(Need::Run(self.namespace())).await
     }
 
-    /// Makes the named ports of some nodes reachable from other clusters. Returns the addresses at which they are.
-    pub(crate) async fn expose(
-        &self,
-        ports: BTreeMap<NodeName, BTreeSet<String>>,
-    ) -> Result<BTreeMap<NodeName, NodeAddresses>, InfraError> {
-        if ports.is_empty() {
-            return Ok(BTreeMap::new());
-        }
+    async fn reserved_kube_nodes(&self, env: &Environment) -> Result<&ReservedKubeNodes, InfraError> {
+        let reserve = || env.options.kube_node_demand.reserve(&env.api);
+        self.0.reserved_kube_nodes.get_or_try_init(reserve).await
+    }
+
+    /// Makes these ports reachable from other clusters, and returns their addresses.
+    pub(crate) async fn expose(&self, ports: &PortsByNode) -> Result<ExposedCluster, InfraError> {
         let env = self.environment().await?;
-        let (options, _) = env.object_options(&[], &[]).await?;
-        env.api.apply(&objects::shared(&options)).await?;
-        let host = find_external_address(&env.api).await?;
-        let mut exposed = lock(&self.0.blueprint).addresses.nodes.clone();
-        exposed.retain(|name, _| ports.contains_key(name));
-        for (name, node) in &mut exposed {
-            node.ports.retain(|port, _| ports[name].contains(port));
-            let own = node.ports.iter().map(|(port, number)| (port.as_str(), *number));
-            let Some(service) = objects::peer_service(name, own.collect(), &options) else {
-                continue;
-            };
-            let created = env.api.apply_one(&service).await?;
-            // The Service lists the ports in the same order.
-            for (index, number) in node.ports.values_mut().enumerate() {
-                let assigned = serde_json::from_value(created["spec"]["ports"][index]["nodePort"].clone());
-                *number = assigned.context(InfraCode::ClusterLink, "the cluster assigned no NodePort")?;
-            }
-            node.host.clone_from(&host);
-        }
-        Ok(exposed)
+        relays::expose(env, ports, &self.reserved_kube_nodes(env).await?.all).await
     }
 
-    /// Makes the link proxies reach `nodes`, which run in another cluster, at these addresses.
-    pub(crate) fn add_remote_nodes(&self, nodes: &BTreeMap<NodeName, NodeAddresses>) {
-        lock(&self.0.blueprint).addresses.nodes.extend(nodes.clone());
+    /// Makes [`Deployer::apply`] create relays for the nodes of the network's other clusters.
+    pub(crate) fn set_remote_clusters(&self, remote: Vec<ExposedCluster>) {
+        lock(&self.0.blueprint).remote = remote;
     }
-}
-
-/// Returns an address at which other clusters can reach this cluster's NodePorts: the external address of one of its
-/// cluster nodes, or else an internal one.
-async fn find_external_address(api: &Api) -> Result<String, InfraError> {
-    let nodes = api.list::<v1::Node>(None, "").await?.into_iter();
-    let addresses: Vec<_> = nodes.filter_map(|node| node.status?.addresses).flatten().collect();
-    let find = |kind: &str| addresses.iter().find(|address| address.type_ == kind);
-    let found = find("ExternalIP").or_else(|| find("InternalIP"));
-    let missing = || InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address");
-    Ok(found.ok_or_else(missing)?.address.clone())
 }
 
 #[async_trait]
@@ -229,22 +202,21 @@ impl Deployer for Kubernetes {
         let (deployed, specs): (Vec<_>, Vec<_>) =
             specs.iter().cloned().partition(|spec| settings.is_deployed(&spec.name));
         let specs = &specs[..];
-        lock(&self.0.blueprint).has_uploads = specs.iter().any(|spec| !objects::select_uploads(spec).is_empty());
         let Blueprint {
             addresses,
             links,
             observer,
             replacements,
             changes,
-            ..
+            remote,
         } = lock(&self.0.blueprint).clone();
         let (mut options, later_images) = env.object_options(specs, &replacements).await?;
         self.0.run.record_milestone(Milestone::ImagesLoaded);
-        let dedicated = options.dedicated.len();
-        if dedicated > 0 {
-            options.reserved_kube_nodes = reserve_kube_nodes(&env.api, dedicated, specs.len() > dedicated).await?;
-        }
+        options.reserved_kube_nodes = self.reserved_kube_nodes(env).await?.clone();
+        let relay_sets = relay::stateful_sets(&remote, &options);
+        options.relay_pods = relay_sets.len();
         let mut objects = objects::network(specs, &addresses, &links, &options)?;
+        objects.extend(relay_sets);
         if let Some(observer) = &observer {
             objects.extend(observer::objects(observer, &addresses, &options)?);
         }
@@ -254,6 +226,7 @@ impl Deployer for Kubernetes {
         }
         let pods = self.0.run.track(&env.api, watcher, addresses)?;
         let mut network = Network::connect(Arc::clone(&pods), specs, &env.control_token, settings.link_faults);
+        network.relays = Box::pin(relays::create_services(&pods, &remote, &options)).await?;
         env.api.apply(&objects).await?;
         self.0.run.record_milestone(Milestone::ObjectsApplied);
         pods.spawn(milestones::record(
@@ -263,6 +236,7 @@ impl Deployer for Kubernetes {
         if !deployed.is_empty() {
             Box::pin(groups::create(env, &pods, &changes)).await?;
         }
+        Box::pin(relays::connect(env, &pods, &remote)).await?;
         network.agents = self.0.run.agents.clone();
         if env.options.agent_requirements.any() {
             network.agents.get_or_join(env.join_agents(&pods, &options)).await?;
@@ -270,6 +244,7 @@ impl Deployer for Kubernetes {
         let attached = AttachedNetwork::new(pods, network.agents.clone(), &deployed, env.options.persistence);
         let attached = (!deployed.is_empty()).then(|| Arc::new(attached));
         network.has_observer = observer.is_some();
+        network.observe = settings.observe;
         let deployment = Deployment {
             env: Arc::clone(env),
             options,

@@ -13,6 +13,7 @@ pub mod quantity;
 mod files;
 mod manifest;
 pub(crate) mod pod;
+pub(crate) mod relay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -105,8 +106,10 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The nodes whose processes start only after the node agent has mounted its FUSE file system on their home.
     pub fuse_nodes: BTreeSet<NodeName>,
-    /// The host names of the cluster nodes reserved for the chain nodes in `dedicated`; empty if not chosen yet.
-    pub reserved_kube_nodes: Vec<String>,
+    /// The cluster nodes that are reserved for faults; empty if not chosen yet.
+    pub reserved_kube_nodes: ReservedKubeNodes,
+    /// The number of pods that connect the cluster to the network's other clusters.
+    pub relay_pods: usize,
     /// The host name of the cluster node to which all pods are restricted, because only it has writable volumes.
     pub pinned_to: Option<String>,
     /// The `kubernetes.io/arch` that all pods must select; see [`images::Images::required_arch`].
@@ -117,6 +120,15 @@ pub struct Options {
     pub token_digest: String,
     /// The time after which the namespace may be deleted, RFC 3339 in UTC; `None` if it never expires.
     pub expires: Option<String>,
+}
+
+/// The host names of the cluster nodes that are reserved for the targets of cluster node faults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReservedKubeNodes {
+    /// Those of all networks of the scenario. No other pod runs on them.
+    pub all: Vec<String>,
+    /// Those for the nodes in [`Options::dedicated`].
+    pub own: Vec<String>,
 }
 
 impl Options {
@@ -302,7 +314,7 @@ pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> 
     options.settings.pull_secrets.iter().map(copy).collect()
 }
 
-/// Builds the namespace's ResourceQuota: twice the nodes' requests, plus one small pod for a job or the observer. A
+/// Builds the namespace's ResourceQuota: twice the nodes' requests, plus the relays and a job or the observer. A
 /// replaced pod counts twice, because Kubernetes releases the old pod's share only some time after deleting it. The
 /// scenario's `quota` settings override these values.
 fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
@@ -310,7 +322,8 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
         parse_quantity("cpu", DEFAULT_REQUESTS.0)?,
         parse_quantity("memory", DEFAULT_REQUESTS.1)?,
     );
-    let (mut cpu, mut memory) = small;
+    let small_pods = 1 + options.relay_pods;
+    let (mut cpu, mut memory) = (small.0 * small_pods as u128, small.1 * small_pods as u128);
     for spec in specs {
         let mut sum = (0, 0);
         for component in &spec.components {
@@ -326,7 +339,7 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
     let hard = json!({
-        "pods": (2 * specs.len() + 1).to_string(),
+        "pods": (2 * specs.len() + small_pods).to_string(),
         "requests.cpu": quantity::cpu(cpu),
         "requests.memory": quantity::bytes(memory),
         "persistentvolumeclaims": claims.to_string(),
@@ -423,7 +436,7 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
     })))
 }
 
-/// Builds the Service at which other clusters reach these peer ports of a node; `None` if there are none.
+/// Builds the Service at which other clusters reach these ports of a node; `None` if there are none.
 pub(crate) fn peer_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     let mut service = node_service(node, ports, options)?;
     service.value["metadata"]["name"] = format!("{node}-peers").into();

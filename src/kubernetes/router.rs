@@ -2,23 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use trialnet_agent::proxy::unknown_link;
 use trialnet_chain::endpoint::Endpoint;
 use trialnet_engine::backend::{
-    Clocks, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, Volumes, async_trait,
+    Clocks, ClusterFaults, Disks, Dns, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Objects, Pods,
+    ProcessOp, Stressors, Volumes, async_trait,
 };
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
-use trialnet_model::error::InfraError;
+use trialnet_model::disk::{CacheFlush, DiskActivity, DiskFault, DiskOperation, DiskSample};
+use trialnet_model::dns::{DnsFault, DnsResult};
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
-use trialnet_model::process::{NodeState, Replacement, StressEvidence};
+use trialnet_model::objects::Change;
+use trialnet_model::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::sync::lock;
 use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp};
-use trialnet_model::{NodeName, Removal, Stress};
+use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::{Ms, NodeName, Removal, Stress};
 
 /// Passes each operation on a node to the backend that has the node.
 pub(crate) struct Router {
@@ -26,23 +31,51 @@ pub(crate) struct Router {
     backends: Vec<NodeOps>,
     /// The index of each node's backend; 0 for a node that is not listed.
     indices: BTreeMap<NodeName, usize>,
+    /// The index of the backend that has each deployed group's objects.
+    groups: BTreeMap<String, usize>,
+    /// The indices of the backends whose cluster nodes each fault has disrupted, by fault ID.
+    kube_node_faults: Mutex<BTreeMap<String, Vec<usize>>>,
 }
 
 impl Router {
     /// Returns the operations on the nodes of all `backends`, which must not be empty. A link belongs to the backend of
     /// the node that dials it.
-    pub(crate) fn combine(backends: Vec<NodeOps>, indices: BTreeMap<NodeName, usize>) -> NodeOps {
-        let first = backends[0].clone();
-        let this = Arc::new(Self { backends, indices });
+    pub(crate) fn combine(
+        backends: Vec<NodeOps>,
+        indices: BTreeMap<NodeName, usize>,
+        groups: BTreeMap<String, usize>,
+    ) -> NodeOps {
+        let this = Arc::new(Self {
+            backends,
+            indices,
+            groups,
+            kube_node_faults: Mutex::default(),
+        });
         NodeOps {
             nodes: this.clone(),
             links: this.clone(),
             volumes: Some(this.clone()),
+            mounts: Some(this.clone()),
             stressors: Some(this.clone()),
+            disks: Some(this.clone()),
             clocks: Some(this.clone()),
-            pods: Some(this),
-            ..first
+            dns: Some(this.clone()),
+            pods: Some(this.clone()),
+            cluster: Some(this.clone()),
+            objects: Some(this),
         }
+    }
+
+    /// Returns the clusters in which a fault has disrupted cluster nodes. An unknown fault is left to the first one.
+    fn clusters_of(&self, fault: &str) -> Result<Vec<&dyn ClusterFaults>, InfraError> {
+        let indices = lock(&self.kube_node_faults)
+            .get(fault)
+            .cloned()
+            .unwrap_or_else(|| vec![0]);
+        indices
+            .into_iter()
+            .map(|index| self.backends[index].cluster())
+            .collect()
     }
 
     fn index_of(&self, node: &str) -> usize {
@@ -118,7 +151,18 @@ impl Links for Router {
         pairs: &[(NodeName, NodeName)],
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError> {
-        self.backends[0].links.probe_packets(pairs, burst).await
+        let by_backend = pairs.iter().cloned().into_group_map_by(|(from, _)| self.index_of(from));
+        let probes = by_backend
+            .iter()
+            .map(|(index, own)| self.backends[*index].links.probe_packets(own, burst));
+        let evidence = try_join_all(probes.collect_vec()).await?.concat();
+        let find = |(from, to): &(NodeName, NodeName)| {
+            let found = evidence.iter().find(|probed| probed.from == *from && probed.to == *to);
+            found
+                .cloned()
+                .ok_or_else(|| InfraError::new(InfraCode::Internal, format!("{from} sent no probe to {to}")))
+        };
+        pairs.iter().map(find).collect()
     }
 
     async fn probe_traffic(&self, nodes: &[NodeName]) -> Result<Option<Traffic>, InfraError> {
@@ -195,5 +239,118 @@ impl Pods for Router {
 impl Clocks for Router {
     async fn set_clock(&self, node: &str, skew: ClockSkew) -> Result<(), InfraError> {
         self.of(node).clocks()?.set_clock(node, skew).await
+    }
+}
+
+#[async_trait]
+impl Mounts for Router {
+    async fn set_read_only(&self, node: &str, read_only: bool) -> Result<(), InfraError> {
+        self.of(node).mounts()?.set_read_only(node, read_only).await
+    }
+
+    async fn probe_volume(&self, node: &str) -> Result<Vec<VolumeEvidence>, InfraError> {
+        self.of(node).mounts()?.probe_volume(node).await
+    }
+}
+
+#[async_trait]
+impl Disks for Router {
+    async fn set_disk_faults(&self, node: &str, faults: &[DiskFault]) -> Result<(), InfraError> {
+        self.of(node).disks()?.set_disk_faults(node, faults).await
+    }
+
+    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
+        self.of(node).disks()?.flush_cache(node, flush).await
+    }
+
+    async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {
+        self.of(node).disks()?.disk_activity(node).await
+    }
+
+    async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError> {
+        self.of(node).disks()?.probe_disk(node, operation).await
+    }
+
+    async fn write_markers(&self, node: &str) -> Result<(), InfraError> {
+        self.of(node).disks()?.write_markers(node).await
+    }
+}
+
+#[async_trait]
+impl Dns for Router {
+    async fn set_dns_fault(&self, node: &str, fault: Option<&DnsFault>) -> Result<(), InfraError> {
+        self.of(node).dns()?.set_dns_fault(node, fault).await
+    }
+
+    async fn probe_dns(&self, node: &str, name: &str) -> Result<DnsResult, InfraError> {
+        self.of(node).dns()?.probe_dns(node, name).await
+    }
+}
+
+#[async_trait]
+impl ClusterFaults for Router {
+    async fn disrupt_kube_nodes(
+        &self,
+        fault: &str,
+        nodes: &[NodeName],
+        disruption: KubeNodeDisruption,
+    ) -> Result<(), InfraError> {
+        let by_backend = nodes.iter().cloned().into_group_map_by(|node| self.index_of(node));
+        lock(&self.kube_node_faults).insert(fault.to_owned(), by_backend.keys().copied().sorted().collect());
+        let mut injections = Vec::new();
+        for (index, own) in &by_backend {
+            injections.push(
+                self.backends[*index]
+                    .cluster()?
+                    .disrupt_kube_nodes(fault, own, disruption),
+            );
+        }
+        // A cancelled injection could take effect after its revert.
+        join_all(injections).await.into_iter().collect()
+    }
+
+    async fn probe_kube_nodes(&self, fault: &str) -> Result<Vec<KubeNodeEvidence>, InfraError> {
+        let probes = self
+            .clusters_of(fault)?
+            .into_iter()
+            .map(|cluster| cluster.probe_kube_nodes(fault));
+        Ok(try_join_all(probes.collect_vec()).await?.concat())
+    }
+
+    async fn restore_kube_nodes(&self, fault: &str) -> Result<(), InfraError> {
+        let reverts = self
+            .clusters_of(fault)?
+            .into_iter()
+            .map(|cluster| cluster.restore_kube_nodes(fault));
+        join_all(reverts.collect_vec()).await.into_iter().collect()
+    }
+
+    async fn pause_api_server(&self, duration: Ms) -> Result<(), InfraError> {
+        let clusters = self.backends.iter().filter_map(|backend| backend.cluster.as_ref());
+        let pauses = clusters.map(|cluster| cluster.pause_api_server(duration));
+        join_all(pauses.collect_vec()).await.into_iter().collect()
+    }
+}
+
+#[async_trait]
+impl Objects for Router {
+    fn of_group(&self, group: &str) -> Option<&dyn Objects> {
+        self.backends[*self.groups.get(group)?].objects.as_deref()
+    }
+
+    async fn read(&self, object: &str) -> Result<Option<serde_json::Value>, InfraError> {
+        self.backends[0].objects(None)?.read(object).await
+    }
+
+    async fn change(&self, change: &Change) -> Result<(), InfraError> {
+        self.backends[0].objects(None)?.change(change).await
+    }
+
+    fn set_replacing(&self, nodes: &[NodeName], is_replacing: bool) {
+        for (index, own) in nodes.iter().cloned().into_group_map_by(|node| self.index_of(node)) {
+            if let Some(objects) = &self.backends[index].objects {
+                objects.set_replacing(&own, is_replacing);
+            }
+        }
     }
 }

@@ -28,6 +28,7 @@ use crate::api::watch::{Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
 use crate::credentials::{self, Credentials};
 use crate::faults::agents::{LazyAgents, NodeAgents};
+use crate::lifecycle::kube_nodes::KubeNodeDemand;
 use crate::lifecycle::reaper::{self, Reaper};
 use crate::lifecycle::{kube_nodes, node_agents, teardown};
 use crate::objects::images::{ComponentImages, Images};
@@ -74,6 +75,8 @@ pub struct KubernetesOptions {
     pub agent_requirements: AgentRequirements,
     /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
     pub dedicated: BTreeSet<NodeName>,
+    /// The demand of all of the scenario's networks for dedicated nodes of this cluster.
+    pub kube_node_demand: KubeNodeDemand,
     /// The nodes whose disks get faults; see [`trialnet_model::Plan::fuse_nodes`].
     pub fuse_nodes: BTreeSet<NodeName>,
     /// Whether the plan stops or pauses cluster nodes or the API server, which requires a kind cluster.
@@ -152,7 +155,7 @@ impl Run {
             Need::Run(_) => Pin::find(&api, options.persistence, settings.storage_class.as_deref()).await?,
             _ => None,
         };
-        if let Some(pin) = pin.as_ref().filter(|_| !options.dedicated.is_empty()) {
+        if let Some(pin) = pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
             return Err(pin.conflict());
         }
         self.record_milestone(Milestone::ClusterConnected);
@@ -335,7 +338,8 @@ impl Environment {
             min_available: own.min_available,
             dedicated: own.dedicated,
             fuse_nodes: own.fuse_nodes,
-            reserved_kube_nodes: Vec::new(),
+            reserved_kube_nodes: objects::ReservedKubeNodes::default(),
+            relay_pods: 0,
             pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
             token_digest: token_digest(&self.control_token),

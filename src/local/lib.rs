@@ -4,7 +4,6 @@
 //! process states and probes links, so that faults are verified independently of the component that injects them.
 
 mod address;
-mod capabilities;
 mod deploy;
 #[cfg(target_os = "linux")]
 mod disks;
@@ -36,8 +35,6 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
-
-pub use self::capabilities::capabilities;
 
 /// The local supervisor's name in messages.
 const SUPERVISOR: &str = "local supervisor";

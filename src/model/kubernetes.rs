@@ -46,6 +46,12 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
+    /// Returns the kubeconfig context that a node's group names; `None` for the default cluster.
+    #[must_use]
+    pub fn context_of(&self, node: &str) -> Option<&str> {
+        self.contexts.get(node).map(String::as_str)
+    }
+
     /// Returns whether a node belongs to one of the [`Self::deployed`] groups.
     #[must_use]
     pub fn is_deployed(&self, node: &str) -> bool {

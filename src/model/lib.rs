@@ -3,6 +3,7 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
+pub mod capability;
 pub mod clock;
 pub mod codes;
 pub mod command;

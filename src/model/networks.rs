@@ -1,6 +1,6 @@
 //! The networks of a scenario. Each network has a complete plan of its own, and is run and judged separately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -35,6 +35,21 @@ impl Step {
 }
 
 impl Plan {
+    /// Returns the kubeconfig context of the first group; `None` for the default cluster. In the scenario's first
+    /// network, this is the primary cluster, which runs the services and the observers of all networks.
+    #[must_use]
+    pub fn first_context(&self) -> Option<&str> {
+        self.kubernetes.context_of(&self.network.nodes.first()?.name)
+    }
+
+    /// Returns whether the validators are in several clusters, so that no PodDisruptionBudget covers them.
+    #[must_use]
+    pub fn has_validators_in_several_clusters(&self) -> bool {
+        let validators = self.network.nodes.iter().filter(|node| self.ever_validates(node));
+        let contexts: BTreeSet<_> = validators.map(|node| self.kubernetes.context_of(&node.name)).collect();
+        contexts.len() > 1
+    }
+
     /// Returns the network's key in `[networks]`; `None` in a scenario with `[network]`.
     #[must_use]
     pub fn network_name(&self) -> Option<&str> {

@@ -87,6 +87,9 @@ pub struct GroupState {
 pub struct ResourceCheck {
     /// The object, as `KIND/NAME`.
     pub object: String,
+    /// The deployed group whose cluster has the object; `None` for the primary cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The JSON pointer of the field.
     pub pointer: String,
     /// The test of the field's value.

@@ -318,12 +318,3 @@ pub struct ObserverFile {
     /// The polling settings, which backends pass to the observer unchanged.
     pub settings: serde_json::Value,
 }
-
-/// The name of a backend, and the features that it lacks. Validation rejects a scenario that needs such a feature.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Capabilities {
-    /// The backend's name.
-    pub backend: &'static str,
-    /// Unsupported scenario keywords, each with the reason and an alternative.
-    pub unsupported: BTreeMap<&'static str, &'static str>,
-}

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_agent::{large_files, node_agent, runner, shim, stress, supervise};
+use trialnet_agent::{large_files, monitor, node_agent, relay, run_until_terminated, runner, shim, stress, supervise};
 use trialnet_chain::{Registry, observe};
 
 /// A subcommand that runs in a pod.
@@ -34,6 +34,10 @@ pub enum Command {
     Agent(node_agent::AgentArgs),
     /// Poll the nodes from inside the cluster.
     ObservePod(observe::pod::ObservePodArgs),
+    /// Forward the ports of a node that runs in another cluster.
+    Relay(relay::RelayArgs),
+    /// Test the connections to a network's other clusters.
+    MonitorClusters(monitor::MonitorArgs),
     /// Run a node of the built-in test chain.
     Devnode(trialnet_devnode::DevnodeArgs),
     /// Run a fake node for trialnet's own tests.
@@ -56,6 +60,8 @@ impl Command {
             Self::Stress(args) => stress::run(&args),
             Self::RunTask(args) => runner::run(&args),
             Self::Agent(args) => node_agent::run(&args),
+            Self::Relay(args) => run_until_terminated(relay::serve(&args)),
+            Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
             Self::ObservePod(args) => observe::pod::run(&args, |name| Registry::current().get(name)),
             #[cfg(feature = "test-support")]
             Self::Testnode(args) => trialnet_agent::test_support::testnode::run(args),

@@ -622,10 +622,6 @@ pub fn load_plan(text: &str) -> Plan {
     let options = trialnet_scenario::Options {
         seed: Some(1),
         backend: BackendKind::Local,
-        capabilities: &spec::Capabilities {
-            backend: "local",
-            unsupported: [].into(),
-        },
     };
     let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
     runs.unwrap().remove(0).plan.into_first()

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::effects::linked_nodes;
-use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, NodeName, Plan, Targets};
 
 use crate::fault_type::FaultType;
@@ -19,31 +18,24 @@ chain = "devnode"
 groups.validator = { role = "validator", count = 4, resources = { memory_limit = "512Mi" } }
 "#;
 
-/// A backend that supports everything.
-static UNRESTRICTED: Capabilities = Capabilities {
-    backend: "kubernetes",
-    unsupported: std::collections::BTreeMap::new(),
-};
-
-const EXAMPLE_OPTIONS: Options<'static> = Options {
+const EXAMPLE_OPTIONS: Options = Options {
     seed: Some(1),
     backend: BackendKind::Kubernetes,
-    capabilities: &UNRESTRICTED,
 };
 
-/// Returns each example of every fault type, as the TOML of a step's action and the [`Disruption`]s that it causes.
+/// Returns each example of every fault type, as the TOML of a step's action and the fault that it causes.
 ///
 /// # Panics
 /// If an example is invalid, which the unit tests rule out.
 #[must_use]
-pub fn examples() -> Vec<(String, Vec<Disruption>)> {
+pub fn examples() -> Vec<(String, Fault)> {
     let mut examples = Vec::new();
     for kind in FaultType::all() {
         for keys in kind.examples {
             let action = format!("{} = {{ {keys} }}", kind.keyword);
             let plan = plan_step(&action);
             let (_, fault) = plan.faults().next().expect("the step is a fault");
-            examples.push((action, fault.disruptions.clone()));
+            examples.push((action, fault.clone()));
         }
     }
     examples

@@ -49,7 +49,7 @@ pub struct LoadedScenario {
 ///
 /// # Errors
 /// All problems in the file. A `[matrix]` with several runs is also an error; use [`load_all`] for such files.
-pub fn load(path: &Path, options: &Options<'_>) -> Result<LoadedScenario, Diagnostics> {
+pub fn load(path: &Path, options: &Options) -> Result<LoadedScenario, Diagnostics> {
     let runs = load_all(path, options)?;
     single_run(&path.display().to_string(), runs)
 }
@@ -59,7 +59,7 @@ pub fn load(path: &Path, options: &Options<'_>) -> Result<LoadedScenario, Diagno
 ///
 /// # Errors
 /// All problems in all runs.
-pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
+pub fn load_all(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
     let text = read_source(path).map_err(|reason| {
         let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
@@ -84,7 +84,7 @@ pub fn load_all(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario
 ///
 /// # Errors
 /// All problems in the text, as for [`load`]. Warnings also count as errors; [`load_all_text`] tolerates them.
-pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, Diagnostics> {
+pub fn load_text(name: &str, text: &str, options: &Options) -> Result<Plan, Diagnostics> {
     let runs = load_all_text(name, text, options)?;
     let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
     if warnings.is_empty() {
@@ -99,7 +99,7 @@ pub fn load_text(name: &str, text: &str, options: &Options<'_>) -> Result<Plan, 
 ///
 /// # Errors
 /// All problems in all runs.
-pub fn load_all_text(name: &str, text: &str, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
+pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let mut problems = Vec::new();
     let Some(root) = raw::parse_document(text, &mut problems) else {
         return Err(Diagnostics::new(name, text, problems));
@@ -223,7 +223,7 @@ fn build_plan(
     case: raw::Case<'_>,
     source: &Source,
     random_seed: u64,
-    options: &Options<'_>,
+    options: &Options,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
     let raw::Case { suffix, values, root } = case;
     let (mut plan, warnings) = if root.contains_key("networks") {

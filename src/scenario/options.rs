@@ -1,15 +1,12 @@
 //! The inputs of validation other than the scenario file.
 
 use trialnet_model::BackendKind;
-use trialnet_model::spec::Capabilities;
 
 /// The seed and the backend with which a scenario is validated.
 #[derive(Clone, Copy)]
-pub struct Options<'a> {
+pub struct Options {
     /// The seed to use instead of the scenario's; `None` uses the scenario's seed, or a random one if it sets none.
     pub seed: Option<u64>,
     /// The backend that will run the network.
     pub backend: BackendKind,
-    /// The features that the backend cannot provide. Validation rejects a scenario that uses one.
-    pub capabilities: &'a Capabilities,
 }

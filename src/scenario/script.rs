@@ -34,7 +34,7 @@ const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
 ///
 /// # Errors
 /// All problems in the file, if it has any others.
-pub fn load_networks(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedScenario>, Diagnostics> {
+pub fn load_without_steps(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let diagnostics = match load_all(path, options) {
         Ok(runs) => return Ok(runs),
         Err(diagnostics) => diagnostics,
@@ -54,7 +54,7 @@ pub fn load_networks(path: &Path, options: &Options<'_>) -> Result<Vec<LoadedSce
 pub fn to_session(
     loaded: &LoadedScenario,
     extra: &[PreparedNodes],
-    options: &Options<'_>,
+    options: &Options,
 ) -> Result<LoadedScenario, Diagnostics> {
     let (mut settings, _) = Settings::of_run(loaded);
     for plan in loaded.plan.networks() {
@@ -139,7 +139,7 @@ impl Script {
         text: &str,
         id: Option<&str>,
         position: &Position,
-        options: &Options<'_>,
+        options: &Options,
     ) -> Result<Draft, Diagnostics> {
         let mut problems = Vec::new();
         if raw::parse_document(text, &mut problems).is_none() || !problems.is_empty() {

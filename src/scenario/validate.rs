@@ -64,7 +64,6 @@ use self::context::CheckedSteps;
 use self::definition::validate_chain;
 use self::deploy::check_deploy_templates;
 use self::format::{is_newer_format, report_other_format};
-use self::kubernetes::check_across_clusters;
 use self::network::validate_network;
 use self::reporter::Reporter;
 use self::services::{service_tables, validate_service_start};
@@ -85,7 +84,7 @@ pub(super) fn validate(
     raw: &raw::Scenario,
     source: &Source,
     problems: Vec<Problem>,
-    options: &Options<'_>,
+    options: &Options,
     seed: u64,
 ) -> Result<(Plan, Vec<Problem>), Vec<Problem>> {
     let mut out = new_reporter(raw, source, problems, options);
@@ -99,7 +98,7 @@ fn new_reporter<'a>(
     raw: &raw::Scenario,
     source: &'a Source,
     parse_errors: Vec<Problem>,
-    options: &'a Options<'a>,
+    options: &'a Options,
 ) -> Reporter<'a> {
     let chain = raw.network.as_ref().and_then(|network| network.chain.as_deref());
     let has_newer_chain = matches!(chain, Some(raw::Chain::Inline(keys)) if is_newer_format(keys.format.as_ref()));
@@ -161,7 +160,6 @@ fn assemble_plan(
     }
     if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
         check_deploy_templates(&steps.net, groups, out);
-        check_across_clusters(&steps.net, groups, out);
         check_shared_keys_stay(&steps.net, groups, out);
     }
     steps.net.plan

@@ -1,5 +1,7 @@
 //! Checks the README, the book, the example CI files and the schema against the CLI.
 
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod compatibility;
 mod reference;
 
 use std::path::{Path, PathBuf};

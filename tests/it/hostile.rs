@@ -202,15 +202,8 @@ fn corpus(target: &str, extension: &str) -> Vec<PathBuf> {
 
 fn read_scenario(text: &[u8]) {
     let Ok(text) = str::from_utf8(text) else { return };
-    for (backend, capabilities) in [
-        (BackendKind::Local, trialnet_local::capabilities()),
-        (BackendKind::Kubernetes, trialnet_kubernetes::capabilities()),
-    ] {
-        let options = trialnet_scenario::Options {
-            seed: Some(7),
-            backend,
-            capabilities,
-        };
+    for backend in [BackendKind::Local, BackendKind::Kubernetes] {
+        let options = trialnet_scenario::Options { seed: Some(7), backend };
         match trialnet_scenario::load_all_text("broken.toml", text, &options) {
             // The runs of a matrix differ little, and there may be hundreds.
             Ok(plans) => plans.iter().take(2).for_each(rendering::render),

@@ -8,6 +8,7 @@
 mod agent_failure;
 mod attached;
 mod cluster;
+mod clusters;
 mod components;
 mod concurrent;
 mod containers;

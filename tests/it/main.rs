@@ -10,6 +10,7 @@ mod byzantine;
 mod chain;
 mod chaos;
 mod cli;
+mod combinations;
 mod crash;
 mod detection;
 mod devnode;

@@ -14,7 +14,6 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
     let options = Options {
         seed,
         backend: BackendKind::Local,
-        capabilities: trialnet_local::capabilities(),
     };
     // The file name marks scenarios for the Kubernetes backend.
     if Path::new(name)
@@ -30,7 +29,6 @@ fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan
     let options = Options {
         seed,
         backend: BackendKind::Kubernetes,
-        capabilities: trialnet_kubernetes::capabilities(),
     };
     trialnet_scenario::load_text(name, text, &options)
 }
@@ -77,7 +75,6 @@ fn diagnose(path: &Path) -> Diagnostics {
         let options = Options {
             seed: None,
             backend: BackendKind::Local,
-            capabilities: trialnet_local::capabilities(),
         };
         return trialnet_scenario::load(path, &options).expect_err("invalid UTF-8");
     };
@@ -309,7 +306,6 @@ fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
     let options = Options {
         seed,
         backend: BackendKind::Local,
-        capabilities: trialnet_local::capabilities(),
     };
     let runs = trialnet_scenario::load_all_text("matrix.toml", text, &options)
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
@@ -413,7 +409,6 @@ fn a_missing_file_is_reported_as_unreadable() {
     let options = Options {
         seed: None,
         backend: BackendKind::Local,
-        capabilities: trialnet_local::capabilities(),
     };
     let diagnostics = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
     assert_eq!(diagnostics.problems()[0].code, "scenario/unreadable");
@@ -614,7 +609,6 @@ fn load_steps(steps: &str) -> Result<LoadedScenario, Diagnostics> {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,
-        capabilities: trialnet_local::capabilities(),
     };
     let network = "network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }";
     let text = format!("format = 2\nname = \"risky\"\n{network}\nsteps = [{steps}]\n");

@@ -391,16 +391,15 @@ pub(crate) fn example() -> (Plan, String, Vec<TimedRecord>) {
     (plan, text.to_owned(), records)
 }
 
-fn options(seed: u64, pods: bool) -> trialnet_scenario::Options<'static> {
-    let (backend, capabilities) = if pods {
-        (BackendKind::Kubernetes, trialnet_kubernetes::capabilities())
+fn options(seed: u64, pods: bool) -> trialnet_scenario::Options {
+    let backend = if pods {
+        BackendKind::Kubernetes
     } else {
-        (BackendKind::Local, trialnet_local::capabilities())
+        BackendKind::Local
     };
     trialnet_scenario::Options {
         seed: Some(seed),
         backend,
-        capabilities,
     }
 }
 

@@ -7,16 +7,17 @@ use clap::Args;
 use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
+use trialnet_model::capability::{Need, NodeKind, UnmetNeed, need};
 use trialnet_model::error::InfraError;
 use trialnet_model::{
-    BackendKind, Disruption, Impairment, KubeNodeAction, PacketAnomaly, ProcessAction, VolumeCondition,
+    BackendKind, Disruption, Fault, Impairment, KubeNodeAction, PacketAnomaly, ProcessAction, VolumeCondition,
 };
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::fault_text;
 
 use super::options::{Backend, ReadClusterArgs};
 use crate::error::CommandError;
-use crate::{exit, run};
+use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FaultsArgs {
@@ -38,9 +39,8 @@ pub(crate) struct FaultsArgs {
 struct FaultEntry {
     /// The text with which a scenario step selects the fault, such as `corrupt_files`.
     step: &'static str,
-    /// The key of this fault in a backend's list of unsupported capabilities, such as `pods`; `None` if every backend
-    /// supports the fault.
-    capability: Option<&'static str>,
+    /// The needs that the fault's targets must meet.
+    needs: &'static [Need],
     /// The cluster feature that the fault requires.
     requires: ClusterFeature,
     /// The injection mechanism on the local and on the Kubernetes backend.
@@ -154,9 +154,9 @@ const REPEATED: [&str; 2] = ["the fault is injected again at fixed intervals aft
 /// Returns all entries of the `trialnet faults` listing: one for the last [`Disruption`] of each example fault, then
 /// [`OTHER_ENTRIES`].
 fn catalog() -> Vec<FaultEntry> {
-    static EXAMPLES: LazyLock<Vec<(String, Vec<Disruption>)>> = LazyLock::new(fault_text::examples);
+    static EXAMPLES: LazyLock<Vec<(String, Fault)>> = LazyLock::new(fault_text::examples);
     let faults = (EXAMPLES.iter())
-        .flat_map(|(step, disruptions)| disruptions.last().map(|disruption| entry_for(step, disruption)));
+        .flat_map(|(step, fault)| fault.disruptions.last().map(|disruption| entry_for(step, disruption)));
     faults.chain(OTHER_ENTRIES).collect()
 }
 
@@ -249,7 +249,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
     };
     FaultEntry {
         step,
-        capability: disruption.capability(),
+        needs: disruption.needs(),
         requires: ClusterFeature::required_by(disruption),
         mechanism,
         verification,
@@ -260,14 +260,14 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
 const OTHER_ENTRIES: [FaultEntry; 6] = [
     FaultEntry {
         step: "every = \"6s\", times = 4: repeats most faults above, for example for a flapping link or a crash loop",
-        capability: None,
+        needs: &[],
         requires: ClusterFeature::Nothing,
         mechanism: REPEATED,
         verification: "each repetition's effect and revert are verified separately",
     },
     FaultEntry {
         step: "corrupt_files",
-        capability: None,
+        needs: &[],
         requires: ClusterFeature::Nothing,
         mechanism: [
             "the local supervisor modifies files in the home directory of a stopped node",
@@ -277,7 +277,7 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
     },
     FaultEntry {
         step: "wipe = true, with kill, stop or restart",
-        capability: None,
+        needs: &[],
         requires: ClusterFeature::Nothing,
         mechanism: [
             "the local supervisor deletes the data in the home directory of a stopped node",
@@ -288,7 +288,7 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
     },
     FaultEntry {
         step: "snapshot, restore",
-        capability: None,
+        needs: &[],
         requires: ClusterFeature::Nothing,
         mechanism: [
             "the local supervisor copies a stopped node's data within its home directory",
@@ -298,14 +298,14 @@ const OTHER_ENTRIES: [FaultEntry; 6] = [
     },
     FaultEntry {
         step: "kill, method = \"evict\", or drain, with expect_blocked = true",
-        capability: Some("pods"),
+        needs: &[need::REMOVE_POD],
         requires: ClusterFeature::Nothing,
         mechanism: ["", "the API server enforces the disruption budget; no pod is evicted"],
         verification: "repeated eviction requests are rejected",
     },
     FaultEntry {
         step: "api_outage",
-        capability: Some("kube-nodes"),
+        needs: &[need::CLUSTER],
         requires: ClusterFeature::ApiOutages,
         mechanism: [
             "",
@@ -357,18 +357,15 @@ pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> 
 /// Returns whether and how the backend supports each fault. If `cluster` is given, a fault also counts as unsupported
 /// if it needs a feature that the cluster lacks.
 fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> impl Iterator<Item = FaultSupport> {
-    let capabilities = run::capabilities(backend);
     catalog().into_iter().map(move |entry| {
-        let unsupported = entry
-            .capability
-            .and_then(|capability| capabilities.unsupported.get(capability));
+        let unsupported = NodeKind::of_backend(backend).check(entry.needs).err();
         let details = cluster
             .and_then(|cluster| entry.requires.support_in(cluster))
             .map(|support| support.clone().map_err(|error| error.to_string()))
             .transpose();
         let support = match (unsupported, details) {
-            (Some(reason), _) => Support::Unsupported {
-                unsupported: (*reason).to_owned(),
+            (Some(UnmetNeed { need, reason }), _) => Support::Unsupported {
+                unsupported: format!("needs {} to {}, but {reason}", need.capability.describe(), need.purpose),
             },
             (None, Err(unsupported)) => Support::Unsupported { unsupported },
             (None, Ok(details)) => Support::Supported {
@@ -392,14 +389,15 @@ fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
 
 /// Renders the `trialnet faults` listing as colored text.
 fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
-    let location = match (backend, cluster) {
-        (BackendKind::Kubernetes, Some(cluster)) => format!(", in the cluster {}", cluster.context),
-        (BackendKind::Kubernetes, None) => {
-            "; no cluster is reachable, so this shows what most clusters support".to_owned()
+    let mut text = match (backend, cluster) {
+        (BackendKind::Kubernetes, Some(cluster)) => {
+            format!("on the kubernetes backend, in the cluster {}\n", cluster.context)
         }
-        _ => String::new(),
+        (BackendKind::Kubernetes, None) => {
+            "on the kubernetes backend; no cluster is reachable, so this shows what most clusters support\n".to_owned()
+        }
+        _ => "on the local backend\n".to_owned(),
     };
-    let mut text = format!("on the {} backend{location}\n", run::capabilities(backend).backend);
     for FaultSupport { step, support } in fault_support(backend, cluster) {
         let step = paint::bold(step);
         let entry = match support {
@@ -533,17 +531,13 @@ mod tests {
     #[test]
     fn supported_faults_have_a_mechanism() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-            let supported = run::capabilities(backend);
             for FaultEntry {
-                step,
-                capability,
-                mechanism,
-                ..
+                step, needs, mechanism, ..
             } in catalog()
             {
-                let unsupported = capability.is_some_and(|capability| supported.unsupported.contains_key(capability));
+                let unsupported = NodeKind::of_backend(backend).check(needs).is_err();
                 let mechanism = mechanism[usize::from(backend == BackendKind::Kubernetes)];
-                assert_eq!(unsupported, mechanism.is_empty(), "{step} on {}", supported.backend);
+                assert_eq!(unsupported, mechanism.is_empty(), "{step} on {backend:?}");
             }
         }
     }

@@ -71,7 +71,7 @@ impl LoadArgs {
 
     /// Loads exactly one run for a session. Its steps do not run, so they may be missing, and their warnings are not
     /// shown.
-    pub(super) fn load_networks(
+    pub(super) fn load_without_steps(
         &self,
         file: &Path,
         backend: BackendKind,
@@ -81,7 +81,7 @@ impl LoadArgs {
         if self.deny_warnings {
             load_file(file, backend, seed, true, ui)?;
         }
-        let runs = trialnet_scenario::script::load_networks(file, &crate::run::options(backend, seed));
+        let runs = trialnet_scenario::script::load_without_steps(file, &crate::run::options(backend, seed));
         let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| (file.to_owned(), run)));
         if let Some(name) = &self.only {

@@ -94,7 +94,7 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
         .iter()
         .any(|network| !network.kubernetes.contexts.is_empty())
     {
-        ui.err("the objects are shown as for one cluster, without the Services that connect the clusters");
+        ui.err("the objects are shown as for one cluster, without the relays that connect the clusters");
     }
     if agent_user.is_some() {
         ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
@@ -182,7 +182,8 @@ pub fn objects_with_images(
         min_available,
         dedicated: plan.dedicated_nodes(),
         fuse_nodes: plan.fuse_nodes(),
-        reserved_kube_nodes: Vec::new(),
+        reserved_kube_nodes: objects::ReservedKubeNodes::default(),
+        relay_pods: 0,
         pinned_to: None,
         shapes: Vec::new(),
         token_digest: String::new(),

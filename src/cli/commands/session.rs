@@ -158,7 +158,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
     let loaded = args
         .load
-        .load_networks(&args.file, args.backend.into(), args.seed, ui)?;
+        .load_without_steps(&args.file, args.backend.into(), args.seed, ui)?;
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     let options = context.run_options(args.run_dir.clone(), args.cluster.flags());

@@ -47,7 +47,7 @@ pub(crate) struct LiveRun {
     /// Set after the teardown, to the descriptions of the resources that it could not remove.
     pub(crate) leftovers: SetOnce<Vec<String>>,
     loaded: LoadedScenario,
-    validation: Options<'static>,
+    validation: Options,
     /// The run ID and the handle of each network.
     networks: Vec<(String, Control)>,
     started: Instant,
@@ -66,7 +66,7 @@ impl LiveRun {
     pub(crate) fn new(
         info: RunInfo,
         loaded: LoadedScenario,
-        validation: Options<'static>,
+        validation: Options,
         networks: Vec<(String, Control)>,
     ) -> Self {
         Self {

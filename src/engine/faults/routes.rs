@@ -3,7 +3,7 @@
 //! The other link probes open their own connections, so they show only that the proxies apply the fault. Nodes that
 //! find each other by peer discovery, or use UDP, bypass the proxies and escape the fault.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -30,31 +30,6 @@ const REMEDY: &str = "use `peer.dial.PORT`, not `rpc`, `ip` or `host`; turn off 
     `link_faults = \"packets\"` on Kubernetes";
 
 impl FaultController {
-    /// Checks that the running nodes can connect to their peers in other clusters.
-    ///
-    /// # Errors
-    /// No link from one cluster to another delivers data.
-    pub(crate) async fn check_cluster_links(&self) -> Result<(), InfraError> {
-        let contexts = &self.plan.kubernetes.contexts;
-        let context_of = |node: &NodeName| contexts.get(node).map_or("the default cluster", String::as_str);
-        let mut by_clusters: BTreeMap<(&str, &str), Vec<(LinkId, Ms)>> = BTreeMap::new();
-        for link in self.update(|state| state.desired().live_links(all_links(&self.plan))) {
-            let clusters = (context_of(&link.from), context_of(&link.to));
-            if clusters.0 != clusters.1 {
-                by_clusters.entry(clusters).or_default().push((link, Ms(0)));
-            }
-        }
-        for ((from, to), links) in by_clusters {
-            let message = format!("the nodes in {from} cannot reach their peers in {to}");
-            // The probe's own failure would blame the peer port, which it cannot reach without this route either.
-            if self.prober.verify_open(&links, VERIFY_TIMEOUT).await.is_err() {
-                let help = "the pods must reach the NodePorts of the other cluster's nodes";
-                return Err(InfraError::new(InfraCode::ClusterLink, message).with_help(help));
-            }
-        }
-        Ok(())
-    }
-
     /// Checks that each peer port of a chain definition responds to the link probes, if the plan has link faults.
     ///
     /// # Errors

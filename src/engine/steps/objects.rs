@@ -66,7 +66,9 @@ impl Objects {
                 .add_variables(self.environment.variables(network), step.group.as_ref());
             let change = variables.render_change(&step.change);
             let change = change.context(InfraCode::Render, "cannot render the step's templates")?;
-            let objects = network.ops.objects()?;
+            let objects = network
+                .ops
+                .objects(step.group.as_ref().map(|group| group.name.as_str()))?;
             objects.set_replacing(nodes, true);
             objects.change(&change).await
         };
@@ -179,6 +181,7 @@ impl Objects {
         let render = || {
             Ok::<_, trialnet_model::error::BoxError>(ResourceCheck {
                 object: variables.render(&check.object)?,
+                group: check.group.clone(),
                 pointer: variables.render(&check.pointer)?,
                 predicate: *render_predicate(&check.predicate, &variables)?,
                 window: check.window,
@@ -197,7 +200,7 @@ impl Objects {
             let network = Arc::clone(&shared);
             let check = Arc::clone(&check);
             async move {
-                let object = async { network.ops.objects()?.read(&check.object).await }.await;
+                let object = async { network.ops.objects(check.group.as_deref())?.read(&check.object).await }.await;
                 let object = object.map_err(|error| StepFailure::infra(error.code(), check.to_string(), error))?;
                 Ok(read_field(object.as_ref(), &check.pointer))
             }

@@ -271,6 +271,7 @@ fn an_attempt_must_succeed_before_its_fault_ends() {
         let step = plan.step(
             None,
             Action::Resource(ResourceCheck {
+                group: None,
                 object: "job/a".to_owned(),
                 pointer: "/done".to_owned(),
                 predicate: predicate.clone(),

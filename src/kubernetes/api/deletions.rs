@@ -169,7 +169,9 @@ impl Tracker {
         }
         // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
         let is_live = |pod: &&Pod| pod.is_live() && !is_removed(pod);
-        let is_tracked = |pod: &&Pod| pod.node.is_some() || !view.is_attached() && pod.name == pod_name(observer::NAME);
+        let is_tracked = |pod: &&Pod| {
+            pod.node.is_some() || pod.is_relay() || !view.is_attached() && pod.name == pod_name(observer::NAME)
+        };
         let live = view.pods.values().filter(is_live).filter(is_tracked);
         self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();
         self.detected |= !deleted.is_empty();

@@ -167,7 +167,8 @@ impl Collector {
                 let first = usize::try_from(written - view.dropped.min(written)).unwrap_or(0);
                 let new: Vec<Event> = view.events.iter().skip(first).cloned().collect();
                 written = view.dropped + view.events.len() as u64;
-                let current: Vec<_> = view.run_pods().cloned().collect();
+                // The output of a relay must not become part of its node's log.
+                let current: Vec<_> = view.run_pods().filter(|pod| !pod.is_relay()).cloned().collect();
                 (current, new, view.deleted_pods[dumped..].to_vec())
             });
             dumped += deleted.len();

@@ -4,6 +4,7 @@
 //! reaper process or `trialnet gc` restores the cluster nodes with that label, and leaves all others unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -18,6 +19,7 @@ use trialnet_model::{Ms, Provider, env};
 use super::{report, teardown};
 use crate::api::{Api, Cause, Failure, hostname, is_schedulable};
 use crate::command::Invocation;
+use crate::objects::ReservedKubeNodes;
 use crate::provider::Cluster;
 
 /// The label on a cluster node that a run has cordoned. Its value is the run's namespace.
@@ -35,6 +37,37 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const RESTORE_ATTEMPTS: u32 = 50;
 /// Delay before checking again that no cluster node is still cordoned or stopped by the run.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
+
+/// The targets of cluster node faults that a scenario has in one cluster, numbered across its networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KubeNodeDemand {
+    /// The number of targets in all networks.
+    pub total: usize,
+    /// The numbers of one network's targets.
+    pub own: Range<usize>,
+    /// Whether the cluster also runs other nodes, services or relays of the scenario.
+    pub has_other_pods: bool,
+}
+
+impl KubeNodeDemand {
+    /// Reserves the cluster nodes. All networks choose the same ones, because no fault precedes their start.
+    pub(crate) async fn reserve(&self, api: &Api) -> Result<ReservedKubeNodes, InfraError> {
+        if self.total == 0 {
+            return Ok(ReservedKubeNodes::default());
+        }
+        Ok(self.divide(reserve_kube_nodes(api, self.total, self.has_other_pods).await?))
+    }
+
+    /// Assigns `all` reserved cluster nodes to the targets in turn, so that no two networks share one.
+    pub(crate) fn divide(&self, all: Vec<String>) -> ReservedKubeNodes {
+        let assigned = all.iter().zip((0..self.total).cycle());
+        let own = assigned.filter(|(_, target)| self.own.contains(target));
+        ReservedKubeNodes {
+            own: own.map(|(name, _)| name.clone()).collect(),
+            all,
+        }
+    }
+}
 
 /// Chooses the cluster nodes for the chain nodes that cluster node faults target, and returns their host names.
 ///

@@ -83,7 +83,7 @@ pub(super) fn add_to(own: NodeOps, env: &Arc<Environment>, attached: Option<Arc<
         ops = NodeOps {
             // The node agents apply link faults to all pods at once.
             links: Arc::clone(&own.links),
-            ..Router::combine(vec![own, attached.start()], indices)
+            ..Router::combine(vec![own, attached.start()], indices, BTreeMap::new())
         };
     }
     let env = Arc::clone(env);

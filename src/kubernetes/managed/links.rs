@@ -1,6 +1,7 @@
 //! Link faults of a deployed network: in the supervisors' proxies, or as packet rules of the node agents.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use futures::future::try_join_all;
 use itertools::Itertools as _;
@@ -10,7 +11,7 @@ use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_engine::backend::{LinkState, Links, async_trait, unsupported};
 use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
-use trialnet_model::traffic::{Socket, Traffic, direct_routes};
+use trialnet_model::traffic::{Bypass, Socket, Traffic, direct_routes};
 use trialnet_model::{LinkFaults, NodeName};
 
 use super::network::Network;
@@ -32,6 +33,22 @@ impl Network {
         }
         try_join_all(requests).await.map(drop)
     }
+}
+
+/// Returns the routes on which the nodes' own `sockets` lead to a node in another cluster, instead of to a link proxy.
+fn routes_to_relays(sockets: &BTreeMap<NodeName, Vec<Socket>>, relays: &BTreeMap<IpAddr, NodeName>) -> Vec<Bypass> {
+    let mut routes = Vec::new();
+    for (from, own) in sockets {
+        for socket in own {
+            routes.extend(relays.get(&socket.remote.ip()).map(|to| Bypass {
+                from: Some(from.clone()),
+                to: to.clone(),
+                transport: socket.transport,
+                address: socket.remote,
+            }));
+        }
+    }
+    routes
 }
 
 /// Probes the `links` whose proxies run in `supervisor`, and ignores the others.
@@ -93,7 +110,8 @@ impl Links for Network {
             proxied.extend(report.proxied);
             (sockets.entry(supervisor.node.clone()).or_default()).extend(report.external);
         }
-        let bypasses = direct_routes(&sockets);
+        let mut bypasses = direct_routes(&sockets);
+        bypasses.extend(routes_to_relays(&sockets, &self.relays));
         Ok(Some(Traffic { proxied, bypasses }))
     }
 }

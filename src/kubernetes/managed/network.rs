@@ -1,6 +1,7 @@
 //! A deployed network: controls its processes and pods, and reports nodes that cannot run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
@@ -19,7 +20,7 @@ use trialnet_model::process::{ContainerIdentity, NodeState, Replacement};
 use trialnet_model::record::Record;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
-use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, Removal};
+use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, ObserveFrom, Removal};
 
 use super::cluster_faults::ClusterDisruptor;
 use super::replace::Deployment;
@@ -43,7 +44,10 @@ pub(super) struct Network {
     pub(super) link_faults: LinkFaults,
     /// The client of the node agents (a privileged DaemonSet).
     pub(super) agents: LazyAgents,
-    /// Whether the nodes are polled by an observer pod inside the cluster, instead of from the host.
+    /// The nodes in other clusters, by the IP address of the Service that selects their relay.
+    pub(super) relays: BTreeMap<IpAddr, NodeName>,
+    pub(super) observe: ObserveFrom,
+    /// Whether the in-cluster observer runs in this cluster.
     pub(super) has_observer: bool,
     /// The settings with which the network was deployed; `None` until its objects exist.
     pub(super) deployment: Option<Arc<Deployment>>,
@@ -185,6 +189,8 @@ impl Network {
             pods,
             link_faults,
             agents: LazyAgents::default(),
+            relays: BTreeMap::new(),
+            observe: ObserveFrom::Host,
             has_observer: false,
             deployment: None,
             renewal_pending_since: Mutex::default(),
@@ -220,7 +226,7 @@ impl Network {
         network.pods.spawn(async move {
             let report_lost_api = async {
                 // An in-cluster observer keeps polling the nodes without the API server.
-                if !watched.has_observer {
+                if watched.observe == ObserveFrom::Host {
                     watched.pods.record(wait_until_unreachable(&env.api).await);
                 }
             };
@@ -326,7 +332,7 @@ impl Network {
             .unwrap_or(sent_at);
         *pending_since = (last - sent_at >= RENEW_TIMEOUT).then_some(since);
         // An in-cluster observer does not poll over this path.
-        if last - since > SLOW_RENEWAL && !self.has_observer {
+        if last - since > SLOW_RENEWAL && self.observe == ObserveFrom::Host {
             let (by, interval) = (Ms::from(last - since), Ms::from(RENEW_TIMEOUT));
             self.pods.record(Record::PollDelay { by, interval });
         }

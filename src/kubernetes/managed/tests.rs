@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use trialnet_model::LinkFaults;
 
 use super::*;
+use crate::api::Api;
 use crate::api::logs::Logs;
 use crate::mock::{self, MockRequest, MockResponse};
 use crate::objects::tests::{large_network, options};

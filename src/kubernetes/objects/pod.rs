@@ -153,7 +153,7 @@ fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Value> {
 /// Returns the affinity that gives a node's pod a cluster node to itself, with no other pod of the network on it.
 fn dedicated_affinity(options: &Options) -> Value {
     json!({
-        "nodeAffinity": reserved_node_affinity(options, "In"),
+        "nodeAffinity": reserved_node_affinity(&options.reserved_kube_nodes.own, "In"),
         "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [{
             "labelSelector": { "matchExpressions": [{ "key": NODE, "operator": "Exists" }] },
             "topologyKey": HOSTNAME,
@@ -161,9 +161,8 @@ fn dedicated_affinity(options: &Options) -> Value {
     })
 }
 
-/// Returns a node affinity for (`In`) or against (`NotIn`) [`Options::reserved_kube_nodes`]; `None` if that is empty.
-fn reserved_node_affinity(options: &Options, operator: &str) -> Option<Value> {
-    let reserved = &options.reserved_kube_nodes;
+/// Returns a node affinity for (`In`) or against (`NotIn`) the `reserved` cluster nodes; `None` if there are none.
+fn reserved_node_affinity(reserved: &[String], operator: &str) -> Option<Value> {
     let term = json!({ "matchExpressions": [{ "key": HOSTNAME, "operator": operator, "values": reserved }] });
     let affinity = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
     (!reserved.is_empty()).then_some(affinity)
@@ -173,7 +172,7 @@ fn reserved_node_affinity(options: &Options, operator: &str) -> Option<Value> {
 /// lacks the trialnet binary; an init container then copies it in.
 pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value], foreign: bool) -> Value {
     json!({
-        "affinity": { "nodeAffinity": reserved_node_affinity(options, "NotIn") },
+        "affinity": { "nodeAffinity": reserved_node_affinity(&options.reserved_kube_nodes.all, "NotIn") },
         "automountServiceAccountToken": false,
         "containers": containers,
         "enableServiceLinks": false,

@@ -102,7 +102,7 @@ infra_codes! {
     ClusterLink = "infra/cluster-link", "the nodes of one cluster cannot reach those of another",
         "A node dials a peer in another cluster at a NodePort of one of that cluster's nodes: at its external IP \
          address, or else at its internal one. The pods must be able to reach that address, and a firewall must \
-         allow the ports 30000 to 32767.";
+         allow the ports 30000 to 32767. A monitor pod in each cluster tests this throughout the run.";
     AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
         "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
          group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \

@@ -74,7 +74,7 @@ codes! {
     NETWORKS = "scenario/networks", "a step or a service does not fit the scenario's networks",
         "A scenario has either `[network]`, or one `[networks.NAME]` per network. With `[networks]`, each step names \
          its network: `network = \"hub\"`. Only `wait`, `join` and a `run` on the host need not. A step can refer \
-         only to faults of its own network, and no step may disrupt a cluster node or the API server.";
+         only to faults of its own network, and no step may disrupt another network.";
     NO_STEPS = "scenario/no-steps", "the scenario has no steps",
         "A scenario needs at least one step. The smallest useful one is an expectation: \
          `expect.progress = { blocks = 5, within = \"30s\" }`.";
@@ -144,9 +144,10 @@ codes! {
          \"f+1\" (the fewest whose failure halts the chain), \"minority\" (less than half of the voting power), or \
          \"leader\" (the current proposer). The candidates are the listed nodes that are started and have no declared \
          fault.";
-    UNSUPPORTED = "scenario/unsupported", "the backend or chain does not support a feature",
-        "The scenario uses a feature that the selected backend or chain cannot implement faithfully. It is rejected \
-         before anything starts, and the message gives the reason. Choose another backend, chain or fault.";
+    UNSUPPORTED = "scenario/unsupported", "the nodes or the chain do not support a feature",
+        "The scenario uses a feature that the chain lacks, or that needs a capability that its nodes lack. For \
+         example, local processes have no node agent, and the pods of `deploy` and `attach` have no supervisor. The \
+         message gives the reason and an alternative. The book's compatibility reference lists all capabilities.";
     KILL = "scenario/kill", "a kill has incompatible options",
         "`method = \"process\"` (the default) immediately kills all of a node's processes, or one `component`; `down` \
          sets how long they stay down. \"delete\" (with an optional `grace`), \"force-delete\" and \"evict\" remove \
@@ -289,17 +290,10 @@ codes! {
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \
          the valid names. Write `{{ '{{' }}` for literal braces. The page \"Templates\" of the book lists all variables \
          and filters.";
-    ATTACH = "scenario/attach", "a feature is not supported for attached pods",
-        "With `attach`, trialnet does not create the nodes, so it cannot set their configuration, application or \
-         keys, or delay their start. It also does not know which node has which validator key, so it cannot pick the \
-         leader or change voting power.";
     DEPLOY = "scenario/deploy", "invalid `deploy`, `apply` or `patch`",
         "A group with `deploy` gets its pods from your manifests or Helm chart, and needs a `selector` that matches \
          them. `apply` and `patch` change objects; declare what that does to the group's pods with `rollout` or \
          `replicas`. The page \"Your own manifests and charts\" of the book has examples.";
-    CLUSTERS = "scenario/clusters", "a feature is not supported across clusters",
-        "If groups name a `context`, only the nodes' peer ports are connected between the clusters, through the link \
-         proxies. Features that need a node's other ports, or the node agents, work only within one cluster.";
     MISBEHAVE = "scenario/misbehave", "unknown or invalid misbehavior",
         "`behavior` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing \
          `@HEIGHT` sets the starting height. Examples: \"wrong-hash@12\", \"height-regression=3@20\", \

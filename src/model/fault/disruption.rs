@@ -9,7 +9,7 @@ use crate::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
 /// A basic action that a fault consists of, such as killing a process or cutting links. A new variant needs support in
-/// the engine and the backends, and an [`Impact`](crate::Impact).
+/// the engine and the backends, an [`Impact`](crate::Impact), and its [needs](Self::needs).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Disruption {
@@ -51,39 +51,6 @@ pub enum Disruption {
     /// Passes a governance proposal for an upgrade that no node's binary supports. The nodes halt at the upgrade
     /// height, but still respond to RPC.
     Halt(Proposal),
-}
-
-impl Disruption {
-    /// Returns the name of the backend capability that this disruption needs; `None` if every backend supports it.
-    /// Backends list what they lack in [`Capabilities::unsupported`](crate::spec::Capabilities::unsupported).
-    #[must_use]
-    pub const fn capability(&self) -> Option<&'static str> {
-        match self {
-            Self::Process(ProcessAction::RemovePod(_)) => Some("pods"),
-            Self::Link(_, Impairment::OneWayCut) => Some("one-way"),
-            Self::Link(_, Impairment::Loss { .. }) => Some("loss"),
-            Self::Link(_, Impairment::Rate(_)) => Some("bandwidth"),
-            Self::Stress { .. } => Some("stress"),
-            Self::Volume(VolumeCondition::Fill(_)) => Some("fill"),
-            Self::Volume(VolumeCondition::ReadOnly) => Some("read-only"),
-            Self::KubeNode(_) => Some("kube-nodes"),
-            Self::Link(_, Impairment::Anomaly { .. }) => Some("packet-anomalies"),
-            Self::DiskIo(_) | Self::DiscardWrites => Some("disk-io"),
-            Self::Clock(_) => Some("clock"),
-            Self::Dns(_) => Some("dns"),
-            Self::Process(
-                ProcessAction::Kill
-                | ProcessAction::Stop
-                | ProcessAction::Pause
-                | ProcessAction::Restart
-                | ProcessAction::Upgrade,
-            )
-            | Self::Link(_, Impairment::Cut | Impairment::Delay { .. })
-            | Self::Misbehave { .. }
-            | Self::Twin { .. }
-            | Self::Halt(_) => None,
-        }
-    }
 }
 
 /// An action on the processes of a node.

@@ -66,8 +66,6 @@ pub struct Impact {
     pub discards_writes: bool,
     /// The fault consumes disk space, so it may explain a full disk.
     pub consumes_disk: bool,
-    /// The fault consumes memory, so it may explain an out-of-memory error.
-    pub consumes_memory: bool,
     /// The fault consumes CPU time, so it explains why its targets wait for a CPU.
     pub consumes_cpu: bool,
     /// The fault changes the responses to the targets' DNS queries.
@@ -125,10 +123,9 @@ impl Impact {
                     self.max_delay = self.max_delay.max(latency + jitter);
                 }
             }
-            Disruption::Stress { cpu, memory } => {
+            Disruption::Stress { cpu, .. } => {
                 self.explains_rpc_failure |= *cpu > 0;
                 self.consumes_cpu |= *cpu > 0;
-                self.consumes_memory |= *memory > 0;
             }
             Disruption::Volume(VolumeCondition::Fill(fill)) => {
                 self.consumes_disk = true;

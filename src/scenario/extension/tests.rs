@@ -1,11 +1,11 @@
 use trialnet_chain::template::placeholder_addresses;
 use trialnet_chain::{JobOutputs, Registry, Rendered, chain_by_name, next_jobs, render_network};
-use trialnet_model::Plan;
 use trialnet_model::definition::Definition;
 use trialnet_model::spec::Program;
+use trialnet_model::{BackendKind, Plan};
 
-use crate::Diagnostics;
 use crate::validate::tests::options;
+use crate::{Diagnostics, Options};
 
 /// Loads a scenario of four validators. `rest` follows its `chain`, and `definition` is the file `own.toml`.
 fn load(chain: &str, definition: &str, rest: &str) -> Result<Plan, Diagnostics> {
@@ -16,7 +16,11 @@ fn load(chain: &str, definition: &str, rest: &str) -> Result<Plan, Diagnostics> 
     );
     std::fs::write(root.path().join("x.toml"), scenario).unwrap();
     std::fs::write(root.path().join("own.toml"), format!("format = 2\n{definition}")).unwrap();
-    crate::load(&root.path().join("x.toml"), &options()).map(|loaded| loaded.plan.into_first())
+    let options = Options {
+        backend: BackendKind::Local,
+        ..options()
+    };
+    crate::load(&root.path().join("x.toml"), &options).map(|loaded| loaded.plan.into_first())
 }
 
 fn extend(base: &str, keys: &str, rest: &str) -> Result<Plan, Diagnostics> {

@@ -25,8 +25,8 @@ fn every_fault_is_registered_correctly() {
 
 #[test]
 fn every_example_is_a_valid_step() {
-    for (action, disruptions) in examples() {
-        assert!(!disruptions.is_empty(), "{action}");
+    for (action, fault) in examples() {
+        assert!(!fault.disruptions.is_empty(), "{action}");
     }
 }
 

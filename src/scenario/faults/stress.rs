@@ -18,7 +18,10 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
-    examples: &[r#"cpu = 2, memory = "128Mi", nodes = ["validator-0"], for = "5s""#],
+    examples: &[
+        r#"cpu = 2, nodes = ["validator-0"], for = "5s""#,
+        r#"cpu = 2, memory = "128Mi", nodes = ["validator-0"], for = "5s""#
+    ],
     in_schedules: false,
     ..FaultType::new::<Stress>()
 });
@@ -75,15 +78,7 @@ impl FaultTable for Stress {
             .filter(|node| leaves_less_than(node, MIN_FREE_MEMORY))
             .collect();
         let full: Nodes = tight.iter().copied().filter(|node| leaves_less_than(node, 1)).collect();
-        let (message, label, help) = if step.net.plan.network.attach.is_some() {
-            let message = "cannot stress the memory of attached pods: their limits are unknown, and exceeding them \
-                           would kill the nodes";
-            (
-                message.to_owned(),
-                "not supported with `attach`",
-                "remove `memory` and use `cpu`",
-            )
-        } else if !unlimited.is_empty() {
+        let (message, label, help) = if !unlimited.is_empty() {
             let names = step.net.list(&unlimited);
             (
                 format!("memory stress requires a memory limit, but these nodes have none: {names}"),

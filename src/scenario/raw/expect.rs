@@ -189,6 +189,9 @@ tables! {
     ExpectResource "`resource`" {
         /// The object, as `KIND/NAME`, for example "statefulset/node". A template.
         object: String = required,
+        /// The group with `deploy` whose cluster has the object. Default: the only such group, if there is exactly
+        /// one; otherwise the primary cluster.
+        group: String,
         /// JSON pointer to the field, for example "/status/readyReplicas". A template.
         pointer: String = required,
         ..predicate: PredicateKeys,

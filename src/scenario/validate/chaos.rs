@@ -2,17 +2,17 @@
 
 use std::fmt::Display;
 
+use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::{CheckedSteps, StepContext};
 use super::fault::validate_fault;
-use super::objects::require_own_targets;
 use super::references::{id_span, report_duplicate_id};
 use super::reporter::Reporter;
 use super::select::{Selectable, select_started};
-use super::support::require_supervisor;
+use super::support::require_of_nodes;
 use super::timeline::Timeline;
 use super::twins::{chaos_twin_validators, require_key_files, require_unsafe_double_sign};
 use super::values::MAX_DURATION;
@@ -161,9 +161,7 @@ fn check_generated_twins(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut R
     require_unsafe_double_sign(raw.unsafe_double_sign.value() == Some(true), key, out)?;
     require_key_files(net, key, out)?;
     let changes_validators = net.plan.upgrades().next().is_some() || net.plan.power_changes().next().is_some();
-    let message = if net.plan.has_attached_nodes() {
-        "cannot generate twins of pods that trialnet does not create"
-    } else if validators.is_empty() {
+    let message = if validators.is_empty() {
         "the chain does not tolerate a twin of any validator that `[chaos]` may target"
     } else if changes_validators || net.plan.faults().any(|(_, fault)| fault.impact().twins) {
         "cannot generate twins while steps start twins, upgrade nodes or change the validator set"
@@ -221,29 +219,24 @@ fn weighted_kinds(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut Reporter
         (Kind::Twin, of.twin.as_ref()),
     ];
     let attached = net.plan.has_attached_nodes();
+    let nodes = net.names(&net.nodes_where(|_| true));
     let mut weighted = Vec::new();
     for (kind, weight) in kinds {
-        let unsupported = attached && matches!(kind, Kind::Stop | Kind::Restart);
-        if let Some(weight) = weight.filter(|weight| unsupported && weight.value > 0) {
-            require_supervisor(net, "a chaos schedule with `stop` or `restart`", &weight.key, out)?;
-            let message = "a generated schedule cannot have `stop` or `restart` if a group has `deploy`";
-            return reject_chaos(
-                &weight.key,
-                message,
-                "remove this kind, or list the faults in `schedule`",
-                out,
-            );
-        }
-        let needs = match kind {
-            Kind::Loss => Some(("loss", "packet_loss")),
-            Kind::OneWay => Some(("one-way", "direction = \"one-way\"")),
-            _ => None,
+        let needs: &[Need] = match kind {
+            Kind::Stop => &[need::KEEP_DOWN],
+            Kind::Restart => &[need::RESTART],
+            Kind::Loss | Kind::OneWay => &[need::PACKETS],
+            Kind::Twin => &[need::TWIN],
+            Kind::Kill | Kind::Pause | Kind::Isolate | Kind::Partition | Kind::Delay => &[],
         };
-        if let (Some((capability, shown)), Some(weight)) = (needs, weight) {
-            out.require_capability(capability, shown, &weight.key)?;
+        if let Some(weight) = weight.filter(|weight| weight.value > 0) {
+            let feature = format!("a generated `{}`", out.text(&weight.key));
+            require_of_nodes(net, &nodes, needs, &feature, &weight.key, out)?;
         }
+        let is_supported = nodes.iter().all(|node| net.plan.node_kind(node).check(needs).is_ok());
         // Kinds with extra requirements on the cluster are opt-in.
-        let opt_in = needs.is_some() || kind == Kind::Twin || unsupported || attached && kind == Kind::Kill;
+        let opt_in =
+            !is_supported || matches!(kind, Kind::Loss | Kind::OneWay | Kind::Twin) || attached && kind == Kind::Kill;
         let weight = match weight {
             Some(weight) => out.number_in_range(weight, "weight", 0, 1_000_000)?,
             None => u64::from(raw.kinds.is_none() && !opt_in),
@@ -357,7 +350,6 @@ fn validate_scheduled_fault(
             out,
         );
     };
-    require_own_targets(ctx.net, keyword, key, &fault, out)?;
     require_schedule_support(ctx.net, key, parsed, &fault, out)?;
     Some(ScheduledFault { at: at?, fault })
 }

@@ -19,8 +19,22 @@ pub(crate) type Nodes = BTreeSet<usize>;
 pub(super) struct Networks {
     /// The name of the network that is being validated.
     pub(super) own: String,
-    /// The name and the template variables of every network, in file order. An invalid network has no variables.
-    pub(super) all: Vec<(String, Option<Variables>)>,
+    /// Every network, in file order.
+    pub(super) all: Vec<NetworkSummary>,
+}
+
+/// The properties of a network that the validation of the other networks needs.
+#[derive(Clone)]
+pub(super) struct NetworkSummary {
+    pub(super) name: String,
+    /// The template variables; `None` if the network is invalid.
+    pub(super) variables: Option<Variables>,
+    /// See [`Plan::first_context`].
+    pub(super) first_context: Option<String>,
+    /// Whether the pods of other networks can reach the nodes.
+    pub(super) has_stable_addresses: bool,
+    /// Whether trialnet can keep all nodes off a cluster node that a fault disrupts.
+    pub(super) avoids_cluster_nodes: bool,
 }
 
 /// A network with its nodes, links, versions and services. After an error, it has the parts that are valid.

@@ -7,7 +7,7 @@ use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Ms, Plan, Step};
 
-use super::checked::{CheckedNetwork, CheckedSettings};
+use super::checked::{CheckedNetwork, CheckedSettings, NetworkSummary};
 use super::reporter::Reporter;
 use super::timeline::Timeline;
 use crate::diag::{Problem, Span};
@@ -130,6 +130,28 @@ impl StepContext<'_> {
     /// Returns placeholders for the variables that the current step can use, including those of the node with the index
     /// `node`. `None` if the network is invalid.
     pub(crate) fn step_variables(&self, node: Option<usize>) -> Option<Variables> {
+        self.variables_with_networks(node, |_| true)
+    }
+
+    /// Like [`Self::step_variables`], for a process that runs in `node` or, if that is `None`, in a service. `networks`
+    /// has only those that the process can reach: the primary cluster has the Services of all networks.
+    pub(crate) fn in_node_variables(&self, node: Option<usize>) -> Option<Variables> {
+        let primary = self
+            .net
+            .networks
+            .all
+            .first()
+            .and_then(|first| first.first_context.as_deref());
+        let context_of = |index: usize| self.plan.kubernetes.context_of(&self.plan.network.nodes[index].name);
+        let is_in_primary = node.is_none_or(|index| context_of(index) == primary);
+        self.variables_with_networks(node, |network| is_in_primary && network.has_stable_addresses)
+    }
+
+    fn variables_with_networks(
+        &self,
+        node: Option<usize>,
+        includes: impl Fn(&NetworkSummary) -> bool,
+    ) -> Option<Variables> {
         let variables = self.net.placeholder_variables(node)?;
         let is_running = |step: &NamedStep| match self.plan.steps.iter().find(|own| own.index == step.index) {
             // Only the network that runs a background step knows when it is joined.
@@ -141,9 +163,9 @@ impl StepContext<'_> {
         let steps: Value = finished
             .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
             .collect();
-        let networks = self.net.networks.all.iter();
+        let networks = self.net.networks.all.iter().filter(|network| includes(network));
         let networks: Option<Vec<_>> = networks
-            .map(|(name, known)| Some((name.clone(), known.clone()?)))
+            .map(|network| Some((network.name.clone(), network.variables.clone()?)))
             .collect();
         Some(variables.with("steps", &steps).with_networks(networks?))
     }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use trialnet_chain::template::{PLACEHOLDER, RenderedGroup, Variables, placeholder_addresses};
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::objects::{Change, ComponentImage, DeployedGroup, GroupState};
 use trialnet_model::{Keys, LinkFaults, Start};
@@ -31,7 +32,7 @@ fn deploy_group(
     deploy: &At<raw::Deploy>,
     out: &mut Reporter<'_>,
 ) -> Option<DeployedGroup> {
-    out.require_capability("objects", "deploy", &deploy.key)?;
+    out.require_of_backend(need::CLUSTER, "`deploy`", &deploy.key)?;
     // The pods have no link proxies.
     net.plan.kubernetes.link_faults = LinkFaults::Packets;
     for (key, at) in group.present.among(&POD_KEYS) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::query::Queries;
 use trialnet_model::{Action, Bounds, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Window};
@@ -16,7 +17,7 @@ use super::references::{RefKind, resolve_ref};
 use super::reporter::Reporter;
 use super::select::resolve_node;
 use super::step_keys::only_key;
-use super::support::{forbid_attached, reject_missing_query, require_known_keys, require_query};
+use super::support::{reject_missing_query, require_known_keys, require_of_network, require_query};
 use super::timeline::Timeline;
 use super::twins::evidence_condition;
 use super::vacuous::{detect_impossible, detect_vacuous};
@@ -262,9 +263,7 @@ fn expect_validators(
         _ => Some(None),
     };
     if let Some(powers) = powers {
-        let help = "check the number of validators with `count` instead";
-        let message = "cannot check `powers`: the keys of attached pods are unknown";
-        forbid_attached(ctx.net, &powers.key, message, help, out)?;
+        require_of_network(ctx.net, need::KEYS, "`powers`", &powers.key, out)?;
         require_known_keys(ctx.net, &powers.key, out)?;
         if powers.value.0.is_empty() && count.is_none() {
             let message = "this can never fail: `powers` is empty";
@@ -328,8 +327,7 @@ fn expect_log(
 /// Checks that every node can report account balances.
 fn require_balances(net: &CheckedNetwork, timeline: &Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let help = "remove this expectation; use `expect.tx` to check individual transactions";
-    let message = "cannot check balances: the accounts of an attached network are unknown";
-    forbid_attached(net, at, message, help, out)?;
+    require_of_network(net, need::ACCOUNTS, "`expect.balances`", at, out)?;
     let Some(queries) = net.chain?.capabilities().balances else {
         return out.reject_on_chain(at, "this chain has no account balances", help);
     };

@@ -3,11 +3,12 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::linked_nodes;
 use trialnet_model::{
     Action, Disruption, Fault, FaultDuration, Impact, Impairment, Keys, KubeNodeAction, LinkSet, NodeName, OnRestart,
-    Outage, Persistence, ProcessAction, Targets, VolumeCondition,
+    Outage, Persistence, Targets, VolumeCondition,
 };
 
 use super::checked::Nodes;
@@ -15,7 +16,7 @@ use super::context::StepContext;
 use super::repeat::{check_repetition, plan_fault};
 use super::reporter::Reporter;
 use super::select::{Selectable, resolve_targets, select};
-use super::support::{forbid_attached, require_supervisor};
+use super::support::require_of_nodes;
 use super::timeline::Timeline;
 use crate::diag::Span;
 use crate::fault_type::{FaultStep, Lowered, ParsedFault};
@@ -43,7 +44,6 @@ pub(super) fn validate_fault(
     };
     let mut lowered = parsed.table.lower(step, out)?;
     let duration = lowered.duration.or(duration);
-    require_support(step, &lowered, duration, out)?;
     let targets = lowered
         .targets
         .take()
@@ -55,6 +55,7 @@ pub(super) fn validate_fault(
         on_restart: step.shared.on_restart.value().unwrap_or_default(),
         ..Fault::new(&ctx.id, step.kind.keyword, lowered.disruptions, targets, duration?)
     };
+    require_needs(step, &fault, lowered.selected_by.as_ref(), out)?;
     require_links(step, &fault, out)?;
     check_on_restart(step, &fault, out);
     let impact = fault.impact();
@@ -75,37 +76,21 @@ pub(super) fn validate_fault(
     (out.error_count() == known_problems).then(|| plan_fault(ctx, timeline, fault, interval))
 }
 
-/// Checks that the backend supports the fault's [`Disruption`]s, and that attached pods do if the network uses
-/// them.
-fn require_support(
+/// Checks that the fault's targets meet its needs. An error points at the setting `selected_by`, if there is one.
+fn require_needs(
     step: &FaultStep<'_>,
-    lowered: &Lowered,
-    duration: Option<FaultDuration>,
+    fault: &Fault,
+    selected_by: Option<&At<()>>,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    let (shown, at) = match &lowered.selected_by {
+    let (feature, at) = match selected_by {
         Some(setting) => (
-            format!("{} = {}", out.text(&setting.key), out.text(&setting.at)),
+            format!("`{} = {}`", out.text(&setting.key), out.text(&setting.at)),
             &setting.at,
         ),
-        None => (step.ctx.action.to_owned(), step.span()),
+        None => (format!("`{}`", step.ctx.action), step.span()),
     };
-    for disruption in &lowered.disruptions {
-        let impact = disruption.impact();
-        if impact.on_kube_nodes {
-            let message = "cannot target the cluster nodes of attached pods: they may host other workloads";
-            let help = "evict the pods (`kill` with `method = \"evict\"`), or let trialnet create the nodes";
-            forbid_attached(step.net, step.span(), message, help, out)?;
-        } else if needs_supervisor(disruption) {
-            require_supervisor(step.net, &format!("`{}`", step.ctx.action), step.span(), out)?;
-        } else if impact.keeps_dead && duration != Some(FaultDuration::UntilKubeletRestart) {
-            require_supervisor(step.net, "keeping a killed process down", step.span(), out)?;
-        }
-        if let Some(capability) = disruption.capability() {
-            out.require_capability(capability, &shown, at)?;
-        }
-    }
-    Some(())
+    require_of_nodes(step.net, fault.targets.nodes(), &fault.needs(), &feature, at, out)
 }
 
 /// Returns a fault's targets: the nodes at both ends of its links if it lists links, or else those that `nodes` and
@@ -255,7 +240,7 @@ fn check_on_restart(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
     let label = format!("not supported for `{keyword}`");
     let read_only = Disruption::Volume(VolumeCondition::ReadOnly);
     if setting.value == OnRestart::Drop {
-        out.require_capability("on-restart", "on_restart = \"drop\"", &setting.at);
+        out.require_of_backend(need::CONTAINER, "`on_restart = \"drop\"`", &setting.at);
     } else if fault.impact().pauses {
         let message = format!("`{keyword}` cannot be reapplied to a replacement container");
         let help = "remove `on_restart`, or set it to \"drop\"; to keep a node down, use `kill`";
@@ -334,6 +319,11 @@ fn blocked_eviction(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
         let help = format!("remove either `{key}` or `expect_blocked`");
         out.report(code, at, message, "no effect", help);
     }
+    if step.net.plan.has_validators_in_several_clusters() && !step.net.plan.has_attached_nodes() {
+        let message = "no eviction is blocked: a PodDisruptionBudget cannot count the validators of other clusters";
+        let help = "remove `expect_blocked`, or run all validators in one cluster";
+        return out.reject(code, step.span(), message, "has `expect_blocked`", help);
+    }
     let nodes = fault.targets.nodes().to_vec();
     Some(Action::Evict { nodes, drain })
 }
@@ -393,25 +383,6 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
     }
     let at = wipe.map_or(step.span(), |wipe| &wipe.key);
     out.reject(code::WIPE, at, message, "affects the nodes' data", help)
-}
-
-/// Returns whether a disruption needs the supervisor, trialnet's parent process of a node, which attached pods lack.
-pub(super) const fn needs_supervisor(disruption: &Disruption) -> bool {
-    match disruption {
-        Disruption::Process(ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade)
-        | Disruption::Volume(_)
-        | Disruption::Misbehave { .. }
-        | Disruption::DiskIo(_)
-        | Disruption::DiscardWrites
-        | Disruption::Clock(_)
-        | Disruption::Twin { .. }
-        | Disruption::Halt(_) => true,
-        Disruption::Process(ProcessAction::Kill | ProcessAction::Pause | ProcessAction::RemovePod(_))
-        | Disruption::Link(..)
-        | Disruption::Stress { .. }
-        | Disruption::Dns(_)
-        | Disruption::KubeNode(_) => false,
-    }
 }
 
 /// Returns whether a disruption can target a service, which has processes and a volume, but no links and no chain.

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::capability::{NodeKind, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
     Action, Attach, AttachGroup, BackendKind, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
-    PullSecret, Resources, Step, SyncMode, labels,
+    PullSecret, Resources, labels,
 };
 
 use super::checked::CheckedNetwork;
 use super::context::StepContext;
 use super::query::{describe_query_needing_host, find_port};
 use super::reporter::Reporter;
-use super::support::forbid_attached;
 use super::timeline::Timeline;
+use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _};
 
 /// The largest network that is observed from the host by default.
@@ -46,25 +47,37 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
         ..Kubernetes::default()
     };
     if let Some(method) = &table.link_faults {
-        let attached = raw.network.as_ref().is_some_and(|network| {
-            let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
-            network.attach.is_some() || groups.any(|(_, group)| group.deploy.is_some())
-        });
-        kubernetes.link_faults = validate_link_faults(method, attached, out).unwrap_or_default();
+        kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
     }
     kubernetes
 }
 
-fn validate_link_faults(method: &At<LinkFaults>, attached: bool, out: &mut Reporter<'_>) -> Option<LinkFaults> {
+fn validate_link_faults(
+    method: &At<LinkFaults>,
+    network: Option<&raw::Network>,
+    out: &mut Reporter<'_>,
+) -> Option<LinkFaults> {
+    let feature = format!("`link_faults = {}`", out.text(&method.at));
+    let network = network?;
+    let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
     if method.value == LinkFaults::Packets {
-        out.require_capability("packet-links", "link_faults = \"packets\"", &method.at)?;
-    } else if attached {
-        let help = "remove `link_faults`: link faults on attached pods always act on packets";
-        let message = "`link_faults = \"proxies\"` is not supported on attached pods, which run no proxies";
-        let label = "not supported with `attach` or `deploy`";
-        return out.reject(code::KUBERNETES, &method.at, message, label, help);
+        out.require_of_backend(need::PACKETS, &feature, &method.at)?;
+    } else if network.attach.is_some() {
+        out.require_of_kind(NodeKind::AttachedPod, &[need::PROXIES], &feature, &method.at)?;
+    } else if groups.any(|(_, group)| group.deploy.is_some()) {
+        out.require_of_kind(NodeKind::DeployedPod, &[need::PROXIES], &feature, &method.at)?;
     }
     Some(method.value)
+}
+
+/// Rejects a `feature` that adds pods which connect to the nodes, unless the network can have them.
+fn require_helper_pods(net: &CheckedNetwork, feature: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    out.require_of_kind(
+        net.plan.default_node_kind(),
+        &[need::CLUSTER, need::STABLE_ADDRESSES],
+        feature,
+        at,
+    )
 }
 
 /// Validates `[observe]`, and returns where the observer runs.
@@ -76,16 +89,10 @@ pub(super) fn validate_observe(net: &CheckedNetwork, raw: &raw::Scenario, out: &
         return ObserveFrom::default();
     };
     if from.value == ObserveFrom::Cluster
-        && out
-            .require_capability("observe-cluster", "observe.from = \"cluster\"", &from.at)
-            .is_some()
+        && require_helper_pods(net, "an in-cluster observer", &from.at, out).is_some()
+        && let Some(message) = describe_query_needing_host(net)
     {
-        let message = "an in-cluster observer would create a pod in a namespace that trialnet does not own";
-        let help = "use `from = \"host\"`, which leaves the namespace unchanged";
-        forbid_attached(net, &from.at, message, help, out);
-        if let Some(message) = describe_query_needing_host(net) {
-            out.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
-        }
+        out.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
     }
     from.value
 }
@@ -108,10 +115,7 @@ pub(super) fn validate_api_outage(
     time: &At<Ms>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    out.require_capability("kube-nodes", "api_outage", &ctx.key)?;
-    let message = "`api_outage` requires an in-cluster observer, which is not available with `attach`";
-    let help = "remove `attach`, so that trialnet creates the nodes";
-    forbid_attached(ctx.net, &ctx.key, message, help, out)?;
+    require_helper_pods(ctx.net, "`api_outage`", &ctx.key, out)?;
     let duration = out.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
     let unjoined = ctx.unjoined_steps().next().map(|step| step.index + 1);
     let active = timeline.active_faults().next();
@@ -208,7 +212,7 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
 
 /// Validates `attach`, which selects existing pods.
 pub(super) fn validate_attach(attach: &At<raw::Attach>, out: &mut Reporter<'_>) -> Option<Attach> {
-    out.require_capability("attach", "attach", &attach.key)?;
+    out.require_of_backend(need::CLUSTER, "`attach`", &attach.key)?;
     if let Some(namespace) = &attach.namespace {
         check_object_name(namespace, 63, out);
     }
@@ -314,44 +318,12 @@ pub(super) fn validate_group_contexts(
     let mut contexts = BTreeMap::new();
     for (name, group) in &groups.0 {
         let Some(context) = &group.context else { continue };
-        out.require_capability("clusters", "context", &context.key);
+        require_helper_pods(net, "`context`", &context.key, out);
         out.require_non_empty(&[&group.context]);
         let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
         contexts.extend(members.map(|node| (node.name.clone(), context.value.clone())));
     }
     contexts
-}
-
-/// Rejects the features that do not work across clusters, if a group has `context`. Call it after all steps.
-pub(super) fn check_across_clusters(net: &CheckedNetwork, groups: &Named<raw::Group>, out: &mut Reporter<'_>) {
-    let Some(context) = groups.0.iter().find_map(|(_, group)| group.context.as_ref()) else {
-        return;
-    };
-    let plan = &net.plan;
-    let syncs_state = plan.network.nodes.iter().any(|node| node.sync == SyncMode::State);
-    let uses_objects = |step: &Step| step.change.is_some() || matches!(step.action, Action::Resource(_));
-    let features = [
-        (
-            plan.steps.iter().any(uses_objects),
-            "`apply`, `patch` or `expect.resource`",
-        ),
-        (!net.networks.all.is_empty(), "`[networks]`"),
-        (!plan.kubernetes.deployed.is_empty(), "a group with `deploy`"),
-        (!plan.services.is_empty(), "`[services]`"),
-        (syncs_state, "state sync"),
-        (
-            plan.kubernetes.observe == ObserveFrom::Cluster,
-            "an in-cluster observer",
-        ),
-        (plan.has_packet_links(), "`link_faults = \"packets\"`"),
-        (plan.agent_requirements().any(), "a fault that needs the node agents"),
-        (!plan.dedicated_nodes().is_empty(), "a fault on a cluster node"),
-    ];
-    if let Some((_, feature)) = features.into_iter().find(|(is_used, _)| *is_used) {
-        let message = format!("a network whose groups name their clusters cannot have {feature}");
-        let help = "remove `context` from the groups, or test that feature in another scenario";
-        out.report(code::CLUSTERS, &context.key, message, "names a cluster", help);
-    }
 }
 
 pub(crate) fn check_object_name(name: &At<String>, longest: usize, out: &mut Reporter<'_>) {

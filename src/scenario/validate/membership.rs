@@ -1,6 +1,7 @@
 //! Validates changes to the validator set: additions, removals and voting power.
 
 use trialnet_model::Action;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 
@@ -10,7 +11,7 @@ use super::jail::{require_not_jailed, validate_jail};
 use super::move_key::validate_move_key;
 use super::reporter::Reporter;
 use super::select::{Selectable, resolve_node, select, select_recipients};
-use super::support::{forbid_attached, reject_missing_query};
+use super::support::{reject_missing_query, require_of_network};
 use super::timeline::Timeline;
 use super::values::{DEFAULT_POWER, MAX_POWER};
 use crate::diag::Span;
@@ -36,8 +37,7 @@ pub(super) fn validate_membership(
     let power = &membership.power;
     let unjail = &membership.unjail;
     let help = "remove this step";
-    let message = "cannot change the validator set: the keys of attached pods are unknown";
-    forbid_attached(ctx.net, &ctx.key, message, help, out)?;
+    require_of_network(ctx.net, need::KEYS, "`validators`", &ctx.key, out)?;
     if let Some(key) = &membership.r#move {
         return validate_move_key(ctx, timeline, &membership.value, key, out);
     }

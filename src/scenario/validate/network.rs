@@ -1,5 +1,6 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{App, BackendKind, FORMAT, Keys, Node, Plan, Role, Start, SyncMode};
@@ -17,7 +18,7 @@ use super::prepare::{prepare_config_keys, prepare_for_sent_steps, prepare_twins}
 use super::reporter::Reporter;
 use super::services::{connect_services, service_tables, validate_services};
 use super::shared_keys::validate_shared_keys;
-use super::support::{forbid_attached, forbid_configuring_attached};
+use super::support::{check_configuration_keys, require_of_network};
 use super::topology::apply_topology;
 use super::twins::reads_evidence;
 use super::values::{DEFAULT_POWER, MAX_POWER};
@@ -120,7 +121,7 @@ fn apply_network_keys(
     let configures = keys.any(|(key, _)| !described.contains(&key.as_str()));
     let mut present = network.present.clone();
     present.0.retain(|(key, _)| configures || key != "config");
-    forbid_configuring_attached(net, &present, out);
+    check_configuration_keys(net, &present, out);
     if let Some(time) = validate_block_time(net.chain, network.block_time.as_ref(), out) {
         net.plan.network.block_time = time;
     }
@@ -318,10 +319,9 @@ fn validate_group(
     let start = &group.start;
     let config = &group.config;
     if let Some(start) = start.as_ref().filter(|start| start.value == Start::Manual) {
-        let help = "remove `start`; attached pods are already running";
-        forbid_attached(net, &start.at, "trialnet cannot start attached pods", help, out);
+        require_of_network(net, need::START, "`start`", &start.at, out);
     }
-    forbid_configuring_attached(net, &group.present, out);
+    check_configuration_keys(net, &group.present, out);
     let sync = group.sync.as_ref().map_or(SyncMode::Blocks, |sync| {
         check_sync(net, sync, start.value().unwrap_or(Start::Auto), out);
         sync.value

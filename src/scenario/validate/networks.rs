@@ -2,10 +2,11 @@
 //! are [`Action::Remote`].
 
 use toml::de::DeTable;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Plan, ScenarioPlan, Step};
+use trialnet_model::{Action, Plan, ScenarioPlan};
 
-use super::checked::Networks;
+use super::checked::{CheckedNetwork, NetworkSummary, Networks};
 use super::definition::validate_chain;
 use super::network::validate_network;
 use super::reporter::Reporter;
@@ -25,7 +26,7 @@ const MAX_NAME: usize = 20;
 pub(crate) fn validate_networks(
     root: DeTable<'_>,
     source: &Source,
-    options: &Options<'_>,
+    options: &Options,
     random_seed: u64,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
     let mut problems = Vec::new();
@@ -54,7 +55,7 @@ pub(crate) fn validate_networks(
             .as_ref()
             .and_then(|network| validate_chain(network, &mut unreported));
         let net = validate_network(raw, chain.as_ref(), Networks::default(), *seed, &mut unreported);
-        all.push((name.value.clone(), net.placeholder_variables(None)));
+        all.push(summarize(name, &net));
     }
     let mut results = Vec::new();
     for (name, raw, found, seed) in &parsed {
@@ -65,12 +66,7 @@ pub(crate) fn validate_networks(
         let mut out = new_reporter(raw, source, found.clone(), options);
         let checked = check_scenario(raw, networks, *seed, &mut out);
         out.check_name("network name", name, MAX_NAME);
-        check_shared_cluster(&checked, &mut out);
-        if let Some(at) = raw.network.as_ref().and_then(|network| network.attach.key_span()) {
-            let message = "`attach` requires a single `[network]`";
-            let help = "write one scenario per network";
-            out.report(code::NETWORKS, at, message, "not supported with `[networks]`", help);
-        }
+        check_shared_cluster(&checked, name, &all, &mut out);
         results.push((checked, out));
     }
     let mut networks = Vec::<Plan>::new();
@@ -93,17 +89,38 @@ pub(crate) fn validate_networks(
     }
 }
 
-/// Rejects the steps that disrupt cluster nodes or the API server, which all networks share.
-fn check_shared_cluster(checked: &CheckedScenario, out: &mut Reporter<'_>) {
-    let is_shared = |step: &Step| match &step.action {
-        Action::Fault(fault) => fault.impact().on_kube_nodes,
-        action => matches!(action, Action::ApiOutage(_) | Action::Evict { drain: true, .. }),
+fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
+    let plan = &net.plan;
+    let all_meet = |need| {
+        plan.target_names()
+            .all(|node| plan.node_kind(node).check(&[need]).is_ok())
     };
-    let steps = checked.plan.steps.iter().zip(checked.spans.clone());
-    let spans: Vec<_> = steps.filter(|(step, _)| is_shared(step)).map(|(_, at)| at).collect();
-    for at in spans {
-        let message = "this step disrupts the cluster, so it would also affect the other networks";
-        let help = "move the step to a scenario with a single `[network]`";
-        out.report(code::NETWORKS, &at, message, "not supported with `[networks]`", help);
+    NetworkSummary {
+        name: name.to_owned(),
+        variables: net.placeholder_variables(None),
+        first_context: plan.first_context().map(str::to_owned),
+        has_stable_addresses: all_meet(need::STABLE_ADDRESSES),
+        avoids_cluster_nodes: all_meet(need::CLUSTER_NODE),
+    }
+}
+
+/// Rejects the steps of the network `own` that could also disrupt another network, whose judge would blame its chain.
+fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSummary], out: &mut Reporter<'_>) {
+    for (step, at) in checked.plan.steps.iter().zip(&checked.spans) {
+        let mut others = all.iter().filter(|network| network.name != own);
+        let (needs, _) = step.action.needs();
+        let message = if matches!(step.action, Action::ApiOutage(_))
+            && let Some(NetworkSummary { name, .. }) = others.next()
+        {
+            format!("trialnet needs the API server for the faults and transactions of the network `{name}`")
+        } else if needs.contains(&need::CLUSTER_NODE)
+            && let Some(NetworkSummary { name, .. }) = others.find(|other| !other.avoids_cluster_nodes)
+        {
+            format!("the cluster node may also host pods of the network `{name}`, which your own objects schedule")
+        } else {
+            continue;
+        };
+        let help = "move the step to a scenario without that network";
+        out.report(code::NETWORKS, at, message, "would disrupt another network", help);
     }
 }

@@ -1,28 +1,25 @@
 //! Validates the steps on the user's own Kubernetes objects: `apply`, `patch` and `expect.resource`.
 
 use trialnet_chain::template::Variables;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::command::Place;
 use trialnet_model::objects::{Change, DeployedGroup, GroupState, ResourceCheck, StepChange};
 use trialnet_model::reading::Predicate;
-use trialnet_model::{Action, Disruption, Fault, FaultDuration, LinkFaults, Ms, NodeName, ProcessAction, Targets};
+use trialnet_model::{Action, Disruption, Fault, FaultDuration, LinkFaults, Ms, ProcessAction, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::StepContext;
 use super::deploy::{check_object_templates, object_variables, read_manifests, require_table};
-use super::fault::needs_supervisor;
 use super::readings::validate_predicate;
 use super::repeat::{Repetition, plan_fault};
 use super::reporter::Reporter;
 use super::scale::validate_start;
 use super::select::{Selectable, select};
-use super::support::forbid_attached;
 use super::template::check_template;
 use super::timeline::Timeline;
 use super::upgrade::expected_version;
 use super::versions::check_version;
 use super::window::validate_window;
-use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
 
 /// Validates an `apply` or `patch` step. Returns its effect on the nodes, and its change.
@@ -32,14 +29,12 @@ pub(super) fn change_objects(
     step: &raw::Step,
     out: &mut Reporter<'_>,
 ) -> Option<(Action, StepChange)> {
-    out.require_capability("objects", ctx.action, &ctx.key)?;
-    let help = "remove this step, or let trialnet create the objects with `deploy`";
-    forbid_attached(
-        ctx.net,
+    let needs = [need::CLUSTER, need::CHANGE_OBJECTS];
+    out.require_of_kind(
+        ctx.plan.default_node_kind(),
+        &needs,
+        &format!("`{}`", ctx.action),
         &ctx.key,
-        "trialnet never changes the objects of an attached network",
-        help,
-        out,
     )?;
     let apply = step.apply.as_deref();
     let patch = step.patch.as_deref();
@@ -255,7 +250,7 @@ pub(super) fn expect_resource(
     keys: &At<raw::ExpectResource>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    out.require_capability("objects", "expect.resource", &keys.key)?;
+    out.require_of_backend(need::CLUSTER, "`expect.resource`", &keys.key)?;
     let window = validate_window(ctx, timeline, &keys.window, out);
     let predicate = validate_predicate(ctx, &keys.predicate, out)?;
     let object = object_reference(keys.object.as_ref()?, ctx.step_variables(None), out)?;
@@ -270,64 +265,12 @@ pub(super) fn expect_resource(
         let help = "add a test, such as `equals = 1`";
         return out.reject(code::BOUNDS, &keys.key, message, "same result in every run", help);
     }
+    let group = concerned_group(ctx.net, keys.group.as_ref(), out)?;
     Some(Action::Resource(ResourceCheck {
         object,
+        group: group.map(|group| group.name),
         pointer: pointer.value.clone(),
         predicate,
         window: window?,
     }))
-}
-
-/// Rejects an action that needs trialnet's supervisor in a pod that the user's objects define.
-pub(super) fn require_own_pods(ctx: &StepContext<'_>, action: &Action, out: &mut Reporter<'_>) -> Option<()> {
-    let nodes: Vec<&NodeName> = match action {
-        Action::Fault(fault) => return require_own_targets(ctx.net, ctx.action, &ctx.key, fault, out),
-        Action::Start { nodes } | Action::Evict { nodes, drain: true } => nodes.iter().collect(),
-        Action::CorruptFiles(corrupt) => corrupt.nodes.iter().collect(),
-        Action::Snapshot(snapshot) => snapshot.nodes.iter().collect(),
-        Action::Upgrade(upgrade) => upgrade.nodes().collect(),
-        Action::Run(run) => match &run.place {
-            Place::Node { node, .. } => vec![node],
-            Place::Host { .. } => Vec::new(),
-        },
-        _ => Vec::new(),
-    };
-    forbid_deployed(ctx.net, ctx.action, &ctx.key, nodes, out)
-}
-
-/// Rejects a fault that needs trialnet's supervisor in a pod that the user's objects define.
-pub(super) fn require_own_targets(
-    net: &CheckedNetwork,
-    keyword: &str,
-    at: &Span,
-    fault: &Fault,
-    out: &mut Reporter<'_>,
-) -> Option<()> {
-    let impact = fault.impact();
-    let keeps_down = impact.keeps_dead && fault.duration != FaultDuration::UntilKubeletRestart;
-    let needs_own_pod =
-        fault.disruptions.iter().any(needs_supervisor) || keeps_down || impact.on_kube_nodes || impact.consumes_memory;
-    forbid_deployed(
-        net,
-        keyword,
-        at,
-        fault.targets.nodes().iter().filter(|_| needs_own_pod).collect(),
-        out,
-    )
-}
-
-fn forbid_deployed(
-    net: &CheckedNetwork,
-    keyword: &str,
-    at: &Span,
-    nodes: Vec<&NodeName>,
-    out: &mut Reporter<'_>,
-) -> Option<()> {
-    let Some(node) = nodes.into_iter().find(|node| net.plan.kubernetes.is_deployed(node)) else {
-        return Some(());
-    };
-    let message = format!("this `{keyword}` needs trialnet's supervisor, which the pod of `{node}` does not have");
-    let help = "a group with `deploy` supports `kill` (with `method` or `restart = \"kubelet\"`), `pause`, link \
-                faults and CPU `stress`; upgrade or scale it with `patch` or `apply`";
-    out.reject(code::UNSUPPORTED, at, message, "not supported with `deploy`", help)
 }

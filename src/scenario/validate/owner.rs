@@ -18,7 +18,7 @@ pub(super) fn resolve_network(
     name: Option<&At<String>>,
     out: &mut Reporter<'_>,
 ) -> Option<String> {
-    let mut known = net.networks.all.iter().map(|(name, _)| name.as_str());
+    let mut known = net.networks.all.iter().map(|network| network.name.as_str());
     let Some(name) = name else {
         return Some(known.next().unwrap_or_default().to_owned());
     };

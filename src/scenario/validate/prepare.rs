@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_chain::prometheus::METRICS;
-use trialnet_model::codes::scenario as code;
+use trialnet_model::capability::{Need, need};
 use trialnet_model::sent::Preparation;
 use trialnet_model::{Action, Node};
 
@@ -21,6 +21,7 @@ use super::checked::CheckedNetwork;
 use super::owner::is_own_step;
 use super::reporter::Reporter;
 use super::select::{Selectable, select_in_network};
+use super::support::require_of_nodes;
 use super::twins::{add_twins, chaos_twin_validators, link_twins, require_key_files, twin_candidates};
 use super::versions::add_version;
 use crate::raw::{self, At, OptionalKey as _};
@@ -45,27 +46,30 @@ pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepa
     if !net.nodes_known {
         return;
     }
-    let select = |selectors: &Option<At<raw::Selectors>>, out: &mut Reporter<'_>| {
+    let select = |selectors: &Option<At<raw::Selectors>>, needs: &[Need], out: &mut Reporter<'_>| {
         let selected = selectors
             .as_ref()
-            .and_then(|selectors| select_own_nodes(net, selectors, out));
+            .and_then(|selectors| select_capable_nodes(net, selectors, needs, out));
         selected.unwrap_or_default()
     };
     if let Some(twins) = &keys.twins {
         require_key_files(net, &twins.key, out);
     }
-    if let Some(disks) = &keys.disks {
-        out.require_capability("disk-io", "disks", &disks.key);
-    }
-    if let Some(nodes) = &keys.cluster_nodes {
-        out.require_capability("kube-nodes", "cluster_nodes", &nodes.key);
-    }
-    let twins = select(&keys.twins, out);
+    let twins = select(&keys.twins, &[need::TWIN], out);
     let senders = out.number_in_range(&keys.senders, "senders", 0, MAX_SENDERS);
     net.plan.network.preparation = Preparation {
-        disks: net.names(&select(&keys.disks, out)).into_iter().collect(),
-        kube_nodes: net.names(&select(&keys.cluster_nodes, out)).into_iter().collect(),
-        validators: net.names(&select(&keys.validators, out)).into_iter().collect(),
+        disks: net
+            .names(&select(&keys.disks, &[need::FUSE, need::MOUNT], out))
+            .into_iter()
+            .collect(),
+        kube_nodes: net
+            .names(&select(&keys.cluster_nodes, &[need::CLUSTER_NODE], out))
+            .into_iter()
+            .collect(),
+        validators: net
+            .names(&select(&keys.validators, &[need::KEYS], out))
+            .into_iter()
+            .collect(),
         senders: senders.and_then(|count| count.try_into().ok()).unwrap_or(0),
     };
     add_twins(net, &twins);
@@ -76,23 +80,16 @@ pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepa
     }
 }
 
-/// Resolves selectors that may name only nodes whose processes trialnet starts.
-fn select_own_nodes(
+/// Resolves selectors that may name only nodes that meet `needs`.
+fn select_capable_nodes(
     net: &CheckedNetwork,
     selectors: &At<raw::Selectors>,
+    needs: &[Need],
     out: &mut Reporter<'_>,
 ) -> Option<BTreeSet<usize>> {
     let nodes = select_in_network(net, selectors, Selectable::NODES, out)?;
-    if let Some(name) = net.names(&nodes).iter().find(|name| net.plan.is_attached(name)) {
-        let message = format!("cannot prepare `{name}`: trialnet does not create its pod");
-        return out.reject(
-            code::UNSUPPORTED,
-            &selectors.at,
-            message,
-            "not supported",
-            "select other nodes",
-        );
-    }
+    let feature = format!("`{}`", out.text(&selectors.key));
+    require_of_nodes(net, &net.names(&nodes), needs, &feature, &selectors.at, out)?;
     Some(nodes)
 }
 

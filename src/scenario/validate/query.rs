@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use trialnet_chain::rpc::{RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{BEACON, NodeLayout, RPC};
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::query::{
     BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery, ValidatorsQuery,
@@ -15,6 +16,7 @@ use trialnet_model::query::{
 use super::checked::CheckedNetwork;
 use super::component::{file_template, resolve_path};
 use super::reporter::Reporter;
+use super::support::require_of_nodes;
 use super::template::check_template;
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
@@ -393,12 +395,15 @@ fn validate_operation(
             "write \"package.Service/Method\"",
         ),
         (None, None, Some(command)) => {
-            let message = "trialnet cannot run commands in attached pods";
-            if net.plan.has_attached_nodes() {
-                let label = "not supported with `attach` or `deploy`";
-                let help = "use `request` or `grpc`";
-                return out.reject(code::ATTACH, &command.key, message, label, help);
-            }
+            let nodes = net.names(&net.nodes_where(|_| true));
+            require_of_nodes(
+                net,
+                &nodes,
+                &[need::COMMAND],
+                "a query with `command`",
+                &command.key,
+                out,
+            )?;
             let operation = Operation::Command {
                 component: out.find_component(keys.component.as_ref(), &scope.layout.components)?,
                 command: command.value.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_model::capability::{Need, NodeKind, UnmetNeed};
 use trialnet_model::codes::scenario as code;
 
 use crate::diag::{Problem, Severity, Span, line_column};
@@ -13,7 +14,7 @@ pub(crate) struct Reporter<'a> {
     /// The files that spans point into.
     pub(super) source: &'a Source,
     /// The backend whose missing features are reported.
-    pub(super) options: &'a Options<'a>,
+    pub(super) options: &'a Options,
     errors: Vec<Problem>,
     warnings: Vec<Problem>,
     /// The byte offset of each error that the parser reported.
@@ -23,7 +24,7 @@ pub(crate) struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(source: &'a Source, options: &'a Options<'a>) -> Self {
+    pub(super) fn new(source: &'a Source, options: &'a Options) -> Self {
         Self {
             source,
             options,
@@ -78,14 +79,25 @@ impl<'a> Reporter<'a> {
         self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
     }
 
-    /// Rejects the setting at `at` if the backend lacks `capability`. `shown` is the setting's name in the message.
-    pub(crate) fn require_capability(&mut self, capability: &str, shown: &str, at: &Span) -> Option<()> {
-        let capabilities = self.options.capabilities;
-        let Some(reason) = capabilities.unsupported.get(capability) else {
+    /// Rejects the `feature` at `at` unless the backend's own nodes meet `need`. For settings that precede the nodes.
+    pub(crate) fn require_of_backend(&mut self, need: Need, feature: &str, at: &Span) -> Option<()> {
+        self.require_of_kind(NodeKind::of_backend(self.options.backend), &[need], feature, at)
+    }
+
+    /// Rejects the `feature` at `at` unless nodes of this `kind` meet its `needs`. `feature` begins the message.
+    pub(crate) fn require_of_kind(&mut self, kind: NodeKind, needs: &[Need], feature: &str, at: &Span) -> Option<()> {
+        let Err(UnmetNeed { need, reason }) = kind.check(needs) else {
             return Some(());
         };
-        let message = format!("the {} backend does not support `{shown}`", capabilities.backend);
-        self.reject(code::UNSUPPORTED, at, message, "not supported", *reason)
+        let (label, other_backend) = match kind {
+            NodeKind::LocalProcess => ("not supported on the local backend", ", or use the kubernetes backend"),
+            NodeKind::OwnPod => ("not supported on the kubernetes backend", ", or use the local backend"),
+            NodeKind::DeployedPod => ("not supported with `deploy`", ""),
+            NodeKind::AttachedPod => ("not supported with `attach`", ""),
+        };
+        let message = format!("{feature} needs {} to {}", need.capability.describe(), need.purpose);
+        let help = format!("{reason}; {}{other_backend}", need.alternative);
+        self.reject(code::UNSUPPORTED, at, message, label, help)
     }
 
     /// Records `problem` as a warning, which does not keep the scenario from running.

@@ -1,6 +1,7 @@
 //! Validates `run` steps, and provides the template variables with which steps are checked.
 
 use trialnet_chain::service::service_layout;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::{Place, Run};
 use trialnet_model::{Action, Ms};
@@ -9,7 +10,7 @@ use super::component::check_env;
 use super::context::StepContext;
 use super::reporter::Reporter;
 use super::select::{require_started, resolve_node};
-use super::support::require_supervisor;
+use super::support::require_of_network;
 use super::template::check_template;
 use super::timeline::Timeline;
 use super::window::validate_window;
@@ -26,7 +27,10 @@ pub(super) fn validate_run(
     let exit_code = out.number_or(&run.exit_code, "exit_code", 0..=255, 0);
     let window = validate_window(ctx, timeline, &run.window, out);
     let (node, place) = locate_command(ctx, timeline, run, out)?;
-    let variables = ctx.step_variables(node)?;
+    let variables = match place {
+        Place::Host { .. } => ctx.step_variables(None)?,
+        Place::Node { .. } => ctx.in_node_variables(node)?,
+    };
     let command = run.command.as_ref()?;
     check_env(run.env.as_ref(), &variables, out);
     let commands = check_template(&command.at, variables.render_commands(command), out)?;
@@ -63,7 +67,7 @@ fn locate_command(
         let directory = ctx.steps.settings.directory.clone();
         return Some((None, Place::Host { directory }));
     };
-    require_supervisor(ctx.net, "`run` with `node`", &name.key, out)?;
+    require_of_network(ctx.net, need::COMMAND, "`run` with `node`", &name.key, out)?;
     let service = ctx.plan.service(name).map(service_layout);
     let known_index = ctx.plan.target_indices::<Vec<_>>([&name.value]).pop();
     let index = known_index.or_else(|| resolve_node(ctx.net, name, out))?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
 use trialnet_model::quorum::Pick;
@@ -11,7 +12,7 @@ use super::checked::{CheckedNetwork, Nodes};
 use super::context::StepContext;
 use super::references::{RefKind, resolve_ref};
 use super::reporter::Reporter;
-use super::support::{forbid_attached, forbid_defined};
+use super::support::{forbid_defined, require_of_network};
 use super::timeline::Timeline;
 use crate::diag::{Span, did_you_mean, list};
 use crate::fault_type::FaultStep;
@@ -339,8 +340,7 @@ fn pick_leader(
     out: &mut Reporter<'_>,
 ) -> Option<Targets> {
     let help = "pick a number of nodes, or list them in `nodes`";
-    let message = "cannot identify the leader: the keys of attached pods are unknown";
-    forbid_attached(net, &keyword.at, message, help, out)?;
+    require_of_network(net, need::KEYS, "`pick = \"leader\"`", &keyword.at, out)?;
     forbid_defined(
         net,
         &keyword.at,

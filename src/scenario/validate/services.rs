@@ -4,6 +4,7 @@ use serde_json::json;
 use trialnet_chain::NodeLayout;
 use trialnet_chain::service::service_layout;
 use trialnet_chain::template::{PLACEHOLDER, Variables};
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::service::{Readiness, Service, ServiceStart};
 use trialnet_model::{Action, RpcData, Step};
@@ -16,7 +17,7 @@ use super::owner::resolve_network;
 use super::query::{RequestScope, find_port, validate_request};
 use super::reporter::Reporter;
 use super::select::{Selectable, select_in_network};
-use super::support::forbid_attached;
+use super::support::require_of_network;
 use crate::raw::{self, At, OptionalKey as _};
 
 /// The entries of `[services]`, each with its name.
@@ -58,17 +59,10 @@ pub(super) fn validate_services(services: &Services, out: &mut Reporter<'_>) -> 
 pub(super) fn connect_services(net: &mut CheckedNetwork, services: &Services, out: &mut Reporter<'_>) {
     for (index, (name, raw)) in services.iter().enumerate() {
         resolve_network(net, raw.network.as_ref(), out);
-        let help = "deploy the service next to the pods yourself, or start it with a background `run` step";
-        forbid_attached(
-            net,
-            &name.at,
-            "trialnet cannot add a service to attached pods",
-            help,
-            out,
-        );
+        require_of_network(net, need::STABLE_ADDRESSES, "a service", &name.at, out);
         let namesakes = net.nodes_where(|node| node.name == name.value || node.group == name.value);
-        // `all` is a selector, `job` begins the names of the jobs' logs, and the last is a pod.
-        if !namesakes.is_empty() || ["all", "job", "trialnet-observer"].contains(&name.as_str()) {
+        // `all` is a selector, `job` begins the names of the jobs' logs, and the others are pods.
+        if !namesakes.is_empty() || ["all", "job", "trialnet-observer", "trialnet-monitor"].contains(&name.as_str()) {
             let message = format!("the name `{name}` is already in use");
             let help = "rename the service";
             out.report(code::SERVICE, &name.at, message, "a node, a group or reserved", help);
@@ -103,7 +97,7 @@ pub(super) fn validate_service_start(
     let fixed = net.placeholder_variables(None)?.with_service(&service.name);
     let mut variables = match service.start {
         ServiceStart::WithNodes => fixed.clone(),
-        ServiceStart::Auto | ServiceStart::Manual => ctx.step_variables(None)?.with_service(&service.name),
+        ServiceStart::Auto | ServiceStart::Manual => ctx.in_node_variables(None)?.with_service(&service.name),
     };
     if service.start != ServiceStart::WithNodes && net.plan.network.exposes(RpcData::Blocks) {
         variables = variables.with("latest", &json!({ "height": 1, "hash": PLACEHOLDER }));

@@ -1,5 +1,6 @@
 //! Validates the steps in order: their common keys, references between steps, and the actions that are not faults.
 
+use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Ms, StartCondition, Step, Window};
 
@@ -10,7 +11,7 @@ use super::expect::validate_expect;
 use super::fault::{require_schedulable, validate_fault};
 use super::kubernetes::validate_api_outage;
 use super::membership::validate_membership;
-use super::objects::{change_objects, require_own_pods};
+use super::objects::change_objects;
 use super::owner::{find_owner, plan_remote_step};
 use super::prepare::{prepare_for_step, prepare_for_upgrades};
 use super::references::{RefKind, collect_ids, resolve_ref};
@@ -18,7 +19,7 @@ use super::reporter::Reporter;
 use super::run::validate_run;
 use super::scale::{validate_scale, validate_start};
 use super::step_keys::action_key;
-use super::support::require_supervisor;
+use super::support::{require_of_network, require_of_nodes};
 use super::timeline::Timeline;
 use super::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
 use super::upgrade::{validate_rollback, validate_upgrade};
@@ -28,19 +29,6 @@ use crate::raw::{self, At, OptionalKey as _};
 
 /// Actions that can run in the background, besides faults that end within their step, such as `restart`.
 const BACKGROUND_ACTIONS: [&str; 7] = ["load", "wait", "upgrade", "apply", "patch", "run", "expect"];
-
-/// The step actions, other than faults, that are allowed on attached pods. Faults are checked separately.
-const ATTACH_ACTIONS: [&str; 9] = [
-    "run",
-    "api_outage",
-    "wait",
-    "load",
-    "tx",
-    "validators",
-    "join",
-    "heal",
-    "expect",
-];
 
 /// The steps phase: validates each step against the ones before it, and the top-level `[load]`. Also returns the state
 /// of the nodes after the last step.
@@ -122,7 +110,7 @@ fn validate_step(
         _ => {
             let action = validate_action(ctx, timeline, step, out);
             (
-                action.filter(|action| require_own_pods(ctx, action, out).is_some()),
+                action.filter(|action| require_action_needs(ctx, action, out).is_some()),
                 None,
             )
         }
@@ -238,6 +226,22 @@ fn validate_when_upgraded(
     })
 }
 
+/// Returns the need that every step with this action keyword has, whatever its keys.
+fn need_of_keyword(keyword: &str) -> Option<Need> {
+    match keyword {
+        "start" | "scale" => Some(need::START),
+        "upgrade" | "rollback" => Some(need::REPLACE),
+        "corrupt_files" | "snapshot" | "restore" => Some(need::EDIT_DATA),
+        _ => None,
+    }
+}
+
+/// Rejects an action unless its nodes meet its needs.
+fn require_action_needs(ctx: &StepContext<'_>, action: &Action, out: &mut Reporter<'_>) -> Option<()> {
+    let (needs, nodes) = action.needs();
+    require_of_nodes(ctx.net, &nodes, &needs, &format!("`{}`", ctx.action), &ctx.key, out)
+}
+
 /// Validates a step's action. Returns `None` if it is invalid or failed to parse.
 fn validate_action(
     ctx: &StepContext<'_>,
@@ -248,8 +252,9 @@ fn validate_action(
     if FaultType::find(ctx.action).is_some() {
         return validate_fault(ctx, timeline, step.fault.0.as_ref()?, out);
     }
-    if !ATTACH_ACTIONS.contains(&ctx.action) {
-        require_supervisor(ctx.net, &format!("`{}`", ctx.action), &ctx.key, out)?;
+    // If no node can meet the need, errors about the step's own keys would mislead.
+    if let Some(need) = need_of_keyword(ctx.action) {
+        require_of_network(ctx.net, need, &format!("`{}`", ctx.action), &ctx.key, out)?;
     }
     match ctx.action {
         "start" => validate_start(ctx, timeline, step.start.as_ref()?.nodes.as_ref()?, out),

@@ -1,7 +1,8 @@
-//! Rejects the features that attached pods or a defined chain cannot provide.
+//! Rejects the features that the nodes or a defined chain cannot provide.
 
-use trialnet_model::RpcData;
+use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
+use trialnet_model::{NodeName, RpcData};
 
 use super::checked::CheckedNetwork;
 use super::reporter::Reporter;
@@ -9,48 +10,44 @@ use crate::diag::Span;
 use crate::raw;
 
 /// The keys that apply only to nodes that trialnet creates.
-const CONFIGURATION_KEYS: [&str; 14] = [
+const CONFIGURATION_KEYS: [&str; 13] = [
     "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
-    "deploy", "context",
+    "deploy",
 ];
 
-/// Rejects a feature if the network uses attached pods.
-pub(super) fn forbid_attached(
+/// Rejects the `feature` at `at`, which concerns the whole network, unless the network meets `need`.
+pub(super) fn require_of_network(
     net: &CheckedNetwork,
+    need: Need,
+    feature: &str,
     at: &Span,
-    message: &str,
-    help: &str,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    match net.plan.network.attach {
-        Some(_) => out.reject(code::ATTACH, at, message, "not supported with `attach`", help),
-        None => Some(()),
-    }
+    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, at)
 }
 
-/// Rejects the keys of the network, a group or a version that configure nodes, if those are attached pods.
-pub(super) fn forbid_configuring_attached(net: &CheckedNetwork, keys: &raw::PresentKeys, out: &mut Reporter<'_>) {
+/// Rejects the `feature` at `at` unless each of `nodes` meets its `needs`.
+pub(super) fn require_of_nodes(
+    net: &CheckedNetwork,
+    nodes: &[NodeName],
+    needs: &[Need],
+    feature: &str,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    // If no node of the network could meet the needs, naming one would mislead.
+    out.require_of_kind(net.plan.default_node_kind(), needs, feature, at)?;
+    for node in nodes {
+        out.require_of_kind(net.plan.node_kind(node), needs, &format!("{feature} on `{node}`"), at)?;
+    }
+    Some(())
+}
+
+/// Rejects the keys of the network, a group or a version that configure nodes, unless trialnet generates their files.
+pub(super) fn check_configuration_keys(net: &CheckedNetwork, keys: &raw::PresentKeys, out: &mut Reporter<'_>) {
     for (key, at) in keys.among(&CONFIGURATION_KEYS) {
-        let help = format!("remove `{key}`; attached pods keep their existing configuration");
-        forbid_attached(net, at, "trialnet cannot configure attached pods", &help, out);
+        require_of_network(net, need::CONFIGURE, &format!("`{key}`"), at, out);
     }
-}
-
-/// Rejects `operation` if the network uses attached pods, whose node processes trialnet's supervisor does not
-/// control.
-pub(super) fn require_supervisor(
-    net: &CheckedNetwork,
-    operation: &str,
-    at: &Span,
-    out: &mut Reporter<'_>,
-) -> Option<()> {
-    if net.plan.network.attach.is_none() {
-        return Some(());
-    }
-    let message = format!("{operation} requires trialnet's supervisor in the pod, which attached pods do not have");
-    let help = "attached pods support `kill` (with `method` or `restart = \"kubelet\"`), `pause`, link faults and \
-                CPU `stress`; for anything else, remove `attach`";
-    out.reject(code::UNSUPPORTED, at, message, "not supported with `attach`", help)
 }
 
 /// Reports a problem and returns `None` if a definition describes the chain.

@@ -1,6 +1,7 @@
 //! Checks templates before a run, by rendering them with made-up addresses and outputs.
 
 use trialnet_chain::template::TemplateError;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 
 use super::reporter::Reporter;
@@ -10,7 +11,7 @@ use crate::diag::{Span, did_you_mean};
 pub(super) fn check_template<T>(at: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
     // The built-in templates test whether this variable is defined.
     if out.text(at).contains(".advertised") && !out.source.is_builtin_at(at) {
-        out.require_capability("advertised", "advertised.PORT", at)?;
+        out.require_of_backend(need::LOOPBACK, "`advertised.PORT`", at)?;
     }
     let error = match rendered {
         Ok(rendered) => return Some(rendered),

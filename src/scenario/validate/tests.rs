@@ -1,6 +1,3 @@
-use std::sync::LazyLock;
-
-use trialnet_model::spec::Capabilities;
 use trialnet_model::{BackendKind, Plan};
 
 use crate::{Diagnostics, Options, load_text};
@@ -13,16 +10,11 @@ fn scenario(rest: &str) -> String {
     )
 }
 
-/// Returns the options of a local backend that supports every feature.
-pub(crate) fn options() -> Options<'static> {
-    static CAPABILITIES: LazyLock<Capabilities> = LazyLock::new(|| Capabilities {
-        backend: "local",
-        unsupported: [].into(),
-    });
+/// Returns the options of the simulated backend, which supports every feature.
+pub(crate) fn options() -> Options {
     Options {
         seed: Some(1),
-        backend: BackendKind::Local,
-        capabilities: &CAPABILITIES,
+        backend: BackendKind::Memory,
     }
 }
 
@@ -142,27 +134,6 @@ fn a_mistake_is_reported_once_with_its_cause() {
         let found = format!("{:?}", errors.problems());
         assert!(errors.problems().len() == 1 && found.contains(expected), "{found}");
     }
-}
-
-#[test]
-fn advertised_addresses_need_the_support_of_the_backend() {
-    let keys = "ports = { rpc = 80, p2p = 81 }, args = '{{ node.advertised.p2p }}'";
-    let text = defined_chain(keys, "'/#/h'");
-    load(&text).unwrap();
-    let options = Options {
-        seed: Some(1),
-        backend: BackendKind::Local,
-        capabilities: &Capabilities {
-            backend: "local",
-            unsupported: [("advertised", "needs Linux")].into(),
-        },
-    };
-    let errors = load_text("test.toml", &text, &options).unwrap_err();
-    assert!(
-        errors.problems()[0]
-            .message
-            .contains("does not support `advertised.PORT`")
-    );
 }
 
 #[test]

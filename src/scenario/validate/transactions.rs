@@ -3,6 +3,7 @@
 use trialnet_chain::ethereum::{GENESIS_ALLOC, NETWORK_ID};
 use trialnet_chain::template::PLACEHOLDER;
 use trialnet_chain::{Queries, parse_messages};
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
 
@@ -12,7 +13,7 @@ use super::jail::require_not_jailed;
 use super::references::{RefKind, resolve_ref};
 use super::reporter::Reporter;
 use super::select::{require_running, resolve_node, select_recipients};
-use super::support::{forbid_attached, forbid_defined, reject_missing_query};
+use super::support::{forbid_defined, reject_missing_query, require_of_network};
 use super::template::check_template;
 use super::timeline::Timeline;
 use super::values::MAX_POWER;
@@ -234,9 +235,7 @@ fn validate_tx_power(
     power: &At<raw::TxPower>,
     out: &mut Reporter<'_>,
 ) -> Option<TxBody> {
-    let help = "remove this step";
-    let message = "cannot change voting power: the keys of attached pods are unknown";
-    forbid_attached(net, &power.key, message, help, out)?;
+    require_of_network(net, need::KEYS, "a change of voting power", &power.key, out)?;
     let message = "a `tx` step cannot change the validators of a defined chain";
     forbid_defined(net, &power.key, message, "use a `validators` step", out)?;
     if net.plan.network.consensus.has_equal_votes() {
@@ -334,14 +333,7 @@ fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Re
 /// Rejects the Ethereum transactions at `at`, unless the chain definition's genesis funds their senders and has the
 /// chain ID for which trialnet signs them.
 fn require_funded_senders(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    let message = "the genesis of attached pods does not fund the senders of trialnet's transactions";
-    forbid_attached(
-        net,
-        at,
-        message,
-        "send transactions with your own tool in a `run` step",
-        out,
-    )?;
+    require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
     let definition = net.plan.network.definition.as_ref()?;
     let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
         .into_iter()
@@ -381,14 +373,7 @@ fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
 /// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
 fn require_transactions(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
-        let message = "trialnet has no funded account on the chain of attached pods";
-        forbid_attached(
-            net,
-            at,
-            message,
-            "send transactions with the chain's own tool in a `run` step",
-            out,
-        )?;
+        require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
     }
     if net.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
         return require_funded_senders(net, at, out);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::net_of;
 use trialnet_model::query::BuiltinClient;
@@ -11,7 +12,7 @@ use super::checked::{CheckedNetwork, Nodes};
 use super::context::StepContext;
 use super::reporter::Reporter;
 use super::select::{Selectable, select, select_in_network};
-use super::support::{forbid_attached, require_known_keys};
+use super::support::{require_known_keys, require_of_network};
 use super::timeline::Timeline;
 use crate::diag::Span;
 use crate::fault_type::FaultStep;
@@ -193,13 +194,7 @@ pub(super) fn evidence_condition(
         let message = "trialnet can read evidence only from CometBFT's blocks";
         return out.reject_on_chain(&raw.key, message, "use `expect.rpc` or `expect.log` instead");
     }
-    forbid_attached(
-        ctx.net,
-        &raw.key,
-        "the keys of attached pods are unknown",
-        "use `expect.rpc` instead",
-        out,
-    )?;
+    require_of_network(ctx.net, need::KEYS, "`expect.evidence`", &raw.key, out)?;
     require_known_keys(ctx.net, &raw.key, out)?;
     let selectors = raw.against.as_ref()?;
     let validators = select(ctx, timeline, selectors, Selectable::NODES, out)?;

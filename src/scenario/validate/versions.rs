@@ -9,7 +9,7 @@ use trialnet_model::{BackendKind, Version};
 use super::checked::CheckedNetwork;
 use super::component::validate_executable;
 use super::reporter::Reporter;
-use super::support::forbid_configuring_attached;
+use super::support::check_configuration_keys;
 use crate::diag::{did_you_mean, list, nearest};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
 
@@ -28,7 +28,7 @@ pub(super) fn validate_versions(
             let help = "use 1 to 60 characters without whitespace, for example `[versions.\"0.38.26\"]`";
             out.report(code::BAD_NAME, &name.at, message, "invalid name", help);
         }
-        forbid_configuring_attached(net, &version.present, out);
+        check_configuration_keys(net, &version.present, out);
         out.require_non_empty(&[&version.reported_version]);
         let own = validate_executable(&version.executable, out);
         let known = match net.plan.versions.get(&name.value) {

@@ -19,6 +19,13 @@ fn assert_current(page: &str, title: &str, body: &str) {
     );
 }
 
+// The capabilities of local nodes depend on the host.
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[test]
+fn the_compatibility_reference_is_current() {
+    assert_current("compatibility.md", "Compatibility", &super::compatibility::render());
+}
+
 #[test]
 fn the_code_reference_is_current() {
     let mut codes: Vec<_> = codes::all().collect();

@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, ProcessOp, Teardown};
+use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
 use trialnet_model::error::InfraError;
@@ -40,6 +41,7 @@ const NODES: [&str; 2] = ["node-0", "node-1"];
 
 fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
+        kube_node_demand: KubeNodeDemand::default(),
         exe: exe(),
         run_dir: dir.path().to_path_buf(),
         run_id: format!("{:08x}", rand::random::<u32>()),

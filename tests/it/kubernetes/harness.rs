@@ -144,7 +144,7 @@ impl Run {
         format!("trialnet-{}-", self.name)
     }
 
-    /// Returns the run's namespaces: at most one.
+    /// Returns the run's namespaces in the test cluster.
     pub(super) async fn namespaces(&self) -> Vec<Namespace> {
         let all = self.api.list::<Namespace>(None, "").await.unwrap();
         all.into_iter()

@@ -20,7 +20,7 @@ use super::node_agent::{lease_expiry_timeout, wait_for_deregistration};
 use super::opt_in::{cluster, tool};
 use crate::killed::{kill_both, send_signal};
 use crate::regions;
-use crate::support::require_binary;
+use crate::support::{require_binary, with_hang_guards};
 
 /// Required number of schedulable cluster nodes: one for each of two drained nodes, and one for the rest.
 const REQUIRED_WORKERS: usize = 3;
@@ -501,4 +501,34 @@ async fn agents_run_only_where_pods_are_and_follow_a_pod_that_moves() {
     assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
     run.assert_cleaned_up().await;
     wait_for_deregistration(&api, &run).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster with three workers"]
+async fn a_cluster_node_failure_spares_the_other_network() {
+    let network = "chain = 'devnode'\nblock_time = '1s'\ngroups.v = { role = 'validator', power = [10, 1], count = 2 }";
+    let steps = r#"
+[[steps]]
+network = "hub"
+id = "frozen"
+node_failure = { nodes = ["v-1"], method = "pause" }
+[[steps]]
+network = "zone"
+expect.progress = { blocks = 3, within = "2m" }
+[[steps]]
+network = "zone"
+drain = { nodes = ["v-1"], expect_blocked = true }
+[[steps]]
+network = "hub"
+heal = ["frozen"]
+[[steps]]
+network = "hub"
+expect.recovery = { of = "frozen", within = "2m" }
+"#;
+    let scenario = format!("format = 2\nname = 'NAME'\n[networks.hub]\n{network}\n[networks.zone]\n{network}{steps}");
+    let api = multi_node_cluster().await;
+    let mut run = Run::start(&api, &with_hang_guards(&scenario));
+    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
+    run.assert_cleaned_up().await;
+    wait_for_kube_nodes_restored(&api).await;
 }

@@ -27,6 +27,7 @@ fn command(window: Window) -> Action {
 
 fn field(window: Window) -> Action {
     Action::Resource(ResourceCheck {
+        group: None,
         object: "job/a".to_owned(),
         pointer: "/failed".to_owned(),
         predicate: equals(0),

@@ -12,6 +12,7 @@ use trialnet_model::oom::OomKill;
 use trialnet_model::process::ContainerIdentity;
 
 use crate::objects::NODE;
+use crate::objects::relay::RELAY;
 
 /// Kubernetes events that occurred more than this many seconds before the watch started are unrelated to the run.
 const PAST_SECS: i64 = 60;
@@ -62,6 +63,11 @@ pub struct Pod {
 }
 
 impl Pod {
+    /// Returns whether the pod connects its cluster to others. Its [`Self::node`], if any, runs in another cluster.
+    pub(crate) fn is_relay(&self) -> bool {
+        self.labels.contains_key(RELAY)
+    }
+
     /// Returns whether the pod is neither being deleted nor in the phase `Succeeded` or `Failed`.
     pub(crate) fn is_live(&self) -> bool {
         !self.deleting && !matches!(self.phase.as_str(), "Succeeded" | "Failed")

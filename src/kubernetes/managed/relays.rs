@@ -1,0 +1,192 @@
+//! Connects a cluster's part of a network to the other clusters, and reports when the connection is lost.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use itertools::Itertools as _;
+use k8s_openapi::api::core::v1;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout};
+use trialnet_agent::monitor;
+use trialnet_model::NodeName;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+
+use crate::api::watch::{NamespaceView, Pod};
+use crate::api::{Api, hostname, port_forward};
+use crate::lifecycle::kube_nodes::fault_label;
+use crate::objects::relay::{self, ExposedCluster, MONITOR};
+use crate::objects::{self, Manifest, Options, pod_name};
+use crate::run::{Environment, RunPods};
+
+/// Timeout for one request to the monitor.
+const MONITOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For each node or service, the numbers of some of its ports, by name.
+pub(crate) type PortsByNode = BTreeMap<NodeName, BTreeMap<String, u16>>;
+
+/// Creates the NodePort Services of the monitor and of these `ports`. None of them is on a `reserved` cluster node.
+pub(super) async fn expose(
+    env: &Environment,
+    ports: &PortsByNode,
+    reserved: &[String],
+) -> Result<ExposedCluster, InfraError> {
+    let (options, _) = env.object_options(&[], &[]).await?;
+    env.api.apply(&objects::shared(&options)).await?;
+    let ip = find_external_ip(&env.api, reserved).await?;
+    let mut nodes = BTreeMap::new();
+    for (node, ports) in ports {
+        let ports = ports.iter().map(|(name, number)| (name.as_str(), *number));
+        let routes = match objects::peer_service(node, ports.collect(), &options) {
+            Some(service) => create_node_ports(&env.api, &service, ip).await?,
+            None => BTreeMap::new(),
+        };
+        nodes.insert(node.clone(), routes);
+    }
+    let monitor = create_node_ports(&env.api, &relay::monitor_service(&options), ip).await?;
+    let missing = || InfraError::new(InfraCode::ClusterLink, "the monitor's Service has no port");
+    Ok(ExposedCluster {
+        context: env.cluster.context.clone(),
+        monitor: *monitor.get(&monitor::PORT).ok_or_else(missing)?,
+        nodes,
+    })
+}
+
+/// Creates a NodePort Service, and returns the address of each of its port numbers on the cluster node with this `ip`.
+async fn create_node_ports(api: &Api, service: &Manifest, ip: IpAddr) -> Result<BTreeMap<u16, SocketAddr>, InfraError> {
+    let created = api.apply_one(service).await?;
+    let mut routes = BTreeMap::new();
+    // Kubernetes assigns the same NodePort to the TCP and the UDP port with one number.
+    for port in created["spec"]["ports"].as_array().into_iter().flatten() {
+        let read = |field: &str| {
+            serde_json::from_value(port[field].clone())
+                .context(InfraCode::ClusterLink, "the cluster assigned no NodePort")
+        };
+        routes.insert(read("port")?, SocketAddr::new(ip, read("nodePort")?));
+    }
+    Ok(routes)
+}
+
+/// Returns the external IP address, or else the internal one, of a cluster node that no fault disrupts.
+async fn find_external_ip(api: &Api, reserved: &[String]) -> Result<IpAddr, InfraError> {
+    let mut nodes = api.list::<v1::Node>(None, "").await?;
+    nodes.retain(|node| !reserved.contains(&hostname(node)) && fault_label(node).is_none());
+    let addresses: Vec<_> = nodes
+        .into_iter()
+        .filter_map(|node| node.status?.addresses)
+        .flatten()
+        .collect();
+    let find = |kind: &str| {
+        addresses
+            .iter()
+            .find(|address| address.type_ == kind)?
+            .address
+            .parse()
+            .ok()
+    };
+    let found = find("ExternalIP").or_else(|| find("InternalIP"));
+    found.ok_or_else(|| InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address"))
+}
+
+/// Creates the Service of each node in the `remote` clusters, which selects its relay. Returns the nodes by cluster IP.
+pub(super) async fn create_services(
+    pods: &RunPods,
+    remote: &[ExposedCluster],
+    options: &Options,
+) -> Result<BTreeMap<IpAddr, NodeName>, InfraError> {
+    let mut nodes = BTreeMap::new();
+    for node in remote.iter().flat_map(|cluster| cluster.nodes.keys()) {
+        let ports = pods.addresses.nodes[node]
+            .ports
+            .iter()
+            .map(|(name, number)| (name.as_str(), *number));
+        let Some(service) = objects::node_service(node, ports.collect(), options) else {
+            continue;
+        };
+        let created = pods.api.apply_one(&service).await?;
+        let ip = serde_json::from_value(created["spec"]["clusterIP"].clone());
+        nodes.insert(
+            ip.context(InfraCode::ClusterLink, "a relay's Service has no cluster IP")?,
+            node.clone(),
+        );
+    }
+    Ok(nodes)
+}
+
+/// Waits until the relays run and the monitor has reached all `remote` clusters. From then on, the exit of one of them
+/// is recorded as an infrastructure error.
+pub(super) async fn connect(
+    env: &Environment,
+    pods: &Arc<RunPods>,
+    remote: &[ExposedCluster],
+) -> Result<(), InfraError> {
+    if remote.is_empty() {
+        return Ok(());
+    }
+    let mut watcher = pods.watcher.clone();
+    let relays = remote
+        .iter()
+        .flat_map(|cluster| cluster.nodes.keys())
+        .map(|node| relay::relay_name(node));
+    for name in relays.chain([MONITOR.to_owned()]).collect_vec() {
+        while !watcher.get(&pod_name(&name)).is_some_and(|pod| pod.is_running()) {
+            if let Some(error) = watcher.with_view(|view| view.diagnose_node(&name, Instant::now())) {
+                return Err(env.explain(None, error).await);
+            }
+            watcher.tick().await;
+        }
+    }
+    let others = remote
+        .iter()
+        .map(|cluster| format!("{} ({})", cluster.context, cluster.monitor))
+        .join(" or ");
+    let route = format!("from the pods in context {} to {others}", env.cluster.context);
+    // Half of the start timeout, so that the user sees this error rather than a general timeout.
+    let deadline = Instant::now() + env.options.start.duration() / 2;
+    while timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await != Ok(Some(1)) {
+        if Instant::now() > deadline {
+            let error = InfraError::new(InfraCode::ClusterLink, format!("there is no connection {route}"));
+            return Err(error.with_help("the pods must reach the NodePorts of the other cluster's nodes"));
+        }
+        watcher.tick().await;
+    }
+    pods.spawn(report_first_exit(Arc::clone(pods), route));
+    Ok(())
+}
+
+/// Returns the byte that [`monitor::PORT`] sends; `None` if the monitor does not respond.
+async fn read_monitor_status(pods: &RunPods) -> Option<u8> {
+    let client = pods.api.client().clone();
+    let connection = port_forward::connect(client, &pods.namespace, &pod_name(MONITOR), monitor::PORT).await;
+    connection.ok()?.read_u8().await.ok()
+}
+
+async fn report_first_exit(pods: Arc<RunPods>, route: String) {
+    let mut watcher = pods.watcher.clone();
+    loop {
+        if let Some(pod) = watcher.with_view(find_exited) {
+            let cause = match pod.node {
+                Some(node) => format!("the relay of {node} exited"),
+                None => "the monitor's probes failed".to_owned(),
+            };
+            let message = format!("lost the connection {route}: {cause}");
+            return pods.record(InfraError::new(InfraCode::ClusterLink, message));
+        }
+        watcher.changed().await;
+    }
+}
+
+/// Returns the pod of a relay or of the monitor whose container has exited. Deleted pods are reported elsewhere.
+fn find_exited(view: &NamespaceView) -> Option<Pod> {
+    let has_exited = |pod: &&Pod| {
+        pod.containers
+            .iter()
+            .any(|container| container.last_termination().is_some())
+    };
+    view.pods
+        .values()
+        .filter(|pod| pod.is_relay() && !pod.deleting)
+        .find(has_exited)
+        .cloned()
+}

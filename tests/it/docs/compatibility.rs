@@ -1,0 +1,72 @@
+//! Generates the book's compatibility tables from the capabilities of the nodes.
+
+use std::fmt::Write as _;
+
+use itertools::Itertools as _;
+use trialnet_model::capability::{Need, NodeKind, need};
+use trialnet_scenario::fault_text;
+
+const KINDS: [(NodeKind, &str); 4] = [
+    (NodeKind::LocalProcess, "local process"),
+    (NodeKind::OwnPod, "trialnet's pod"),
+    (NodeKind::DeployedPod, "[`deploy`](../manifests.md)"),
+    (NodeKind::AttachedPod, "[`attach`](../attach.md)"),
+];
+
+const INTRODUCTION: &str = "
+The way in which a node is created determines its capabilities. `trialnet validate` rejects a feature whose nodes lack a
+capability that it needs. One network can have both trialnet's pods and groups with `deploy`. The column for local
+processes applies to Linux on x86-64.
+
+[Sessions](../sessions.md), [several networks](../several-networks.md) and [several clusters](../several-clusters.md)
+change no capability. They combine with each other, with `deploy` and with services; their pages list the limits.
+";
+
+pub(super) fn render() -> String {
+    let mut page = INTRODUCTION.to_owned();
+    page += &render_header("Faults", "example");
+    for (example, fault) in fault_text::examples() {
+        let cell = |kind: NodeKind| match kind.check(&fault.needs()) {
+            Ok(()) => "yes".to_owned(),
+            Err(unmet) => format!("no: needs {}", unmet.need.capability.describe()),
+        };
+        writeln!(
+            page,
+            "| `{example}` | {} |",
+            KINDS.map(|(kind, _)| cell(kind)).join(" | ")
+        )
+        .unwrap();
+    }
+
+    let capabilities = need::ALL.iter().map(|need| need.capability).unique().collect_vec();
+    page += &render_header("Capabilities", "capability");
+    for &capability in &capabilities {
+        let cell = |kind: NodeKind| {
+            kind.explain_lack(capability)
+                .map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))
+        };
+        writeln!(
+            page,
+            "| {} | {} |",
+            capability.describe(),
+            KINDS.map(|(kind, _)| cell(kind)).join(" | ")
+        )
+        .unwrap();
+    }
+
+    page += "\n## Uses of the capabilities\n\n| capability | needed to | without it |\n|---|---|---|\n";
+    for Need {
+        capability,
+        purpose,
+        alternative,
+    } in need::ALL
+    {
+        writeln!(page, "| {} | {purpose} | {alternative} |", capability.describe()).unwrap();
+    }
+    page
+}
+
+fn render_header(title: &str, first_column: &str) -> String {
+    let kinds = KINDS.map(|(_, name)| name).join(" | ");
+    format!("\n## {title}\n\n| {first_column} | {kinds} |\n|---|---|---|---|---|\n")
+}
