@@ -1,6 +1,7 @@
 //! The command line. Each submodule defines one command's arguments and the function that runs the command.
 
 mod chain;
+mod context;
 mod doctor;
 mod exec;
 mod faults;
@@ -25,17 +26,16 @@ mod status;
 mod validate;
 mod watch;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Parser, Subcommand};
-use trialnet_engine::{Cancel, Keep};
-use trialnet_kubernetes::provider::Flags;
+use trialnet_engine::Cancel;
 use trialnet_model::env;
 use trialnet_report::ui::{Color, Ui};
 
+use self::context::Context;
 pub(crate) use self::doctor::binaries::list_programs;
 use crate::exit;
-use crate::run::RunOptions;
 
 /// Trialnet: a declarative test-network harness for blockchains.
 ///
@@ -56,29 +56,6 @@ pub struct Cli {
 
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// The terminal, executable path and cancellation state that commands share.
-#[derive(Clone, Copy)]
-pub(crate) struct Context<'a> {
-    pub(crate) ui: &'a Ui,
-    /// The executable from which trialnet starts its helper processes.
-    pub(crate) exe: &'a Path,
-    /// Tells the command to stop when trialnet receives SIGINT, SIGTERM or SIGHUP.
-    pub(crate) cancel: &'a Cancel,
-}
-
-impl Context<'_> {
-    /// Returns the options with which a command runs a scenario. With these options, the run deletes the nodes' data.
-    fn run_options(&self, run_dir: Option<PathBuf>, cluster: Flags) -> RunOptions {
-        RunOptions {
-            run_dir,
-            keep: Keep::Never,
-            exe: self.exe.to_owned(),
-            cluster,
-            cancel: self.cancel.clone(),
-        }
-    }
 }
 
 /// Runs a command, prints its error if it fails, and returns one of the exit codes in [`crate::exit`].
@@ -116,11 +93,6 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Completions(args) => reference::completions(args, ui),
     };
     result.unwrap_or_else(|error| error.print(ui))
-}
-
-/// Prints a value as indented JSON.
-fn print_json(ui: &Ui, value: &impl serde::Serialize) {
-    ui.out(&serde_json::to_string_pretty(value).expect("all map keys in the value are strings"));
 }
 
 /// A subcommand of `trialnet`, with its arguments.

@@ -9,7 +9,7 @@
 //! - `app`: transactions, validator changes, the application hash, the mempool
 //! - `ledger`: the block file and the write-ahead log
 //! - `net`: links between nodes
-//! - `node`: the task that owns all state and drives consensus
+//! - `node`, `event`: the task that owns all state and drives consensus, and its inputs
 //! - `rpc`: the server of the CometBFT-compatible RPC
 //! - `misbehave`: the misbehaviors that can be enabled
 //!
@@ -20,6 +20,7 @@ mod app;
 mod codec;
 mod context;
 mod encoding;
+mod event;
 mod ledger;
 mod misbehave;
 mod net;
@@ -36,6 +37,7 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_malachitebft_signing_ed25519::PrivateKey;
 use encoding::Base64;
 pub use encoding::PublicKeyText;
+pub use net::PeerConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -106,18 +108,6 @@ pub struct Config {
     /// Whether the node syncs each block and consensus input to disk, so that it survives a power loss.
     #[serde(default)]
     pub fsync: bool,
-}
-
-/// A node to dial.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PeerConfig {
-    /// The peer's name, used only in messages.
-    pub name: String,
-    /// The key that the peer must present.
-    pub public_key: PublicKeyText,
-    /// The address of the peer, or of a proxy in front of it.
-    pub address: String,
 }
 
 /// `key.json`: the node's key, which signs both its votes and its handshakes.

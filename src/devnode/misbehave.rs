@@ -119,6 +119,19 @@ impl Misbehaviours {
         ];
         kinds.into_iter().find(|kind| self.is_active(*kind))
     }
+
+    /// Returns whether the `fork` misbehavior sends the peer with this name another block.
+    pub(crate) fn is_victim(&self, name: &str) -> bool {
+        let spec = self.active(Misbehaviour::Fork);
+        spec.is_some_and(|spec| spec.peers.iter().any(|victim| victim == name))
+    }
+
+    /// Blocks the whole node for the `slow-disk` delay, like a synchronous write.
+    pub(crate) fn wait_for_disk(&self) {
+        if let Some(time) = self.time(Misbehaviour::SlowDisk) {
+            std::thread::sleep(time);
+        }
+    }
 }
 
 /// Returns a false hash if `condition` holds, otherwise `hash`. The false hash is derived from `hash` and the label

@@ -22,10 +22,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::PeerConfig;
 use super::context::Ctx;
 use super::encoding::{Base64, Hex, PublicKeyText, to_json};
-use super::node::Event;
+use super::event::Event;
 use super::types::{Address, Hash, Signable, address_of, digest};
 
 /// The maximum size of a frame, in bytes.
@@ -42,6 +41,18 @@ const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duratio
 const QUEUE_LIMITS: (usize, usize) = (2_048, 8 * 1024 * 1024);
 /// The maximum number of concurrent inbound handshakes.
 const MAX_INBOUND_HANDSHAKES: usize = 64;
+
+/// A node to dial.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PeerConfig {
+    /// The peer's name, used only in messages.
+    pub name: String,
+    /// The key that the peer must present.
+    pub public_key: PublicKeyText,
+    /// The address of the peer, or of a proxy in front of it.
+    pub address: String,
+}
 
 /// The identity that a node presents in the handshake.
 #[derive(Debug)]

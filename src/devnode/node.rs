@@ -12,6 +12,7 @@ mod effects;
 mod gossip;
 mod heights;
 mod methods;
+mod responses;
 mod sync;
 mod verifier;
 
@@ -32,15 +33,15 @@ use trialnet_model::misbehave::Misbehaviour;
 
 use self::byzantine::Byzantine;
 use self::gossip::SeenFrames;
-pub(crate) use self::methods::{METHODS, Method};
 use self::sync::SyncState;
 use self::verifier::Verifier;
 use super::app::Mempool;
 use super::codec::Gossip;
 use super::context::Ctx;
+use super::event::Event;
 use super::ledger::{Ledger, Wal};
 use super::misbehave::Misbehaviours;
-use super::net::{self, Connected, Identity, Link};
+use super::net::{self, Identity, Link};
 use super::types::{Address, Block, Hash, Height, address_of};
 use super::{Config, Error, Genesis, Home, rpc};
 
@@ -52,21 +53,6 @@ const RECENT_LIMITS: (u64, usize) = (8, 1_024);
 const LINGER: Duration = Duration::from_secs(1);
 /// How long a starting node waits for links to two thirds of its peers before it begins consensus anyway.
 const PEER_WAIT: Duration = Duration::from_millis(500);
-
-/// An input to the node's event loop, sent by a network or RPC task.
-#[derive(Debug)]
-pub(crate) enum Event {
-    /// A handshake succeeded.
-    Connected(Connected),
-    /// A message arrived from a peer, or the connection to the peer failed.
-    Received {
-        from: Address,
-        link: u64,
-        frame: io::Result<Vec<u8>>,
-    },
-    /// An RPC request arrived.
-    Rpc(rpc::Request),
-}
 
 /// Handlers for SIGTERM and SIGINT, installed at startup.
 pub(super) struct StopSignals {
@@ -357,7 +343,7 @@ impl Node {
         timers
             .chain(host.start_at)
             .chain(host.byzantine.crash_at)
-            .chain(host.next_delayed_at())
+            .chain(host.byzantine.next_delayed_at(&host.misbehaviours))
             .chain(host.exit_at)
             .chain(host.sync.next_check.filter(|_| !suspended))
             .fold(host.next_beacon, Instant::min)
@@ -407,7 +393,7 @@ impl Node {
                 }
             },
             Event::Rpc(request) => {
-                let _client_gone = request.reply.send(self.respond(request.method, &request.arguments));
+                let _client_gone = request.reply.send(self.respond(&request.method, &request.arguments));
             }
         }
     }

@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use trialnet_model::misbehave::Misbehaviour;
 
-use crate::node::{Event, METHODS, Method};
+use crate::event::Event;
 
 /// The maximum size of a request body, in bytes.
 const MAX_BODY: usize = 1024 * 1024;
@@ -30,7 +30,7 @@ const MAX_BODY: usize = 1024 * 1024;
 /// A request that is passed to the node task.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub(crate) method: Method,
+    pub(crate) method: String,
     pub(crate) arguments: Arguments,
     pub(crate) reply: oneshot::Sender<Reply>,
 }
@@ -39,6 +39,8 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub(crate) enum Reply {
     Result(Result<Value, RpcError>),
+    /// The method does not exist. Lists those that do.
+    UnknownMethod(Vec<&'static str>),
     /// No response at all, because of the `hang` misbehavior.
     Never,
     /// The real result, and the misbehavior that decides how the server corrupts it before responding.
@@ -197,11 +199,6 @@ async fn handle(State(events): State<mpsc::Sender<Event>>, request: HttpRequest)
 
 /// Has the node task answer one call.
 async fn call(events: &mpsc::Sender<Event>, id: Value, method: String, arguments: Arguments) -> Response {
-    let Some(&(_, method)) = METHODS.iter().find(|(name, _)| *name == method) else {
-        let names: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
-        let body = format!("no such method; valid methods: {}\n", names.join(", "));
-        return (StatusCode::NOT_FOUND, body).into_response();
-    };
     let (reply, response) = oneshot::channel();
     let request = Request {
         method,
@@ -215,6 +212,10 @@ async fn call(events: &mpsc::Sender<Event>, id: Value, method: String, arguments
     match response.await {
         Ok(Reply::Result(Ok(result))) => Json(success(result)).into_response(),
         Ok(Reply::Result(Err(error))) => error_response(&id, &error),
+        Ok(Reply::UnknownMethod(names)) => {
+            let body = format!("no such method; valid methods: {}\n", names.join(", "));
+            (StatusCode::NOT_FOUND, body).into_response()
+        }
         Ok(Reply::Never) => std::future::pending().await,
         Ok(Reply::Corrupted(misbehaviour, result)) => corrupted_response(misbehaviour, &success(result)),
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),

@@ -11,9 +11,11 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod apply;
+mod changes;
 mod checks;
 mod desired;
 mod inject;
+mod links;
 mod queue;
 mod recheck;
 mod revert;
@@ -31,13 +33,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trialnet_model::error::InfraError;
 use trialnet_model::evidence::Evidence;
-use trialnet_model::link::LinkId;
 use trialnet_model::record::FaultState;
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Plan};
 
 use self::apply::Injector;
-use self::recheck::Changes;
+use self::changes::Changes;
+pub use self::links::all_links;
 pub(crate) use self::revert::RELEASE_TIMEOUT;
 pub use self::state::FaultSnapshot;
 use self::state::{ActiveFault, State};
@@ -191,26 +193,4 @@ impl FaultController {
             self.engine.record_fault(id, state, nodes, failure);
         }
     }
-}
-
-/// Returns every link of the plan: one for each dialing node, dialed node and peer port.
-pub fn all_links(plan: &Plan) -> Vec<LinkId> {
-    link_ids(plan, &plan.network.links)
-}
-
-fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
-    let name = |index: usize| plan.network.nodes[index].name.clone();
-    let link = |(&(from, to), port): (&(usize, usize), &str)| LinkId {
-        from: name(from),
-        to: name(to),
-        port: port.to_owned(),
-    };
-    itertools::iproduct!(pairs, plan.network.peer_port_names())
-        .map(link)
-        .collect()
-}
-
-/// Returns whether a link connects these two nodes, in either direction.
-fn connects(link: &LinkId, one: &str, other: &str) -> bool {
-    (link.from == one && link.to == other) || (link.to == one && link.from == other)
 }

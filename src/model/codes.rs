@@ -1,62 +1,16 @@
 //! The catalog of error and finding codes, with the explanations that `trialnet explain` shows.
 //!
-//! Each module defines its own codes; this module collects them.
+//! Each module defines its own codes; `catalog` collects them.
 
+mod catalog;
 pub mod findings;
 mod infra;
 mod run_directory;
 pub mod scenario;
 
+pub use catalog::{all, find};
 pub use findings::FindingCode;
 pub use infra::InfraCode;
 
 /// A code, its one-line title, and an explanation with the remedy.
 pub type Code = (&'static str, &'static str, &'static str);
-
-/// The code lists of all modules.
-const LISTS: &[&[Code]] = &[
-    scenario::CODES,
-    findings::CODES,
-    infra::CODES,
-    crate::misbehave::CODES,
-    run_directory::CODES,
-];
-
-/// Returns all codes, grouped by module.
-pub fn all() -> impl Iterator<Item = &'static Code> {
-    LISTS.iter().copied().flatten()
-}
-
-/// Returns the catalog entry of a code such as `safety/fork`; `None` if the code is unknown.
-#[must_use]
-pub fn find(code: &str) -> Option<&'static Code> {
-    all().find(|(known, _, _)| *known == code)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn codes_are_unique_and_documented() {
-        let mut codes = BTreeSet::new();
-        for (code, title, text) in all() {
-            assert!(codes.insert(code), "{code} is defined twice");
-            assert!(code.contains('/'), "{code} has no category prefix");
-            assert!(
-                title.len() > 8 && title.len() <= 100,
-                "{code}: title of {} characters",
-                title.len()
-            );
-            assert!(text.len() > 15, "{code}: the explanation is too short");
-        }
-    }
-
-    #[test]
-    fn codes_are_found() {
-        assert!(find("scenario/unknown-key").is_some());
-        assert!(find("scenario/no-such").is_none());
-    }
-}

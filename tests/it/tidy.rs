@@ -1,6 +1,6 @@
 //! Checks of the source code that neither the compiler nor clippy can make.
 
-mod chain_imports;
+mod imports;
 
 use std::collections::BTreeSet;
 use std::fs;

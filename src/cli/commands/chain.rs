@@ -20,7 +20,7 @@ use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
 
 use self::queries::QueryWatcher;
-use super::Context;
+use super::context::Context;
 use super::load::print_diagnostics;
 use super::options::{Backend, ClusterArgs};
 use super::run::print_leftovers;

@@ -9,6 +9,7 @@ use trialnet_report::stored_run::StoredRun;
 use trialnet_report::summary::summary;
 use trialnet_report::ui::{Ui, paint};
 
+use super::context::print_json;
 use crate::error::Result;
 use crate::exit;
 
@@ -29,7 +30,7 @@ pub(super) fn run(JudgeArgs { run_dir, json }: &JudgeArgs, ui: &Ui) -> Result {
     let run = StoredRun::open(run_dir)?;
     let (report, stored) = (run.judge()?, run.stored_report()?);
     match json {
-        true => super::print_json(ui, &report),
+        true => print_json(ui, &report),
         false => ui.out(&summary(&report, &run.plan, &run_dir.join(SCENARIO), run_dir)),
     }
     if let Some(note) = mismatch_note(&report, stored.as_ref()) {

@@ -9,7 +9,7 @@ use clap::Args;
 use itertools::Itertools;
 use trialnet_model::error::{Context as _, InfraCode};
 
-use super::Context;
+use super::context::Context;
 use super::session::find_with_value;
 use crate::control::api::Status;
 use crate::error::CommandError;

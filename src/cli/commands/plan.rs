@@ -16,6 +16,7 @@ use trialnet_report::describe::{
 };
 use trialnet_report::ui::{Ui, paint};
 
+use super::context::print_json;
 use super::load::LoadArgs;
 use super::options::Backend;
 use crate::error::Result;
@@ -49,7 +50,7 @@ pub(super) fn run(args: &PlanArgs, ui: &Ui) -> Result {
     let runs = args.load.load(files, args.backend.into(), args.seed, ui)?;
     let plans = runs.iter().map(|(_, run)| &run.plan);
     match args.json {
-        true => plans.for_each(|plan| super::print_json(ui, &plan.document())),
+        true => plans.for_each(|plan| print_json(ui, &plan.document())),
         false => ui.out(&plans.flat_map(ScenarioPlan::networks).map(render_plan).join("\n\n")),
     }
     for warning in runs

@@ -9,6 +9,7 @@ use trialnet_chain::Registry;
 use trialnet_model::codes;
 use trialnet_report::ui::{Ui, paint};
 
+use super::context::print_json;
 use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
@@ -63,7 +64,7 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     } else {
         trialnet_scenario::schema()
     };
-    super::print_json(ui, &schema);
+    print_json(ui, &schema);
     Ok(exit::PASSED)
 }
 

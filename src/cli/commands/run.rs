@@ -19,10 +19,11 @@ use trialnet_report::terminal::Terminal;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
+use super::context::Context;
 use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
 use super::status::render_with_commands;
-use super::{Context, watch};
+use super::watch;
 use crate::detached::{self, DEFAULT_LIFETIME, Detached, Detachment};
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};

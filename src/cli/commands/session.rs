@@ -14,11 +14,11 @@ use trialnet_report::terminal::Terminal;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
 
+use super::context::{Context, print_json};
 use super::load::{LoadArgs, reject_scenario};
 use super::options::{Backend, ClusterArgs};
 use super::run::print_leftovers;
 use super::status::{Output, render_with_commands};
-use super::{Context, print_json};
 use crate::control::RunHandle;
 use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};
 use crate::detached::{self, Detached, Detachment};

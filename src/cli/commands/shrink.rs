@@ -8,7 +8,7 @@ use trialnet_report::describe::count;
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::paint;
 
-use super::Context;
+use super::context::Context;
 use super::options::ClusterArgs;
 use super::plan::schedule_table;
 use crate::error::{CommandError, Result, UsageContext};

@@ -6,7 +6,7 @@ use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::Ui;
 
-use super::{Context, print_json};
+use super::context::{Context, print_json};
 use crate::control::RunHandle;
 use crate::control::api::{NodeStatus, RunState, Status};
 use crate::error::Result;

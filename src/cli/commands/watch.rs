@@ -9,7 +9,7 @@ use trialnet_report::stored_run::{RunProgress, StoredRun};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{live, page};
 
-use super::Context;
+use super::context::Context;
 use crate::control::RunHandle;
 use crate::error::{CommandError, Result};
 use crate::exit;

@@ -12,6 +12,7 @@ use trialnet_model::misbehave::{DEADLOCK_WINDOW, Misbehaviour, Spec};
 
 use super::{Host, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message, Signed};
+use crate::misbehave::Misbehaviours;
 use crate::types::{Address, Block, Hash, Header, Height, Proposal, Vote, address_of};
 
 /// How long a node with the `fork` misbehavior withholds its real votes, so that the peers that it deceives commit a
@@ -44,6 +45,14 @@ struct DelayedMessage {
     release_height: Option<Height>,
     to: Address,
     message: Message,
+}
+
+impl Byzantine {
+    /// Returns the time at which the next delayed message is due.
+    pub(super) fn next_delayed_at(&self, misbehaviours: &Misbehaviours) -> Option<Instant> {
+        let next = self.delayed.iter().map(|delayed| delayed.due).min();
+        next.filter(|_| !misbehaviours.is_active(Misbehaviour::Freeze))
+    }
 }
 
 impl Host {
@@ -163,11 +172,6 @@ impl Host {
             .collect()
     }
 
-    fn is_victim(&self, name: &str) -> bool {
-        let spec = self.misbehaviours.active(Misbehaviour::Fork);
-        spec.is_some_and(|spec| spec.peers.iter().any(|victim| victim == name))
-    }
-
     /// For the `fork` misbehavior: records a proposed block and the different block that the victims receive instead.
     pub(super) fn forge(&mut self, block: &Block) {
         if self.misbehaves(Misbehaviour::Fork) {
@@ -212,7 +216,9 @@ impl Host {
             _ => return false,
         };
         let peers = self.named_peers();
-        let (victims, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(|(_, name)| self.is_victim(name));
+        let (victims, others): (Vec<_>, Vec<_>) = peers
+            .into_iter()
+            .partition(|(_, name)| self.misbehaviours.is_victim(name));
         for (address, _) in &victims {
             for gossip in &for_victims {
                 self.send(address, &Message::Aside(gossip.clone()));
@@ -235,19 +241,16 @@ impl Host {
         true
     }
 
-    /// Returns the time at which the next delayed message is due.
-    pub(super) fn next_delayed_at(&self) -> Option<Instant> {
-        let next = self.byzantine.delayed.iter().map(|delayed| delayed.due).min();
-        next.filter(|_| !self.misbehaves(Misbehaviour::Freeze))
-    }
-
     /// Sends the delayed messages that are due.
     pub(super) fn send_delayed(&mut self) {
-        if self.next_delayed_at().is_none() {
+        if self.byzantine.next_delayed_at(&self.misbehaviours).is_none() {
             return;
         }
         let now = Instant::now();
-        let victims = self.peers.values().filter(|peer| self.is_victim(&peer.link.peer.name));
+        let victims = self
+            .peers
+            .values()
+            .filter(|peer| self.misbehaviours.is_victim(&peer.link.peer.name));
         let tips: Vec<Height> = victims.map(|peer| peer.tip).collect();
         // A victim that is further behind can no longer follow.
         let served = |height: Height| !tips.iter().any(|tip| tip.0 + 1 == height.0);
@@ -287,7 +290,7 @@ impl Host {
     pub(super) fn denies_blocks(&self, to: &Address, first: Height) -> bool {
         let name = self.peers.get(to).map(|peer| peer.link.peer.name.as_str());
         let colludes = self.misbehaves(Misbehaviour::Fork);
-        colludes && (first > self.ledger.height() || name.is_some_and(|name| self.is_victim(name)))
+        colludes && (first > self.ledger.height() || name.is_some_and(|name| self.misbehaviours.is_victim(name)))
     }
 
     /// Returns a conflicting message: a proposal of a different block, or a nil vote.

@@ -55,7 +55,7 @@ impl Host {
             }
             // Only this node's own votes can conflict with the log.
             Effect::WalAppend(height, input, _) if self.is_validator && height > self.ledger.height() => {
-                self.wait_for_disk();
+                self.misbehaviours.wait_for_disk();
                 self.append_to_wal(height, input);
             }
             Effect::WalAppend(..) => {}
@@ -137,7 +137,7 @@ impl Host {
             return;
         };
         let stored = StoredBlock::new(block.clone(), certificate, self.ledger.app().validators(height));
-        self.wait_for_disk();
+        self.misbehaviours.wait_for_disk();
         let written = self.ledger.commit(&stored);
         let written = written.and_then(|()| if self.config.fsync { self.ledger.sync() } else { Ok(()) });
         if let Err(error) = written.and_then(|()| self.wal.finish_height()) {
@@ -166,13 +166,6 @@ impl Host {
     pub(super) fn crash_error(&self) -> Error {
         let height = self.ledger.height().0;
         Error::Crash { height }
-    }
-
-    /// Blocks the whole node for the `slow-disk` delay, like a synchronous write.
-    fn wait_for_disk(&self) {
-        if let Some(time) = self.misbehaviours.time(Misbehaviour::SlowDisk) {
-            std::thread::sleep(time);
-        }
     }
 }
 

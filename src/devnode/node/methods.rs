@@ -1,27 +1,19 @@
-//! The RPC methods, with the lies that misbehaviors add to their results.
-
-use std::time::{Duration, SystemTime};
+//! The table of RPC methods, and the methods that change the node.
 
 use arc_malachitebft_core_types::Round;
-use arc_malachitebft_signing_ed25519::PublicKey;
 use serde_json::{Value, json};
 use trialnet_model::misbehave::{Misbehaviour, Spec};
 
-use super::{Host, Node, Peer};
-use crate::codec::{Flood, StoredBlock};
-use crate::encoding::{Base64, Hex, PublicKeyText};
-use crate::misbehave::falsify_if;
+use super::responses::{Responses, RpcResult};
+use super::{Host, Node};
+use crate::codec::Flood;
+use crate::encoding::Base64;
 use crate::rpc::{Arguments, Reply, RpcError};
-use crate::types::{Address, Block, Hash, Height, sha256};
-
-/// The maximum number of block headers per response, as in CometBFT.
-const MAX_METAS: u64 = 20;
-
-type RpcResult<T = Value> = Result<T, RpcError>;
+use crate::types::sha256;
 
 /// The function that answers an RPC method, by kind of method.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Method {
+enum Method {
     /// One of CometBFT's methods.
     Comet(fn(&mut Node, &Arguments) -> RpcResult),
     /// A method that lists, enables or clears misbehaviors. Its response lists the enabled misbehaviors, and is sent
@@ -30,22 +22,37 @@ pub(crate) enum Method {
 }
 
 /// Every RPC method: its name and its handler.
-pub(crate) const METHODS: &[(&str, Method)] = {
+const METHODS: &[(&str, Method)] = {
     use Method::{Comet, Control};
     &[
         ("health", Comet(|_, _| Ok(json!({})))),
-        ("status", Comet(|node, _| Ok(node.host.status()))),
-        ("net_info", Comet(|node, _| Ok(node.host.net_info()))),
-        ("blockchain", Comet(|node, args| node.host.blockchain(args))),
-        ("block", Comet(|node, args| node.host.block(args))),
-        ("commit", Comet(|node, args| node.host.signed_header(args))),
-        ("block_results", Comet(|node, args| node.host.block_results(args))),
-        ("abci_info", Comet(|node, _| Ok(node.host.abci_info()))),
-        ("validators", Comet(|node, args| node.host.validators(args))),
+        ("status", Comet(|node, _| Ok(Responses::of(&node.host).status()))),
+        ("net_info", Comet(|node, _| Ok(Responses::of(&node.host).net_info()))),
+        (
+            "blockchain",
+            Comet(|node, args| Responses::of(&node.host).blockchain(args)),
+        ),
+        ("block", Comet(|node, args| Responses::of(&node.host).block(args))),
+        (
+            "commit",
+            Comet(|node, args| Responses::of(&node.host).signed_header(args)),
+        ),
+        (
+            "block_results",
+            Comet(|node, args| Responses::of(&node.host).block_results(args)),
+        ),
+        ("abci_info", Comet(|node, _| Ok(Responses::of(&node.host).abci_info()))),
+        (
+            "validators",
+            Comet(|node, args| Responses::of(&node.host).validators(args)),
+        ),
         ("consensus_state", Comet(|node, _| Ok(node.consensus_state()))),
-        ("num_unconfirmed_txs", Comet(|node, _| Ok(node.host.pending_txs()))),
+        (
+            "num_unconfirmed_txs",
+            Comet(|node, _| Ok(Responses::of(&node.host).pending_txs())),
+        ),
         ("broadcast_tx_sync", Comet(|node, args| node.host.broadcast_tx(args))),
-        ("tx", Comet(|node, args| node.host.tx(args))),
+        ("tx", Comet(|node, args| Responses::of(&node.host).tx(args))),
         ("misbehaviours", Control(|_, _| Ok(()))),
         ("misbehave", Control(misbehave)),
         ("behave", Control(behave)),
@@ -69,7 +76,10 @@ fn behave(host: &mut Host, _: &Arguments) -> RpcResult<()> {
 }
 
 impl Node {
-    pub(super) fn respond(&mut self, method: Method, arguments: &Arguments) -> Reply {
+    pub(super) fn respond(&mut self, name: &str, arguments: &Arguments) -> Reply {
+        let Some(&(_, method)) = METHODS.iter().find(|(known, _)| *known == name) else {
+            return Reply::UnknownMethod(METHODS.iter().map(|(name, _)| *name).collect());
+        };
         match method {
             Method::Control(control) => Reply::Result(control(&mut self.host, arguments).map(|()| {
                 let specs: Vec<String> = self.host.misbehaviours.list().iter().map(Spec::to_string).collect();
@@ -112,224 +122,6 @@ impl Node {
 }
 
 impl Host {
-    fn reported_hash(&self, block: &Block) -> Hash {
-        let height = block.header().height.0;
-        let lies = self.misbehaviours.lies_about(Misbehaviour::WrongHash, height);
-        falsify_if(lies, "another block", block.hash())
-    }
-
-    /// Returns the application hash that the node reports for a height at which the real one is `hash`.
-    fn reported_app_hash(&self, height: u64, hash: Hash) -> Hash {
-        falsify_if(self.misbehaviours.lies_about_app_hash(height), "another state", hash)
-    }
-
-    fn app_hash_after(&self, height: u64) -> RpcResult<Hash> {
-        let hash = if height >= self.ledger.height().0 {
-            self.app_hash()
-        } else {
-            self.stored(height + 1)?.block.header().app_hash
-        };
-        Ok(self.reported_app_hash(height, hash))
-    }
-
-    fn stored(&self, height: u64) -> RpcResult<StoredBlock> {
-        let stored = self.ledger.block(Height(height)).map_err(RpcError::internal)?;
-        stored.ok_or_else(|| RpcError::internal(format!("no block of height {height}")))
-    }
-
-    /// Returns the block at the requested height, or the latest one by default.
-    fn requested_block(&self, arguments: &Arguments) -> RpcResult<StoredBlock> {
-        let newest = self.misbehaviours.reported_height();
-        match arguments.height("height")? {
-            Some(0) => Err(RpcError::internal("height must be greater than 0, but got 0")),
-            Some(height) if height > newest => Err(RpcError::internal(format!(
-                "height {height} must be less than or equal to the current blockchain height {newest}"
-            ))),
-            height => self.stored(height.unwrap_or(newest)),
-        }
-    }
-
-    fn status(&self) -> Value {
-        let (identity, height) = (&self.identity, self.misbehaviours.reported_height());
-        let (hash, app_hash, time_ms) = match self.stored(height) {
-            Ok(StoredBlock { block, .. }) => {
-                let header = block.header();
-                // A header holds the application hash after the previous block.
-                let app_hash = self.reported_app_hash(height - 1, header.app_hash);
-                (self.reported_hash(&block), app_hash, header.time_ms)
-            }
-            Err(_) => (Hex::ZERO, Hex::ZERO, 0),
-        };
-        let set = self.ledger.app().validators(self.ledger.next_height());
-        let catching_up = self.best_tip() > self.ledger.next_height() && !self.misbehaves(Misbehaviour::Lag);
-        json!({
-            "node_info": node_info(
-                &identity.address,
-                self.misbehaviours.text(Misbehaviour::WrongChain).unwrap_or(&identity.chain_id),
-                self.misbehaviours.text(Misbehaviour::WrongVersion).unwrap_or(&identity.version),
-                &identity.name,
-            ),
-            "sync_info": {
-                "latest_block_hash": hash_or_empty(hash),
-                "latest_app_hash": hash_or_empty(app_hash),
-                "latest_block_height": height.to_string(),
-                "latest_block_time": time(time_ms),
-                "earliest_block_height": height.min(1).to_string(),
-                "catching_up": catching_up,
-            },
-            "validator_info": {
-                "address": identity.address,
-                "pub_key": pub_key(identity.key.public_key()),
-                "voting_power": set.get(&identity.address).map_or(0, |v| v.power).to_string(),
-            },
-        })
-    }
-
-    fn net_info(&self) -> Value {
-        let peers = self.peers.values().map(|Peer { link, .. }| {
-            let peer = &link.peer;
-            json!({
-                "node_info": node_info(&peer.address, &self.identity.chain_id, &peer.version, &peer.name),
-                "is_outbound": peer.dialed,
-                "remote_ip": peer.remote,
-            })
-        });
-        let claimed = self.misbehaviours.count(Misbehaviour::WrongPeers);
-        let count = claimed.unwrap_or(self.peers.len() as u64);
-        json!({ "listening": true, "n_peers": count.to_string(), "peers": Value::from_iter(peers) })
-    }
-
-    fn header_json(&self, block: &Block) -> Value {
-        let header = block.header();
-        let lies = self
-            .misbehaviours
-            .lies_about(Misbehaviour::WrongParent, header.height.0);
-        json!({
-            "chain_id": header.chain_id,
-            "height": header.height.to_string(),
-            "time": time(header.time_ms),
-            "last_block_id": { "hash": hash_or_empty(falsify_if(lies, "another parent", header.parent)) },
-            "app_hash": header.app_hash,
-            "data_hash": header.data_hash,
-            "validators_hash": header.validators_hash,
-            "proposer_address": header.proposer,
-        })
-    }
-
-    fn commit_json(&self, stored: &StoredBlock) -> Value {
-        let signatures = stored.signers.iter().map(
-            |(address, signature)| json!({ "block_id_flag": 2, "validator_address": address, "signature": signature }),
-        );
-        json!({
-            "height": stored.block.header().height.to_string(),
-            "round": stored.round.as_i64(),
-            "block_id": { "hash": self.reported_hash(&stored.block) },
-            "signatures": Value::from_iter(signatures),
-        })
-    }
-
-    fn blockchain(&self, arguments: &Arguments) -> RpcResult {
-        let newest = self.misbehaviours.reported_height();
-        let max = arguments.height("maxHeight")?.filter(|max| *max > 0);
-        let max = max.unwrap_or(newest).min(newest);
-        let min = arguments.height("minHeight")?.unwrap_or(1).max(1);
-        let min = min.max((max + 1).saturating_sub(MAX_METAS));
-        if min > max && newest > 0 {
-            let message = format!("min height {min} can't be greater than max height {max}");
-            return Err(RpcError::internal(message));
-        }
-        let mut metas = Vec::new();
-        for height in (min..=max).rev() {
-            let block = self.stored(height)?.block;
-            metas.push(json!({
-                "block_id": { "hash": self.reported_hash(&block) },
-                "header": self.header_json(&block),
-                "num_txs": block.txs().len().to_string(),
-            }));
-        }
-        Ok(json!({ "last_height": newest.to_string(), "block_metas": metas }))
-    }
-
-    fn block(&self, arguments: &Arguments) -> RpcResult {
-        let block = self.requested_block(arguments)?.block;
-        let previous = self.stored(block.header().height.0.saturating_sub(1)).ok();
-        Ok(json!({
-            "block_id": { "hash": self.reported_hash(&block) },
-            "block": {
-                "header": self.header_json(&block),
-                "data": { "txs": block.txs() },
-                "evidence": { "evidence": [] },
-                "last_commit": previous.map(|previous| self.commit_json(&previous)),
-            },
-        }))
-    }
-
-    fn signed_header(&self, arguments: &Arguments) -> RpcResult {
-        let stored = self.requested_block(arguments)?;
-        Ok(json!({
-            "signed_header": { "header": self.header_json(&stored.block), "commit": self.commit_json(&stored) },
-            "canonical": true,
-        }))
-    }
-
-    fn tx_result(&self, height: Height, index: u32) -> Value {
-        let failure = self.ledger.failure(height, index);
-        let (code, log) = failure.map_or((0, String::new()), |error| (error.code(), error.to_string()));
-        json!({ "code": code, "data": null, "log": log, "codespace": "" })
-    }
-
-    fn block_results(&self, arguments: &Arguments) -> RpcResult {
-        let block = self.requested_block(arguments)?.block;
-        let height = block.header().height;
-        let results = (0..).zip(block.txs()).map(|(index, _)| self.tx_result(height, index));
-        Ok(json!({
-            "height": height.to_string(),
-            "txs_results": Value::from_iter(results),
-            "app_hash": Base64(self.app_hash_after(height.0)?.0),
-        }))
-    }
-
-    fn abci_info(&self) -> Value {
-        let height = self.misbehaviours.reported_height();
-        json!({
-            "response": {
-                "data": "trialnet-devnode",
-                "version": self.identity.version,
-                "app_version": "1",
-                "last_block_height": height.to_string(),
-                "last_block_app_hash": Base64(self.app_hash_after(height).unwrap_or(Hex::ZERO).0),
-            },
-        })
-    }
-
-    fn validators(&self, arguments: &Arguments) -> RpcResult {
-        // As in CometBFT, the latest known validators are those of the next height.
-        let newest = self.misbehaviours.reported_height() + 1;
-        let height = arguments.height("height")?.unwrap_or(newest);
-        if !(1..=newest).contains(&height) {
-            let message = format!("height {height} must be from 1 to {newest}");
-            return Err(RpcError::internal(message));
-        }
-        let set = self.ledger.app().validators(Height(height)).as_slice();
-        let shown = set.iter().filter(|_| !self.misbehaves(Misbehaviour::NoValidators));
-        let list = Vec::from_iter(shown.map(|validator| {
-            json!({
-                "address": validator.address,
-                "pub_key": pub_key(validator.key),
-                "voting_power": validator.power.to_string(),
-                "proposer_priority": "0",
-                "name": validator.name,
-            })
-        }));
-        let count = list.len().to_string();
-        Ok(json!({ "block_height": height.to_string(), "validators": list, "count": count, "total": count }))
-    }
-
-    fn pending_txs(&self) -> Value {
-        let count = self.mempool.len().to_string();
-        json!({ "n_txs": count, "total": count, "txs": null })
-    }
-
     fn broadcast_tx(&mut self, arguments: &Arguments) -> RpcResult {
         let tx = Base64(arguments.bytes("tx")?);
         let hash = sha256(&tx.0);
@@ -346,45 +138,4 @@ impl Host {
         };
         Ok(json!({ "code": code, "data": "", "log": log, "codespace": "", "hash": hash }))
     }
-
-    fn tx(&self, arguments: &Arguments) -> RpcResult {
-        let hash = arguments.bytes("hash")?;
-        let shown = hex::encode_upper(&hash);
-        let (height, index) = <[u8; 32]>::try_from(hash)
-            .ok()
-            .filter(|_| !self.misbehaves(Misbehaviour::ForgetTxs))
-            .and_then(|hash| self.ledger.find_tx(&Hex(hash)))
-            .filter(|(height, _)| height.0 <= self.misbehaviours.reported_height())
-            .ok_or_else(|| RpcError::internal(format!("tx ({shown}) not found")))?;
-        let block = self.stored(height.0)?.block;
-        Ok(json!({
-            "hash": shown,
-            "height": height.to_string(),
-            "index": index,
-            "tx_result": self.tx_result(height, index),
-            "tx": block.txs().get(index as usize),
-        }))
-    }
-}
-
-fn time(ms: u64) -> String {
-    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
-    humantime::format_rfc3339_millis(time).to_string()
-}
-
-/// Formats a hash. The zero hash is empty, as in CometBFT.
-fn hash_or_empty(hash: Hash) -> String {
-    if hash == Hex::ZERO {
-        String::new()
-    } else {
-        hash.to_string()
-    }
-}
-
-fn node_info(id: &Address, network: &str, version: &str, moniker: &str) -> Value {
-    json!({ "id": hex::encode(id.0), "network": network, "version": version, "moniker": moniker })
-}
-
-fn pub_key(key: PublicKey) -> Value {
-    json!({ "type": "tendermint/PubKeyEd25519", "value": PublicKeyText(key) })
 }

@@ -14,9 +14,10 @@ use trialnet_model::{
     ProcessAction, Stress, VolumeCondition,
 };
 
+use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};
+use super::links::{connects, link_ids};
 use super::state::{ActiveFault, State};
-use super::{FaultController, connects, link_ids};
 use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
 
 /// The timeout for verifying link delays. It is long because measurements are inconclusive while the host is busy.

@@ -13,10 +13,10 @@ use trialnet_model::{
 };
 
 use super::apply::for_each;
+use super::changes::Change;
 use super::checks::{Check, Checks, NodeCheck, Occasion};
 use super::desired::DesiredState;
 use super::queue::Ticket;
-use super::recheck::Change;
 use super::routes::RouteCheck;
 use super::state::ActiveFault;
 use super::{FaultController, FaultError, Outcome};

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use trialnet_model::sync::lock;
 use trialnet_model::{FaultDuration, Ms};
@@ -31,52 +30,6 @@ const RECHECK_ALL_TIMEOUT: Ms = Ms::secs(3);
 const POSTPONE_DELAY: Ms = Ms::secs(1);
 /// The number of consecutive failed probe attempts after which a fault's effect counts as gone.
 const MIN_FAILURES: u32 = 2;
-
-/// Counts injections, reverts and restarts, so that a recheck of a fault can tell whether one ran at the same time.
-/// Clones share the counters.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Changes(watch::Sender<Count>);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Count {
-    begun: u64,
-    ended: u64,
-}
-
-impl Changes {
-    /// Marks an injection or a revert as in progress until the returned guard is dropped.
-    pub(super) fn begin(&self) -> Change {
-        self.0.send_modify(|count| count.begun += 1);
-        Change(self.clone())
-    }
-
-    /// Returns the number of injections, reverts and restarts that have begun.
-    pub(super) fn begun(&self) -> u64 {
-        self.0.borrow().begun
-    }
-
-    /// Returns the number of injections, reverts and restarts so far; `None` while one is in progress.
-    fn stable_count(&self) -> Option<u64> {
-        let count = *self.0.borrow();
-        (count.begun == count.ended).then_some(count.begun)
-    }
-
-    /// Waits until no injection, revert or restart is in progress.
-    pub(crate) async fn wait_until_idle(&self) {
-        // `self` holds the sender, so the wait cannot fail.
-        drop(self.0.subscribe().wait_for(|count| count.begun == count.ended).await);
-    }
-}
-
-/// Marks an injection or a revert as in progress until it is dropped.
-#[derive(Debug)]
-pub(super) struct Change(Changes);
-
-impl Drop for Change {
-    fn drop(&mut self) {
-        self.0.0.send_modify(|count| count.ended += 1);
-    }
-}
 
 /// Returns when to recheck a fault next, given a check at `now` and the fault's expiry time `ends`. Returns `None` if
 /// no further check is due before the expiry.

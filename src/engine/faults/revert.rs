@@ -13,10 +13,10 @@ use trialnet_model::spec::NodeSpec;
 use trialnet_model::{Disruption, Ms, NodeName};
 
 use super::apply::for_each;
+use super::changes::Change;
 use super::checks::{Check, Checks, NodeCheck, Occasion};
 use super::desired::{DesiredNode, DesiredState};
 use super::queue::Ticket;
-use super::recheck::Change;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;

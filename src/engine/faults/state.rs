@@ -10,7 +10,7 @@ use trialnet_model::service::ServiceStart;
 use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start};
 
 use super::desired::{DesiredRunState, DesiredState};
-use super::link_ids;
+use super::links::link_ids;
 use super::queue::{Queues, Resource, Ticket};
 
 /// An active fault at one moment.

@@ -1,4 +1,4 @@
-//! Checks which files of `src/chain` use which others.
+//! Checks which files of a crate use which others.
 //!
 //! A file uses another if it has a path to an item that is defined there. Declaring a module or re-exporting an item is
 //! not a use.
@@ -22,14 +22,14 @@ struct Paths {
     imported: Vec<Vec<String>>,
 }
 
-/// Returns the paths in each module, by a name such as `crate::rpc::json`.
-fn read_modules() -> BTreeMap<String, Paths> {
+/// Returns the paths in each module of the crate in `src/DIRECTORY`, by a name such as `crate::rpc::json`.
+fn read_modules(directory: &str) -> BTreeMap<String, Paths> {
     let comment = Regex::new(r"(?m)^\s*//.*$").unwrap();
     let path = Regex::new(r"(?<public>pub\S* )?(?<use>use )?(?<prefix>(?:\w+::)+)(?<names>\w+|\{[^;]*\})").unwrap();
     let test_module = Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod tests \{").unwrap();
     let mut modules = BTreeMap::new();
     for (file, text) in super::product_sources() {
-        let module = match file.strip_prefix("chain/") {
+        let module = match file.strip_prefix(&format!("{directory}/")) {
             None => continue,
             Some("lib.rs") => "crate".to_owned(),
             Some(file) => format!("crate::{}", file.trim_end_matches(".rs").replace('/', "::")),
@@ -79,17 +79,13 @@ fn resolve(modules: &BTreeMap<String, Paths>, module: &str, path: &[String]) -> 
 }
 
 /// Returns the modules that each module uses.
-fn import_graph() -> BTreeMap<String, BTreeSet<String>> {
-    let modules = read_modules();
+fn import_graph(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let modules = read_modules(directory);
     let mut graph = BTreeMap::new();
     for (module, paths) in &modules {
         let used: BTreeSet<_> = paths.used.iter().map(|path| resolve(&modules, module, path)).collect();
         graph.insert(module.clone(), used);
     }
-    assert!(
-        graph["crate::sample"].contains("crate::registry"),
-        "re-exports must be followed"
-    );
     graph
 }
 
@@ -99,7 +95,12 @@ fn top_level(module: &str) -> &str {
 
 #[test]
 fn generic_code_uses_no_particular_chain_and_no_registry() {
-    for (module, used) in import_graph() {
+    let graph = import_graph("chain");
+    assert!(
+        graph["crate::sample"].contains("crate::registry"),
+        "re-exports must be followed"
+    );
+    for (module, used) in graph {
         for other in used {
             let target = top_level(&other);
             let is_allowed = match top_level(&module) {
@@ -118,7 +119,15 @@ fn generic_code_uses_no_particular_chain_and_no_registry() {
 
 #[test]
 fn import_cycles_are_small() {
-    let graph = import_graph();
+    for (file, _) in super::product_sources() {
+        if let Some(directory) = file.strip_suffix("/lib.rs") {
+            assert_small_cycles(directory);
+        }
+    }
+}
+
+fn assert_small_cycles(directory: &str) {
+    let graph = import_graph(directory);
     let mut reachable = BTreeMap::new();
     for module in graph.keys() {
         let mut visited = BTreeSet::new();
@@ -137,7 +146,7 @@ fn import_cycles_are_small() {
             .collect();
         assert!(
             cycle.len() <= MAX_CYCLE,
-            "these modules all depend on each other: {cycle:?}"
+            "these modules of `{directory}` all depend on each other: {cycle:?}"
         );
     }
 }

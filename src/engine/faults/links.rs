@@ -1,0 +1,26 @@
+//! Lists and compares the links of a plan.
+
+use trialnet_model::Plan;
+use trialnet_model::link::LinkId;
+
+/// Returns every link of the plan: one for each dialing node, dialed node and peer port.
+pub fn all_links(plan: &Plan) -> Vec<LinkId> {
+    link_ids(plan, &plan.network.links)
+}
+
+pub(super) fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
+    let name = |index: usize| plan.network.nodes[index].name.clone();
+    let link = |(&(from, to), port): (&(usize, usize), &str)| LinkId {
+        from: name(from),
+        to: name(to),
+        port: port.to_owned(),
+    };
+    itertools::iproduct!(pairs, plan.network.peer_port_names())
+        .map(link)
+        .collect()
+}
+
+/// Returns whether a link connects these two nodes, in either direction.
+pub(super) fn connects(link: &LinkId, one: &str, other: &str) -> bool {
+    (link.from == one && link.to == other) || (link.to == one && link.from == other)
+}
