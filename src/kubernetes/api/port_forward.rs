@@ -13,8 +13,11 @@
 //! attempts. Each opened port-forward goes to the most recent client, since earlier ones may have given up. A failed
 //! attempt is retried while the API server responds and reports the pod as running.
 
+mod refusals;
+
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -34,6 +37,8 @@ use trialnet_chain::endpoint::{Endpoint, PortForwardStatus};
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
 
+use self::refusals::SharedProbe;
+
 /// Timeout for one attempt to open a port-forward.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to keep retrying while a busy cluster fails to open a port-forward.
@@ -46,6 +51,8 @@ pub const LINGER: Duration = Duration::from_secs(2);
 const SLOW_OPEN_THRESHOLD: Duration = Duration::from_millis(300);
 /// If no "connection refused" arrives this soon after a port-forward opens, the pod is assumed to be listening.
 const REFUSAL_WINDOW: Duration = Duration::from_millis(100);
+/// Timeout for the probe of a port that has refused a connection. After it, the clients open their own port-forwards.
+const REFUSAL_PROBE_TIMEOUT: Duration = Duration::from_millis(600);
 /// Timeout for reading a pod's status to explain why a port-forward to it failed.
 const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait, after a port-forward's stream has ended, for an error that explains why.
@@ -175,6 +182,18 @@ impl Target {
         }
     }
 
+    /// Opens a port-forward only to see whether the port refuses it. Returns the reason if it does.
+    async fn probe_refusal(&self) -> Option<String> {
+        let (cause, reason) = match self.connect().await {
+            Ok(mut connection) => {
+                let error = timeout(REFUSAL_WINDOW, connection.read_u8()).await.ok()?.err()?;
+                self.classify_failure(&error.to_string()).await
+            }
+            Err(failure) => failure,
+        };
+        (cause == RpcFailure::Refused).then_some(reason)
+    }
+
     /// Classifies an error on an open port-forward: either the pod is not listening, or the port-forward itself broke.
     async fn classify_failure(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pod, port, .. } = self;
@@ -248,15 +267,15 @@ fn error_message(error: &Error) -> String {
 
 async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: PortForwardStatus) {
     let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
+    let mut admissions = JoinSet::new();
+    let shared_probe = Arc::new(SharedProbe::default());
     // Waiting clients, the most recent last.
     let mut waiting = Vec::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((local, _)) => {
-                    let (sender, opened) = oneshot::channel();
-                    waiting.push(sender);
-                    open.spawn(forward_connection(local, opened, target(), status.clone()));
+                    admissions.spawn(Box::pin(admit(local, target(), status.clone(), Arc::clone(&shared_probe))));
                 }
                 Err(error) => {
                     let reason = format!("could not accept a local connection: {error}");
@@ -264,6 +283,13 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
                     sleep(RETRY_DELAY).await;
                 }
             },
+            Some(admitted) = admissions.join_next() => {
+                if let Ok(Some(local)) = admitted {
+                    let (sender, opened) = oneshot::channel();
+                    waiting.push(sender);
+                    open.spawn(forward_connection(local, opened, target(), status.clone()));
+                }
+            }
             Some(opened) = openings.join_next() => {
                 if let Ok(opened) = opened {
                     send_to_newest(&mut waiting, opened);
@@ -276,6 +302,28 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
             openings.spawn(Box::pin(target().open()));
         }
     }
+}
+
+/// Returns the `local` connection, unless the port has refused the last one and still does. Then resets it.
+async fn admit(
+    local: TcpStream,
+    target: Target,
+    status: PortForwardStatus,
+    shared_probe: Arc<SharedProbe>,
+) -> Option<TcpStream> {
+    let probe = async {
+        let Ok(Some(reason)) = timeout(REFUSAL_PROBE_TIMEOUT, target.probe_refusal()).await else {
+            return false;
+        };
+        status.record_failure(RpcFailure::Refused, reason);
+        true
+    };
+    let was_refused = matches!(status.last_failure(), Some((RpcFailure::Refused, _)));
+    if was_refused && shared_probe.is_refused(probe).await {
+        drop(local.set_zero_linger());
+        return None;
+    }
+    Some(local)
 }
 
 /// Hands an `opened` port-forward to the most recent local client that is still waiting for one.
