@@ -5,14 +5,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The monitor's port. It sends one byte on each connection: 1 once it has reached all other monitors, otherwise 0.
+/// The monitor's port. A client on loopback, such as a port-forward, starts a probe of all other monitors and then gets
+/// one byte: 1 if they were reached, otherwise 0.
 pub const PORT: u16 = 20_000;
 /// The interval between two probes, and the timeout of each.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,20 +33,22 @@ pub struct MonitorArgs {
 /// Another monitor is no longer reachable, or the port cannot be bound.
 pub async fn serve(args: &MonitorArgs) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    let unreached = AtomicUsize::new(args.monitors.len());
     let watches = args
         .monitors
         .iter()
-        .map(|&address| watch(address, move || probe(address), &unreached));
-    tokio::try_join!(respond(listener, &unreached), try_join_all(watches)).map(drop)
+        .map(|&address| watch(address, move || probe(address)));
+    tokio::try_join!(respond(listener, &args.monitors), try_join_all(watches)).map(drop)
 }
 
-async fn respond(listener: TcpListener, unreached: &AtomicUsize) -> io::Result<()> {
+async fn respond(listener: TcpListener, monitors: &[SocketAddr]) -> io::Result<()> {
     loop {
-        let (mut client, _) = listener.accept().await?;
-        let is_ready = unreached.load(Ordering::Relaxed) == 0;
-        // Another monitor closes its connection without reading.
-        drop(client.write_u8(is_ready.into()).await);
+        let (mut client, from) = listener.accept().await?;
+        if from.ip().is_loopback() {
+            let probes = monitors.iter().map(|&address| retry(move || probe(address)));
+            let is_connected = try_join_all(probes).await.is_ok();
+            // The client may have given up.
+            drop(client.write_u8(is_connected.into()).await);
+        }
     }
 }
 
@@ -56,25 +58,28 @@ async fn probe(address: SocketAddr) -> io::Result<()> {
         .map(drop)
 }
 
-/// Decrements `unreached` when `probe` first succeeds. From then on, fails after [`MAX_FAILURES`] consecutive failures.
-async fn watch(
-    address: SocketAddr,
-    mut probe: impl AsyncFnMut() -> io::Result<()>,
-    unreached: &AtomicUsize,
-) -> io::Result<()> {
+/// Repeats `probe` until it succeeds, at most [`MAX_FAILURES`] times.
+async fn retry(mut probe: impl AsyncFnMut() -> io::Result<()>) -> io::Result<()> {
+    for _ in 1..MAX_FAILURES {
+        let next = tokio::time::sleep(INTERVAL);
+        if probe().await.is_ok() {
+            return Ok(());
+        }
+        next.await;
+    }
+    probe().await
+}
+
+/// Waits until `probe` first succeeds. From then on, fails after [`MAX_FAILURES`] consecutive failures.
+async fn watch(address: SocketAddr, mut probe: impl AsyncFnMut() -> io::Result<()>) -> io::Result<()> {
     while probe().await.is_err() {
         tokio::time::sleep(INTERVAL / 4).await;
     }
-    unreached.fetch_sub(1, Ordering::Relaxed);
-    let mut failures = 0;
     loop {
-        let next = tokio::time::sleep(INTERVAL);
-        match probe().await {
-            Ok(()) => failures = 0,
-            Err(_) if failures + 1 < MAX_FAILURES => failures += 1,
-            Err(error) => return Err(io::Error::other(format!("cannot connect to {address}: {error}"))),
+        tokio::time::sleep(INTERVAL).await;
+        if let Err(error) = retry(&mut probe).await {
+            return Err(io::Error::other(format!("cannot connect to {address}: {error}")));
         }
-        next.await;
     }
 }
 
@@ -89,11 +94,8 @@ mod tests {
             '+' => Ok(()),
             _ => Err(io::ErrorKind::TimedOut.into()),
         };
-        let unreached = AtomicUsize::new(1);
-        let error = watch("192.0.2.1:30000".parse().unwrap(), probe, &unreached)
-            .await
-            .unwrap_err();
+        let error = watch("192.0.2.1:30000".parse().unwrap(), probe).await.unwrap_err();
         assert_eq!(error.to_string(), "cannot connect to 192.0.2.1:30000: timed out");
-        assert_eq!((results.next(), unreached.into_inner()), (None, 0));
+        assert_eq!(results.next(), None);
     }
 }

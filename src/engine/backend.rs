@@ -114,6 +114,11 @@ pub trait Deployer: Send + Sync {
         None
     }
 
+    /// Checks that the infrastructure still connects the nodes, apart from the faults. Called once, before the verdict.
+    async fn check_connections(&self) -> Result<(), InfraError> {
+        Ok(())
+    }
+
     /// Reverts every fault, terminates every process and removes everything that was created, including node homes
     /// unless `keep_homes` is set. Idempotent and safe at any time, even before `apply`. Returns a description of each
     /// leftover.

@@ -155,6 +155,11 @@ impl RunDriver {
     /// the host is exhausted. `watching` is the task that makes this check periodically.
     async fn collect_evidence(&self, watching: AbortOnDropHandle<()>, is_complete: bool) {
         if let Some(network) = self.network.get() {
+            if self.engine.verdict().await != Verdict::Infrastructure
+                && let Err(error) = self.deployer.check_connections().await
+            {
+                self.engine.record(error);
+            }
             if !is_complete {
                 // A node that has lost commits in a power loss may be why the run has failed.
                 if network

@@ -6,7 +6,7 @@
 pub(crate) mod starvation;
 
 use trialnet_model::Ms;
-use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
@@ -19,6 +19,8 @@ use crate::view::steps::has_expectation;
 
 /// How late the judge may learn that a resource ran out, because resources are polled.
 const DETECTION_DELAY: Ms = Ms::secs(5);
+/// How late the judge may learn that two clusters lost their connection, which takes several probes to confirm.
+const DISCONNECTION_DELAY: Ms = Ms::secs(10);
 
 /// The kind of an excuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub(crate) enum Cause {
     Starvation,
     /// The host has run out of disk space, memory or file descriptors.
     Exhaustion,
+    /// The clusters of the network have lost their connection.
+    Disconnection,
     /// The fault with this index did not work as declared, or could not be reverted.
     FailedFault(usize),
     /// A service has exited.
@@ -52,7 +56,9 @@ impl Excuse {
     pub(crate) const fn class(&self) -> Class {
         match self.cause {
             Cause::Starvation | Cause::UnreadSigners => Class::Inconclusive,
-            Cause::Exhaustion | Cause::FailedFault(_) | Cause::ServiceExit => Class::Infrastructure,
+            Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
+                Class::Infrastructure
+            }
         }
     }
 
@@ -88,6 +94,8 @@ impl Excuse {
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
             Cause::Starvation => blames_chain && is_deadline,
+            // A node must survive the loss of its peers, so an exit is not excused.
+            Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
             // An expectation describes the chain under the declared faults, so it says nothing under others.
             Cause::FailedFault(at) => {
@@ -144,6 +152,13 @@ impl Excuses {
                 description: error.message().to_owned(),
                 nodes: Vec::from_iter(error.node().and_then(|name| view.nodes.index_of(name))),
                 from: view.run.now.since(DETECTION_DELAY),
+                until: None,
+            }),
+            Record::InfraError(error) if error.code() == InfraCode::ClusterLink => self.listed.push(Excuse {
+                cause: Cause::Disconnection,
+                description: error.message().to_owned(),
+                nodes: Vec::new(),
+                from: view.run.now.since(DISCONNECTION_DELAY),
                 until: None,
             }),
             Record::Fault { id, state, .. } => {

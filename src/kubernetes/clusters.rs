@@ -21,7 +21,7 @@ use trialnet_model::objects::Change;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, NodeName, Plan, ScenarioPlan};
+use trialnet_model::{Action, AgentRequirements, NodeName, Plan, ScenarioPlan};
 
 use self::placement::Placement;
 use crate::attach::Attached;
@@ -60,6 +60,12 @@ fn options_in(context: Option<&str>, placement: Placement<'_>, mut options: Kube
         .deployed
         .retain(|group| group.nodes.iter().all(is_here));
     options.dedicated.retain(is_here);
+    let pauses_api_servers = placement
+        .network
+        .steps
+        .iter()
+        .any(|step| matches!(step.action, Action::ApiOutage(_)));
+    options.outages &= pauses_api_servers || !options.dedicated.is_empty();
     options.fuse_nodes.retain(is_here);
     options.kube_node_demand = placement.kube_node_demand(context);
     options
@@ -67,7 +73,7 @@ fn options_in(context: Option<&str>, placement: Placement<'_>, mut options: Kube
 
 /// The backend that deploys each node in the cluster that its group names.
 struct Clusters {
-    /// The first is the primary cluster. It also runs the observer, and the setup jobs that belong to no node.
+    /// The first also runs the services, the observer, and the setup jobs that belong to no node.
     members: Vec<Member>,
     /// The index in `members` of each node's cluster.
     indices: BTreeMap<NodeName, usize>,
@@ -264,6 +270,10 @@ impl Deployer for Clusters {
     async fn exhausted_resource(&self) -> Option<InfraError> {
         let checked = self.on_each(|_, cluster| async move { cluster.exhausted_resource().await.map_or(Ok(()), Err) });
         checked.await.err()
+    }
+
+    async fn check_connections(&self) -> Result<(), InfraError> {
+        self.on_each(|_, cluster| cluster.check_connections()).await.map(drop)
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {

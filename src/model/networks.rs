@@ -35,8 +35,7 @@ impl Step {
 }
 
 impl Plan {
-    /// Returns the kubeconfig context of the first group; `None` for the default cluster. In the scenario's first
-    /// network, this is the primary cluster, which runs the services and the observers of all networks.
+    /// Returns the kubeconfig context of the first group; `None` for the default cluster.
     #[must_use]
     pub fn first_context(&self) -> Option<&str> {
         self.kubernetes.context_of(&self.network.nodes.first()?.name)

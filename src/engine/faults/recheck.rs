@@ -153,6 +153,7 @@ impl FaultController {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::changes::Changes;
 
     #[tokio::test(start_paused = true)]
     async fn rechecks_are_periodic_and_precede_expiry() {

@@ -30,12 +30,26 @@ fn a_fault_without_effect_does_not_excuse_an_expectation_before_or_after_it() {
 fn an_infrastructure_error_excuses_an_earlier_exit_only_if_a_resource_ran_out() {
     for (code, verdict) in [
         ("infra/disk-full", Verdict::Infrastructure),
+        ("infra/cluster-link", Verdict::LivenessFailed),
         ("infra/rpc", Verdict::LivenessFailed),
     ] {
         let mut sim = Sim::up(&plan(4));
         sim.exited(1, false);
         sim.push(infra_record(code, None, "failed"));
         assert_eq!(sim.report().verdict, verdict);
+    }
+}
+
+#[test]
+fn a_lost_cluster_connection_excuses_only_a_recently_missed_deadline() {
+    for (delay, verdict) in [(3000, Verdict::Infrastructure), (11_000, Verdict::ExpectationFailed)] {
+        let mut plan = plan(4);
+        let step = plan.with_expect(Condition::Height(at_least(100)), None, Window::Within(Ms(500)));
+        let mut sim = Sim::up(&plan);
+        assert!(matches!(sim.expect(step, 600), StepOutcome::Failed(_)));
+        sim.run(delay);
+        sim.push(infra_record("infra/cluster-link", None, "lost"));
+        assert_eq!(sim.tear_down().verdict, verdict);
     }
 }
 

@@ -14,20 +14,33 @@ pub(super) struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// Returns the contexts in which the network has a namespace. The first is the scenario's primary cluster, where
-    /// the services of all networks must be able to reach it.
+    /// Returns the contexts in which the network has a namespace. If the scenario has clients in pods, the first is the
+    /// primary cluster, from which they reach every network.
     pub(super) fn contexts(self) -> Vec<Option<&'a str>> {
         let own = self.network.target_names().map(|name| self.context_of(name));
-        std::iter::once(self.scenario.first().first_context())
-            .chain(own)
-            .unique()
-            .collect()
+        let primary = self.has_clients().then(|| self.primary_context());
+        primary.into_iter().chain(own).unique().collect()
+    }
+
+    /// Returns the context of the scenario's first group that is not attached.
+    fn primary_context(self) -> Option<&'a str> {
+        let mut networks = self.scenario.networks().iter();
+        networks.find(|plan| plan.network.attach.is_none())?.first_context()
+    }
+
+    /// Returns whether any network has services or commands in nodes, or expects sent steps as a session does.
+    fn has_clients(self) -> bool {
+        let runs_in_node =
+            |step: &Step| matches!(&step.action, Action::Run(run) if matches!(run.place, Place::Node { .. }));
+        self.scenario.networks().iter().any(|plan| {
+            !plan.services.is_empty() || plan.steps.iter().any(runs_in_node) || plan.network.preparation.senders > 0
+        })
     }
 
     /// Returns the context of a node or service.
     pub(super) fn context_of(self, name: &str) -> Option<&'a str> {
         match self.network.service(name) {
-            Some(_) => self.scenario.first().first_context(),
+            Some(_) => self.primary_context(),
             None => self.network.kubernetes.context_of(name),
         }
     }
@@ -54,11 +67,8 @@ impl<'a> Placement<'a> {
     /// Returns whether pods in other clusters may need more than the nodes' peer ports. Other ports are exposed only
     /// then, because every host that reaches the cluster can use a NodePort.
     pub(super) fn needs_all_ports(self) -> bool {
-        let runs_in_node =
-            |step: &Step| matches!(&step.action, Action::Run(run) if matches!(run.place, Place::Node { .. }));
-        let has_clients = |network: &Plan| !network.services.is_empty() || network.steps.iter().any(runs_in_node);
         let plan = self.network;
-        self.scenario.networks().iter().any(has_clients)
+        self.has_clients()
             || plan.kubernetes.observe == ObserveFrom::Cluster
             || plan.network.nodes.iter().any(|node| node.sync == SyncMode::State)
             // Without link proxies, a definition may dial any port.
@@ -97,6 +107,7 @@ mod tests {
     fn a_service_reaches_all_ports_of_every_network_from_the_primary_cluster() {
         let mut scenario = ScenarioPlan::combine(vec![network("hub", &["east"]), network("zone", &["west"])]).unwrap();
         assert!(!placement(&scenario, 0).needs_all_ports());
+        assert_eq!(placement(&scenario, 1).contexts(), [Some("west")]);
         scenario.networks_mut()[1]
             .services
             .push(trialnet_model::service::Service {

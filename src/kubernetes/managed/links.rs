@@ -91,8 +91,9 @@ impl Links for Network {
         pairs: &[(NodeName, NodeName)],
         burst: ProbeBurst,
     ) -> Result<Vec<PacketEvidence>, InfraError> {
-        // The pods of a deployed group have no supervisor.
-        match self.agents.get().filter(|_| self.link_faults == LinkFaults::Packets) {
+        // The pods of a deployed group and the relays have no supervisor.
+        let needs_agents = self.link_faults == LinkFaults::Packets || !self.relays.is_empty();
+        match self.agents.get().filter(|_| needs_agents) {
             Some(agents) => udp_probe::probe(agents, pairs, burst).await,
             None => udp_probe::probe(self, pairs, burst).await,
         }

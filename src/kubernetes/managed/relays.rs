@@ -21,7 +21,9 @@ use crate::objects::{self, Manifest, Options, pod_name};
 use crate::run::{Environment, RunPods};
 
 /// Timeout for one request to the monitor.
-const MONITOR_TIMEOUT: Duration = Duration::from_secs(10);
+const MONITOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the kubelet may take to report that the monitor has exited.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// For each node or service, the numbers of some of its ports, by name.
 pub(crate) type PortsByNode = BTreeMap<NodeName, BTreeMap<String, u16>>;
@@ -71,22 +73,26 @@ async fn create_node_ports(api: &Api, service: &Manifest, ip: IpAddr) -> Result<
 /// Returns the external IP address, or else the internal one, of a cluster node that no fault disrupts.
 async fn find_external_ip(api: &Api, reserved: &[String]) -> Result<IpAddr, InfraError> {
     let mut nodes = api.list::<v1::Node>(None, "").await?;
-    nodes.retain(|node| !reserved.contains(&hostname(node)) && fault_label(node).is_none());
+    nodes.retain(|node| !reserved.contains(&hostname(node)) && fault_label(node).is_none() && is_ready(node));
     let addresses: Vec<_> = nodes
         .into_iter()
         .filter_map(|node| node.status?.addresses)
         .flatten()
         .collect();
     let find = |kind: &str| {
-        addresses
-            .iter()
-            .find(|address| address.type_ == kind)?
-            .address
-            .parse()
-            .ok()
+        let of_kind = addresses.iter().filter(|address| address.type_ == kind);
+        // The relays listen on IPv4, so their pods have such an address.
+        of_kind
+            .filter_map(|address| address.address.parse().ok())
+            .min_by_key(IpAddr::is_ipv6)
     };
     let found = find("ExternalIP").or_else(|| find("InternalIP"));
     found.ok_or_else(|| InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address"))
+}
+
+fn is_ready(node: &v1::Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions).flatten();
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Creates the Service of each node in the `remote` clusters, which selects its relay. Returns the nodes by cluster IP.
@@ -137,11 +143,7 @@ pub(super) async fn connect(
             watcher.tick().await;
         }
     }
-    let others = remote
-        .iter()
-        .map(|cluster| format!("{} ({})", cluster.context, cluster.monitor))
-        .join(" or ");
-    let route = format!("from the pods in context {} to {others}", env.cluster.context);
+    let route = describe_route(env, remote);
     // Half of the start timeout, so that the user sees this error rather than a general timeout.
     let deadline = Instant::now() + env.options.start.duration() / 2;
     while timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await != Ok(Some(1)) {
@@ -155,6 +157,46 @@ pub(super) async fn connect(
     Ok(())
 }
 
+/// Makes the monitor probe the `remote` clusters now, because its periodic probes notice a loss seconds later.
+pub(super) async fn check_connection(
+    env: &Environment,
+    pods: &RunPods,
+    remote: &[ExposedCluster],
+) -> Result<(), InfraError> {
+    if remote.is_empty() {
+        return Ok(());
+    }
+    let is_lost = match timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await {
+        Ok(Some(status)) => status != 1,
+        // The monitor may have just exited. A failure of the port-forward alone says nothing about the route.
+        Ok(None) | Err(_) => {
+            let exited = |view: &NamespaceView| find_exited(view).ok_or("the monitor runs");
+            pods.watcher.wait_until(EXIT_REPORT_TIMEOUT, exited).await.is_ok()
+        }
+    };
+    match is_lost {
+        true => Err(connection_lost(&describe_route(env, remote), None)),
+        false => Ok(()),
+    }
+}
+
+fn describe_route(env: &Environment, remote: &[ExposedCluster]) -> String {
+    let others = remote
+        .iter()
+        .map(|cluster| format!("{} ({})", cluster.context, cluster.monitor))
+        .join(" or ");
+    format!("from the pods in context {} to {others}", env.cluster.context)
+}
+
+/// Builds the error for a `route` that the monitor has lost, or on which the relay of a node has exited.
+fn connection_lost(route: &str, relay: Option<NodeName>) -> InfraError {
+    let cause = match relay {
+        Some(node) => format!("the relay of {node} exited"),
+        None => "the monitor's probes failed".to_owned(),
+    };
+    InfraError::new(InfraCode::ClusterLink, format!("lost the connection {route}: {cause}"))
+}
+
 /// Returns the byte that [`monitor::PORT`] sends; `None` if the monitor does not respond.
 async fn read_monitor_status(pods: &RunPods) -> Option<u8> {
     let client = pods.api.client().clone();
@@ -166,12 +208,7 @@ async fn report_first_exit(pods: Arc<RunPods>, route: String) {
     let mut watcher = pods.watcher.clone();
     loop {
         if let Some(pod) = watcher.with_view(find_exited) {
-            let cause = match pod.node {
-                Some(node) => format!("the relay of {node} exited"),
-                None => "the monitor's probes failed".to_owned(),
-            };
-            let message = format!("lost the connection {route}: {cause}");
-            return pods.record(InfraError::new(InfraCode::ClusterLink, message));
+            return pods.record(connection_lost(&route, pod.node));
         }
         watcher.changed().await;
     }

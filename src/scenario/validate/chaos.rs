@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
+use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, NodeName, ScheduledFault, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::{CheckedSteps, StepContext};
@@ -119,13 +119,13 @@ fn generated_schedule(
     let latency = validate_range(raw.latency.as_ref(), (Ms(1), Ms::secs(60)), DEFAULT_LATENCY, out);
     let percent = validate_range(raw.percent.as_ref(), (1, 90), DEFAULT_PERCENT, out);
     let margin = out.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
-    let kinds = weighted_kinds(ctx.net, raw, out);
     let twinned = check_generated_twins(ctx.net, raw, out);
     let budget = validate_budget(raw, chaos.allow_halt, out);
     let nodes = match &raw.nodes {
         Some(selectors) => select_started(ctx, timeline, selectors, Selectable::NODES, out),
         None => Some(timeline.started.clone()),
     };
+    let kinds = weighted_kinds(ctx.net, raw, &ctx.net.names(&nodes.clone().unwrap_or_default()), out);
     let draw = ScheduleParams {
         duration: duration?,
         every: every?,
@@ -202,8 +202,13 @@ fn validate_range<T: Copy + PartialOrd + Display>(
     Some((min, max))
 }
 
-/// Returns the enabled fault kinds with their weights.
-fn weighted_kinds(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut Reporter<'_>) -> Option<Vec<(Kind, u64)>> {
+/// Returns the enabled fault kinds with their weights. `nodes` are the possible targets.
+fn weighted_kinds(
+    net: &CheckedNetwork,
+    raw: &At<raw::Chaos>,
+    nodes: &[NodeName],
+    out: &mut Reporter<'_>,
+) -> Option<Vec<(Kind, u64)>> {
     let no_weights = raw::Kinds::default();
     let of = raw.kinds.as_deref().unwrap_or(&no_weights);
     let kinds = [
@@ -219,7 +224,6 @@ fn weighted_kinds(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut Reporter
         (Kind::Twin, of.twin.as_ref()),
     ];
     let attached = net.plan.has_attached_nodes();
-    let nodes = net.names(&net.nodes_where(|_| true));
     let mut weighted = Vec::new();
     for (kind, weight) in kinds {
         let needs: &[Need] = match kind {
@@ -231,7 +235,7 @@ fn weighted_kinds(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut Reporter
         };
         if let Some(weight) = weight.filter(|weight| weight.value > 0) {
             let feature = format!("a generated `{}`", out.text(&weight.key));
-            require_of_nodes(net, &nodes, needs, &feature, &weight.key, out)?;
+            require_of_nodes(net, nodes, needs, &feature, &weight.key, out)?;
         }
         let is_supported = nodes.iter().all(|node| net.plan.node_kind(node).check(needs).is_ok());
         // Kinds with extra requirements on the cluster are opt-in.

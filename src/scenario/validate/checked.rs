@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use trialnet_chain::Chain;
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_model::{Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
+use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
 
 use crate::diag::{Span, list};
 use crate::raw::read::At;
@@ -31,10 +31,9 @@ pub(super) struct NetworkSummary {
     pub(super) variables: Option<Variables>,
     /// See [`Plan::first_context`].
     pub(super) first_context: Option<String>,
-    /// Whether the pods of other networks can reach the nodes.
-    pub(super) has_stable_addresses: bool,
-    /// Whether trialnet can keep all nodes off a cluster node that a fault disrupts.
-    pub(super) avoids_cluster_nodes: bool,
+    pub(super) attach: Option<Attach>,
+    /// The contexts in which the network has pods that trialnet cannot keep off a cluster node.
+    pub(super) unplaced_contexts: BTreeSet<Option<String>>,
 }
 
 /// A network with its nodes, links, versions and services. After an error, it has the parts that are valid.

@@ -133,18 +133,42 @@ impl StepContext<'_> {
         self.variables_with_networks(node, |_| true)
     }
 
-    /// Like [`Self::step_variables`], for a process that runs in `node` or, if that is `None`, in a service. `networks`
-    /// has only those that the process can reach: the primary cluster has the Services of all networks.
-    pub(crate) fn in_node_variables(&self, node: Option<usize>) -> Option<Variables> {
-        let primary = self
-            .net
-            .networks
-            .all
-            .first()
+    /// Rejects the process at `at` if it uses a network that it cannot reach. It runs in `node` or, if that is `None`,
+    /// in a service. `check_templates` reports the errors that its templates have with the given variables.
+    pub(crate) fn require_reachable_networks(
+        &self,
+        node: Option<usize>,
+        at: &Span,
+        check_templates: impl Fn(Variables, &mut Reporter<'_>),
+        out: &mut Reporter<'_>,
+    ) -> Option<()> {
+        let all = &self.net.networks.all;
+        let primary = all
+            .iter()
+            .find(|network| network.attach.is_none())
             .and_then(|first| first.first_context.as_deref());
         let context_of = |index: usize| self.plan.kubernetes.context_of(&self.plan.network.nodes[index].name);
-        let is_in_primary = node.is_none_or(|index| context_of(index) == primary);
-        self.variables_with_networks(node, |network| is_in_primary && network.has_stable_addresses)
+        let count_errors = |variables| {
+            let mut unreported = Reporter::new(out.source, out.options);
+            check_templates(variables, &mut unreported);
+            unreported.error_count()
+        };
+        for NetworkSummary { name, attach, .. } in all {
+            let reason = if attach.is_some() {
+                "trialnet creates no Services for attached pods"
+            } else if node.is_some_and(|index| context_of(index) != primary) {
+                "only the primary cluster has the Services of all networks"
+            } else {
+                continue;
+            };
+            let without = self.variables_with_networks(node, |network| network.name != *name)?;
+            if count_errors(without) > count_errors(self.step_variables(node)?) {
+                let message = format!("this pod cannot reach `networks.{name}`: {reason}");
+                let help = "use a `run` step without `node`; the host reaches every network";
+                return out.reject(code::NETWORKS, at, message, "uses that network", help);
+            }
+        }
+        Some(())
     }
 
     fn variables_with_networks(

@@ -4,14 +4,14 @@
 use toml::de::DeTable;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Plan, ScenarioPlan};
+use trialnet_model::{Action, Attach, Plan, ScenarioPlan};
 
 use super::checked::{CheckedNetwork, NetworkSummary, Networks};
 use super::definition::validate_chain;
 use super::network::validate_network;
 use super::reporter::Reporter;
 use super::{CheckedScenario, analyze_quorum, check_scenario, new_reporter};
-use crate::diag::{Problem, label_problems, merge_problems};
+use crate::diag::{Problem, Span, label_problems, merge_problems};
 use crate::options::Options;
 use crate::raw::{self, OptionalKey as _};
 use crate::source::Source;
@@ -67,6 +67,9 @@ pub(crate) fn validate_networks(
         let checked = check_scenario(raw, networks, *seed, &mut out);
         out.check_name("network name", name, MAX_NAME);
         check_shared_cluster(&checked, name, &all, &mut out);
+        if let Some(at) = raw.network.as_ref().and_then(|network| network.attach.key_span()) {
+            check_distinct_pods(&checked.plan, name, &all, at, &mut out);
+        }
         results.push((checked, out));
     }
     let mut networks = Vec::<Plan>::new();
@@ -91,16 +94,17 @@ pub(crate) fn validate_networks(
 
 fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
     let plan = &net.plan;
-    let all_meet = |need| {
-        plan.target_names()
-            .all(|node| plan.node_kind(node).check(&[need]).is_ok())
-    };
+    let unplaced = plan
+        .target_names()
+        .filter(|node| plan.node_kind(node).check(&[need::CLUSTER_NODE]).is_err());
     NetworkSummary {
         name: name.to_owned(),
         variables: net.placeholder_variables(None),
         first_context: plan.first_context().map(str::to_owned),
-        has_stable_addresses: all_meet(need::STABLE_ADDRESSES),
-        avoids_cluster_nodes: all_meet(need::CLUSTER_NODE),
+        attach: plan.network.attach.clone(),
+        unplaced_contexts: unplaced
+            .map(|node| plan.kubernetes.contexts.get(node).cloned())
+            .collect(),
     }
 }
 
@@ -108,13 +112,19 @@ fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
 fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSummary], out: &mut Reporter<'_>) {
     for (step, at) in checked.plan.steps.iter().zip(&checked.spans) {
         let mut others = all.iter().filter(|network| network.name != own);
-        let (needs, _) = step.action.needs();
+        let (needs, targets) = step.action.needs();
+        // The default cluster may be any of the named ones.
+        let may_have_target = |context: &Option<String>| {
+            let mut contexts = targets.iter().map(|node| checked.plan.kubernetes.context_of(node));
+            contexts.any(|own| own.zip(context.as_deref()).is_none_or(|(own, other)| own == other))
+        };
         let message = if matches!(step.action, Action::ApiOutage(_))
             && let Some(NetworkSummary { name, .. }) = others.next()
         {
             format!("trialnet needs the API server for the faults and transactions of the network `{name}`")
         } else if needs.contains(&need::CLUSTER_NODE)
-            && let Some(NetworkSummary { name, .. }) = others.find(|other| !other.avoids_cluster_nodes)
+            && let Some(NetworkSummary { name, .. }) =
+                others.find(|other| other.unplaced_contexts.iter().any(may_have_target))
         {
             format!("the cluster node may also host pods of the network `{name}`, which your own objects schedule")
         } else {
@@ -122,5 +132,30 @@ fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSumm
         };
         let help = "move the step to a scenario without that network";
         out.report(code::NETWORKS, at, message, "would disrupt another network", help);
+    }
+}
+
+/// Rejects the `attach` of the network `own` if an earlier network has the same selectors.
+fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], at: &Span, out: &mut Reporter<'_>) {
+    let selection = |attach: &Option<Attach>| {
+        let attach = attach.clone()?;
+        let groups: Vec<String> = attach.parts.into_iter().map(|group| group.selector).collect();
+        Some((attach.namespace, attach.selector, groups))
+    };
+    let mut earlier = all.iter().take_while(|network| network.name != own);
+    if let Some(own) = selection(&plan.network.attach)
+        && let Some(other) = earlier.find(|other| selection(&other.attach).as_ref() == Some(&own))
+    {
+        let message = format!(
+            "the network `{}` has the same pods, and its faults would count as failures",
+            other.name
+        );
+        out.report(
+            code::NETWORKS,
+            at,
+            message,
+            "selects the same pods",
+            "change the namespace or the selector",
+        );
     }
 }

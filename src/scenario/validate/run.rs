@@ -1,6 +1,7 @@
 //! Validates `run` steps, and provides the template variables with which steps are checked.
 
 use trialnet_chain::service::service_layout;
+use trialnet_chain::template::Variables;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::{Place, Run};
@@ -27,10 +28,7 @@ pub(super) fn validate_run(
     let exit_code = out.number_or(&run.exit_code, "exit_code", 0..=255, 0);
     let window = validate_window(ctx, timeline, &run.window, out);
     let (node, place) = locate_command(ctx, timeline, run, out)?;
-    let variables = match place {
-        Place::Host { .. } => ctx.step_variables(None)?,
-        Place::Node { .. } => ctx.in_node_variables(node)?,
-    };
+    let variables = ctx.step_variables(node)?;
     let command = run.command.as_ref()?;
     check_env(run.env.as_ref(), &variables, out);
     let commands = check_template(&command.at, variables.render_commands(command), out)?;
@@ -38,6 +36,13 @@ pub(super) fn validate_run(
         let message = "`run` takes exactly one command";
         let help = "end a line with `\\` to continue it; for several commands, use several steps or a script";
         return out.reject(code::TEMPLATE, &command.at, message, "not one command", help);
+    }
+    if matches!(place, Place::Node { .. }) {
+        let check_templates = |variables: Variables, out: &mut Reporter<'_>| {
+            check_env(run.env.as_ref(), &variables, out);
+            check_template(&command.at, variables.render_commands(command), out);
+        };
+        ctx.require_reachable_networks(node, &command.at, check_templates, out)?;
     }
     let rpc_node = node.or(timeline.healthy_nodes().first().copied());
     Some(Action::Run(Run {

@@ -61,8 +61,15 @@ pub(super) fn connect_services(net: &mut CheckedNetwork, services: &Services, ou
         resolve_network(net, raw.network.as_ref(), out);
         require_of_network(net, need::STABLE_ADDRESSES, "a service", &name.at, out);
         let namesakes = net.nodes_where(|node| node.name == name.value || node.group == name.value);
+        // The objects that connect clusters have these suffixes.
+        let relayed = name.strip_suffix("-relay").or_else(|| name.strip_suffix("-peers"));
+        let is_relay = !net.plan.kubernetes.contexts.is_empty()
+            && net.plan.target_names().any(|other| Some(other.as_str()) == relayed);
         // `all` is a selector, `job` begins the names of the jobs' logs, and the others are pods.
-        if !namesakes.is_empty() || ["all", "job", "trialnet-observer", "trialnet-monitor"].contains(&name.as_str()) {
+        if is_relay
+            || !namesakes.is_empty()
+            || ["all", "job", "trialnet-observer", "trialnet-monitor"].contains(&name.as_str())
+        {
             let message = format!("the name `{name}` is already in use");
             let help = "rename the service";
             out.report(code::SERVICE, &name.at, message, "a node, a group or reserved", help);
@@ -95,17 +102,22 @@ pub(super) fn validate_service_start(
     let ctx = steps.context(position, "start", &raw.key);
     // The readiness check is repeated after each restart, so it has only the variables that never change.
     let fixed = net.placeholder_variables(None)?.with_service(&service.name);
-    let mut variables = match service.start {
-        ServiceStart::WithNodes => fixed.clone(),
-        ServiceStart::Auto | ServiceStart::Manual => ctx.in_node_variables(None)?.with_service(&service.name),
-    };
-    if service.start != ServiceStart::WithNodes && net.plan.network.exposes(RpcData::Blocks) {
-        variables = variables.with("latest", &json!({ "height": 1, "hash": PLACEHOLDER }));
-    }
-    // The templates may use the output of a step that has not been sent yet.
-    if !(expects_sent_steps && service.start == ServiceStart::Manual && start.is_none()) {
+    let check_templates = |variables: Variables, out: &mut Reporter<'_>| {
+        let mut variables = variables.with_service(&service.name);
+        if service.start != ServiceStart::WithNodes && net.plan.network.exposes(RpcData::Blocks) {
+            variables = variables.with("latest", &json!({ "height": 1, "hash": PLACEHOLDER }));
+        }
         check_component(&raw.component, &variables, out);
         check_files(raw.files.as_ref(), &variables, out);
+    };
+    match service.start {
+        ServiceStart::WithNodes => check_templates(net.placeholder_variables(None)?, out),
+        // The templates may use the output of a step that has not been sent yet.
+        ServiceStart::Manual if expects_sent_steps && start.is_none() => {}
+        ServiceStart::Auto | ServiceStart::Manual => {
+            check_templates(ctx.step_variables(None)?, out);
+            ctx.require_reachable_networks(None, &raw.key, check_templates, out)?;
+        }
     }
     validate_readiness(net, raw.ready.as_ref()?, &service, &fixed, out)
 }

@@ -3,6 +3,8 @@
 //! By default, the second cluster is the test cluster again. Trialnet treats a named context and the default one as two
 //! clusters, so the nodes still have separate namespaces, and connect through relays and NodePorts.
 
+use std::fmt::Write as _;
+
 use kube::ResourceExt as _;
 use serde_json::Value;
 use trialnet_model::env;
@@ -83,10 +85,12 @@ from = "cluster"
         ("power_loss", ""),
     ] {
         let id = fault.replace('_', "-");
-        tables += &format!(
-            "[[steps]]\nid = '{id}'\n{fault} = {{ {keys} nodes = ['west-0'], for = '4s' }}\n\
-             [[steps]]\nexpect.recovery = {{ of = '{id}', within = \"2m\" }}\n"
-        );
+        writeln!(
+            tables,
+            "[[steps]]\nid = '{id}'\n{fault} = {{ {keys} nodes = ['west-0'], for = '4s' }}"
+        )
+        .unwrap();
+        writeln!(tables, "[[steps]]\nexpect.recovery = {{ of = '{id}', within = '2m' }}").unwrap();
     }
     assert_passes(&tables).await;
 }
