@@ -115,7 +115,8 @@ pub trait Deployer: Send + Sync {
     }
 
     /// Checks that the infrastructure still connects the nodes, apart from the faults. Called once, before the verdict.
-    async fn check_connections(&self) -> Result<(), InfraError> {
+    /// If the chain `has_failed`, also checks that there was no short outage just before.
+    async fn check_connections(&self, _has_failed: bool) -> Result<(), InfraError> {
         Ok(())
     }
 

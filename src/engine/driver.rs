@@ -155,8 +155,9 @@ impl RunDriver {
     /// the host is exhausted. `watching` is the task that makes this check periodically.
     async fn collect_evidence(&self, watching: AbortOnDropHandle<()>, is_complete: bool) {
         if let Some(network) = self.network.get() {
-            if self.engine.verdict().await != Verdict::Infrastructure
-                && let Err(error) = self.deployer.check_connections().await
+            let verdict = self.engine.verdict().await;
+            if verdict != Verdict::Infrastructure
+                && let Err(error) = self.deployer.check_connections(verdict < Verdict::Infrastructure).await
             {
                 self.engine.record(error);
             }

@@ -1,7 +1,7 @@
 //! The backend for a network whose groups are in several clusters.
 //!
-//! Each cluster has a [`Kubernetes`] backend of its own, with its own namespace and reaper. Every cluster sees the whole
-//! network: a relay pod represents each node of another cluster, and forwards to that node's NodePorts. A connection
+//! Each cluster has a [`Kubernetes`] backend of its own, with its own namespace and reaper. Every cluster sees the
+//! whole network: a relay pod represents each node of another cluster, and forwards to its NodePorts. A connection
 //! between clusters passes one relay, in the cluster of the node that dials, and link faults act on that first segment.
 
 mod placement;
@@ -272,8 +272,10 @@ impl Deployer for Clusters {
         checked.await.err()
     }
 
-    async fn check_connections(&self) -> Result<(), InfraError> {
-        self.on_each(|_, cluster| cluster.check_connections()).await.map(drop)
+    async fn check_connections(&self, has_failed: bool) -> Result<(), InfraError> {
+        self.on_each(|_, cluster| cluster.check_connections(has_failed))
+            .await
+            .map(drop)
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {

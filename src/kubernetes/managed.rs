@@ -286,12 +286,12 @@ impl Deployer for Kubernetes {
         self.0.run.exhausted_resource().await
     }
 
-    async fn check_connections(&self) -> Result<(), InfraError> {
+    async fn check_connections(&self, has_failed: bool) -> Result<(), InfraError> {
         let Some((deployment, pods)) = self.0.deployment.get().zip(self.0.run.pods()) else {
             return Ok(());
         };
         let remote = lock(&self.0.blueprint).remote.clone();
-        relays::check_connection(&deployment.env, pods, &remote).await
+        relays::check_connection(&deployment.env, pods, &remote, has_failed).await
     }
 
     async fn destroy(&self, teardown: Teardown) -> Vec<String> {

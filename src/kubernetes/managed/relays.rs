@@ -146,7 +146,7 @@ pub(super) async fn connect(
     let route = describe_route(env, remote);
     // Half of the start timeout, so that the user sees this error rather than a general timeout.
     let deadline = Instant::now() + env.options.start.duration() / 2;
-    while timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await != Ok(Some(1)) {
+    while timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await != Ok(Some(monitor::CONNECTED)) {
         if Instant::now() > deadline {
             let error = InfraError::new(InfraCode::ClusterLink, format!("there is no connection {route}"));
             return Err(error.with_help("the pods must reach the NodePorts of the other cluster's nodes"));
@@ -158,16 +158,19 @@ pub(super) async fn connect(
 }
 
 /// Makes the monitor probe the `remote` clusters now, because its periodic probes notice a loss seconds later.
+/// If the chain `has_failed`, a recent short outage is an error too.
 pub(super) async fn check_connection(
     env: &Environment,
     pods: &RunPods,
     remote: &[ExposedCluster],
+    has_failed: bool,
 ) -> Result<(), InfraError> {
     if remote.is_empty() {
         return Ok(());
     }
     let is_lost = match timeout(MONITOR_TIMEOUT, read_monitor_status(pods)).await {
-        Ok(Some(status)) => status != 1,
+        Ok(Some(monitor::RECONNECTED)) => has_failed,
+        Ok(Some(status)) => status != monitor::CONNECTED,
         // The monitor may have just exited. A failure of the port-forward alone says nothing about the route.
         Ok(None) | Err(_) => {
             let exited = |view: &NamespaceView| find_exited(view).ok_or("the monitor runs");
