@@ -23,7 +23,7 @@ pub const CONNECTED: u8 = 1;
 /// All other monitors were reached, but a probe failed in the last ten seconds.
 pub const RECONNECTED: u8 = 2;
 /// How long a short outage may delay the nodes, whose TCP connections back off.
-const AFTERMATH: Duration = Duration::from_secs(10);
+const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(10);
 /// The interval between two probes, and the timeout of each.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive failed probes after which a cluster is lost. The kernels complete the handshakes, so a
@@ -62,7 +62,13 @@ async fn respond(
             let probes = monitors.iter().map(|&address| retry(move || probe(address)));
             let status = match try_join_all(probes).await {
                 Err(_) => DISCONNECTED,
-                Ok(_) if last_failure.get().is_some_and(|at| at.elapsed() < AFTERMATH) => RECONNECTED,
+                Ok(_)
+                    if last_failure
+                        .get()
+                        .is_some_and(|at| at.elapsed() < RECENT_FAILURE_WINDOW) =>
+                {
+                    RECONNECTED
+                }
                 Ok(_) => CONNECTED,
             };
             // The client may have given up.
@@ -122,7 +128,7 @@ mod tests {
             };
             let last_failure = Cell::new(None);
             let watching = watch("192.0.2.1:30000".parse().unwrap(), probe, &last_failure);
-            tokio::time::timeout(AFTERMATH, watching).await.unwrap_err();
+            tokio::time::timeout(RECENT_FAILURE_WINDOW, watching).await.unwrap_err();
             assert_eq!(last_failure.get().is_some(), is_remembered);
         }
     }

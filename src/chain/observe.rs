@@ -215,7 +215,7 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
         let details = details::Details::new(recorder, rpc.clone(), config.clone(), count);
         tasks.spawn(details.run(receiver, pause, offset));
         let poller = Poller {
-            first_contact: Some(rpc.with_fresh_connections(config.timeout)),
+            unpooled_rpc: Some(rpc.with_fresh_connections(config.timeout)),
             node: target.node,
             rpc,
             interval,
@@ -238,7 +238,7 @@ struct Poller {
     rpc: Rpc,
     /// The client for the polls before the first response, which reuses no connection. Until a Service is programmed,
     /// a connection to its address can reach another server, such as a transparent proxy.
-    first_contact: Option<Rpc>,
+    unpooled_rpc: Option<Rpc>,
     interval: Ms,
     /// The shorter polling interval that is used until the node has its first block.
     eager: Ms,
@@ -268,9 +268,9 @@ impl Poller {
             let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
-            let mut response = self.first_contact.as_ref().unwrap_or(&self.rpc).status().await;
+            let mut response = self.unpooled_rpc.as_ref().unwrap_or(&self.rpc).status().await;
             if response.is_ok() {
-                self.first_contact = None;
+                self.unpooled_rpc = None;
             }
             has_block |= response.as_ref().is_ok_and(|status| status.height > 0);
             let epoch = self.view.borrow().epoch;

@@ -18,16 +18,8 @@ use crate::{ChainError, HOME, P2P, RPC, Rendered, chain_by_name, render_network}
 pub fn set_tx_steps(plan: &mut Plan, all: &[Tx]) {
     plan.steps = (all.iter().enumerate())
         .map(|(index, tx)| Step {
-            index,
             id: Some(tx.id.clone()),
-            name: None,
-            when: None,
-            change: None,
-            continue_on_failure: false,
-            background: false,
-            allow: Vec::new(),
-            line: 1,
-            action: Action::Tx(tx.clone()),
+            ..Step::new(index, Action::Tx(tx.clone()))
         })
         .collect();
 }

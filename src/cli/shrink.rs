@@ -158,18 +158,7 @@ fn remove_steps(plan: &mut Plan) {
     plan.quorum = Vec::new();
     plan.repeats = Vec::new();
     let load = plan.whole_run_load().cloned();
-    plan.steps = vec![Step {
-        index: 0,
-        id: None,
-        name: None,
-        when: None,
-        change: None,
-        continue_on_failure: false,
-        background: false,
-        allow: Vec::new(),
-        line: 1,
-        action: Action::Wait(Ms::secs(1)),
-    }];
+    plan.steps = vec![Step::new(0, Action::Wait(Ms::secs(1)))];
     plan.steps.extend(load.map(|step| Step { index: 1, ..step }));
 }
 

@@ -393,6 +393,12 @@ pub(crate) fn is_terminating(object: &impl Resource) -> bool {
     object.meta().deletion_timestamp.is_some()
 }
 
+/// Returns whether a cluster node's `Ready` condition is true.
+pub(crate) fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions).flatten();
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
 /// Returns whether a cluster node accepts pods that have no tolerations.
 pub(crate) fn is_schedulable(node: &Node) -> bool {
     node.spec.as_ref().is_none_or(|spec| {

@@ -13,6 +13,9 @@ use crate::{NodeName, Plan, Repeat, Step, StepQuorum, Version};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Preparation {
+    /// Whether the scenario has `[prepare]`, as that of every session does.
+    #[serde(default)]
+    pub expects_sent_steps: bool,
     /// The nodes that run on the FUSE file system for disk faults.
     pub disks: BTreeSet<NodeName>,
     /// The nodes that each get a cluster node of their own.

@@ -35,6 +35,23 @@ pub struct Step {
 }
 
 impl Step {
+    /// Creates a step that has only an action, on line 1.
+    #[must_use]
+    pub const fn new(index: usize, action: Action) -> Self {
+        Self {
+            index,
+            id: None,
+            name: None,
+            when: None,
+            continue_on_failure: false,
+            background: false,
+            allow: Vec::new(),
+            line: 1,
+            action,
+            change: None,
+        }
+    }
+
     /// Whether the step's `allow` key lists this diagnostic code.
     #[must_use]
     pub fn allows(&self, code: &str) -> bool {

@@ -12,7 +12,7 @@ use serde_json::json;
 use trialnet_model::Ms;
 use trialnet_model::error::InfraError;
 
-use super::{Api, Cause, Manifest, is_schedulable};
+use super::{Api, Cause, Manifest, is_ready, is_schedulable};
 use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, quantity};
 
 /// Timeout for one request to the API server.
@@ -103,12 +103,13 @@ pub async fn kube_nodes(client: &Client) -> Result<Vec<KubeNode>, InfraError> {
         }
     }
     let kube_node = |node: core::Node| {
-        let (name, schedulable) = (node.name_any(), is_schedulable(&node));
+        let name = node.name_any();
+        let ready = is_ready(&node);
+        let schedulable = is_schedulable(&node);
         let status = node.status.unwrap_or_default();
-        let mut conditions = status.conditions.iter().flatten();
         let allocatable = amount(status.allocatable.as_ref());
         KubeNode {
-            ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+            ready,
             schedulable,
             architecture: status.node_info.map(|info| info.architecture).unwrap_or_default(),
             free: allocatable.minus(used.get(&name).copied().unwrap_or_default()),

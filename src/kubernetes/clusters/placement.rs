@@ -33,7 +33,9 @@ impl<'a> Placement<'a> {
         let runs_in_node =
             |step: &Step| matches!(&step.action, Action::Run(run) if matches!(run.place, Place::Node { .. }));
         self.scenario.networks().iter().any(|plan| {
-            !plan.services.is_empty() || plan.steps.iter().any(runs_in_node) || plan.network.preparation.senders > 0
+            !plan.services.is_empty()
+                || plan.steps.iter().any(runs_in_node)
+                || plan.network.preparation.expects_sent_steps
         })
     }
 

@@ -14,7 +14,7 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use crate::api::watch::{NamespaceView, Pod};
-use crate::api::{Api, hostname, port_forward};
+use crate::api::{Api, hostname, is_ready, port_forward};
 use crate::lifecycle::kube_nodes::fault_label;
 use crate::objects::relay::{self, ExposedCluster, MONITOR};
 use crate::objects::{self, Manifest, Options, pod_name};
@@ -88,11 +88,6 @@ async fn find_external_ip(api: &Api, reserved: &[String]) -> Result<IpAddr, Infr
     };
     let found = find("ExternalIP").or_else(|| find("InternalIP"));
     found.ok_or_else(|| InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address"))
-}
-
-fn is_ready(node: &v1::Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| &status.conditions).flatten();
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Creates the Service of each node in the `remote` clusters, which selects its relay. Returns the nodes by cluster IP.

@@ -58,6 +58,7 @@ pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepa
     let twins = select(&keys.twins, &[need::TWIN], out);
     let senders = out.number_in_range(&keys.senders, "senders", 0, MAX_SENDERS);
     net.plan.network.preparation = Preparation {
+        expects_sent_steps: true,
         disks: net
             .names(&select(&keys.disks, &[need::FUSE, need::MOUNT], out))
             .into_iter()

@@ -161,18 +161,7 @@ fn senders_are_funded_in_the_genesis() {
     plan.steps = action
         .into_iter()
         .enumerate()
-        .map(|(index, action)| Step {
-            index,
-            id: None,
-            name: None,
-            when: None,
-            change: None,
-            continue_on_failure: false,
-            background: false,
-            allow: Vec::new(),
-            line: 1,
-            action,
-        })
+        .map(|(index, action)| Step::new(index, action))
         .collect();
     let funded = config(&rendered(&plan)[0])["Eth"]["Genesis"]["Alloc"]
         .as_table()
