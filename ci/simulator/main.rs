@@ -83,7 +83,7 @@ struct Simulated {
 #[async_trait]
 impl Deployer for Simulated {
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-        trialnet_kubernetes::objects::addresses(requests, links)
+        trialnet_kubernetes::objects::addresses(requests, links, &trialnet_kubernetes::objects::RunScope::default())
     }
 
     async fn run_job(&self, _: &Job) -> Result<JobOutput, InfraError> {

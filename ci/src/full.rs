@@ -45,9 +45,9 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "cluster",
-        description: "all tests on a cluster, except those of multi-node and minikube",
+        description: "all tests on a cluster, except those of shared-cluster, multi-node and minikube",
         run: |seed| {
-            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube)::/)";
+            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube|shared_cluster)::/)";
             run_on_cluster(ignored_tests(seed, filter))
         },
     },
@@ -60,6 +60,11 @@ const PARTS: &[Part] = &[
             let filter = format!("not ({others} | test(scenarios/own-chain/majority))");
             run_on_cluster(scenario_tests("kubernetes", "chains,cluster", &filter))
         },
+    },
+    Part {
+        name: "shared-cluster",
+        description: "tests with taints, admission policies and trialnet in a pod; they create kind clusters",
+        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::shared_cluster::/)")),
     },
     Part {
         name: "two-clusters",

@@ -61,8 +61,11 @@ pub struct ClusterLocation {
     pub kubeconfig_files: Vec<PathBuf>,
     /// The name of the kubeconfig context through which the run reaches its cluster.
     pub context: String,
-    /// The run's Kubernetes namespace.
+    /// The name of the run's own namespace, which a run in a shared namespace may never create.
     pub namespace: String,
+    /// The existing namespace that holds the run's objects; `None` if they are in its own.
+    #[serde(default)]
+    pub shared_namespace: Option<String>,
     /// The name of the cluster, if it was created for this run and is deleted with it; `None` for an existing cluster.
     pub created: Option<String>,
     /// Whether another network of the same scenario has created that cluster, and deletes it.
@@ -483,6 +486,7 @@ mod tests {
                 namespace: "trialnet-s-1".to_owned(),
                 created: None,
                 is_guest: false,
+                shared_namespace: None,
             }),
             ..entry(dir.path(), "in-cluster", dead)
         };

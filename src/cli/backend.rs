@@ -15,17 +15,18 @@ use trialnet_model::{BackendKind, NodeName, Plan, ScenarioPlan, Start, quorum};
 
 use crate::run::{RunOptions, lease};
 
-/// Creates the backend for `plan`, a network of `scenario`, without starting anything. It sends its records to
-/// `records`.
+/// Creates the backend for the network of `scenario` at `position`, without starting anything. `run_ids` has the ID of
+/// each network. The backend sends its records to `records`.
 pub(crate) fn create_deployer(
     scenario: &ScenarioPlan,
-    plan: &Plan,
-    run_id: &str,
+    position: usize,
+    run_ids: &[String],
     run_dir: &Path,
     options: &RunOptions,
     created_cluster: &CreatedCluster,
     records: UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
+    let (plan, run_id) = (&scenario.networks()[position], &run_ids[position]);
     if plan.backend != BackendKind::Kubernetes {
         let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
         local.scenario = plan.title();
@@ -36,13 +37,14 @@ pub(crate) fn create_deployer(
     let options = KubernetesOptions {
         exe: options.exe.clone(),
         run_dir: run_dir.to_owned(),
-        run_id: run_id.to_owned(),
+        run_id: run_id.clone(),
+        related_runs: run_ids.to_vec(),
         scenario: plan.title(),
         settings: plan.kubernetes.clone(),
         flags: options.cluster.clone(),
         created_cluster: created_cluster.clone(),
         persistence: plan.network.persistence,
-        lease: lease(),
+        fault_lease: lease(),
         start: plan.timeouts.start,
         voting: voting.unwrap_or_default(),
         min_available,

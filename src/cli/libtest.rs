@@ -58,7 +58,11 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
         BackendKind::Kubernetes => format!("kubernetes::{path}"),
         BackendKind::Local | BackendKind::Memory => path,
     };
-    let diagnostics = match run::load_all(file, backend, seed) {
+    let cluster_file = env::var(env::CLUSTER_FILE).map(PathBuf::from);
+    let configure = |runs| run::apply_cluster_file(file, runs, cluster_file.as_deref(), &run::options(backend, seed));
+    let loaded = run::load_all(file, backend, seed);
+    let is_valid_alone = loaded.is_ok();
+    let diagnostics = match loaded.and_then(configure) {
         Ok(runs) => {
             let trial = |run: LoadedScenario| {
                 let name = match run.plan.has_matrix() {
@@ -79,7 +83,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
         BackendKind::Kubernetes => (BackendKind::Local, "needs local"),
         BackendKind::Local | BackendKind::Memory => (BackendKind::Kubernetes, "needs kubernetes"),
     };
-    let valid_on_other = run::load_all(file, other, seed).is_ok();
+    let valid_on_other = !is_valid_alone && run::load_all(file, other, seed).is_ok();
     let kind = if valid_on_other { needs } else { "" };
     let invalid = Trial::test(path, move || Err(Failed::from(diagnostics)));
     vec![invalid.with_kind(kind).with_ignored_flag(valid_on_other)]
@@ -107,8 +111,10 @@ fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
 
 /// Returns whether the kubeconfig points to a local cluster, without contacting it.
 fn has_cluster() -> bool {
-    static FOUND: std::sync::LazyLock<bool> =
-        std::sync::LazyLock::new(|| provider::choose(&Kubernetes::default(), &Flags::default()).is_ok());
+    static FOUND: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+        provider::choose(&Kubernetes::default(), &Flags::default())
+            .is_ok_and(|cluster| cluster.context != provider::IN_CLUSTER)
+    });
     *FOUND
 }
 

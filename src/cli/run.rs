@@ -97,6 +97,19 @@ pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<
     trialnet_scenario::load_all(file, &options(backend, seed))
 }
 
+/// Validates the `runs` of the scenario `file` again with a cluster file, if there is one.
+pub(crate) fn apply_cluster_file(
+    file: &Path,
+    runs: Vec<LoadedScenario>,
+    cluster_file: Option<&Path>,
+    options: &trialnet_scenario::Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    match cluster_file {
+        Some(settings) => trialnet_scenario::with_cluster_file(&file.display().to_string(), &runs, settings, options),
+        None => Ok(runs),
+    }
+}
+
 /// Returns the options for validating scenarios against a backend.
 pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scenario::Options {
     trialnet_scenario::Options { seed, backend }
@@ -182,24 +195,25 @@ impl Launch {
         let cluster = CreatedCluster::default();
         let mut networks = Vec::new();
         let mut stores = Vec::new();
-        for network in plan.networks() {
-            // The first network has the ID of the run, so its cleanup process also removes the control socket.
-            let run_id = if networks.is_empty() { run.clone() } else { run_id() };
+        // The first network has the ID of the run, so its cleanup process also removes the control socket.
+        let mut run_ids = vec![run.clone()];
+        run_ids.resize_with(plan.networks().len(), run_id);
+        for (position, network) in plan.networks().iter().enumerate() {
             let directory = RunDir::create(&network_path(&path, network), network, &loaded.text)?;
             let (records, events) = mpsc::unbounded_channel();
             let store = EventStore::new(directory, records.clone());
             networks.push(NetworkLaunch {
                 deployer: create_deployer(
                     &plan,
-                    network,
-                    &run_id,
+                    position,
+                    &run_ids,
                     &store.path,
                     &options,
                     &cluster,
                     records.clone(),
                 ),
                 control: Control::new(control_options.clone()),
-                run_id,
+                run_id: run_ids[position].clone(),
                 records,
                 events,
             });

@@ -19,7 +19,7 @@ use std::time::Duration;
 use backon::{ExponentialBuilder, Retryable as _};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Request;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::client::Body;
 use kube::core::{ApiResource, DynamicObject, Request as Path};
@@ -128,7 +128,7 @@ impl Api {
             for object in objects.iter().filter(|object| phase_of(object) == phase) {
                 pending.push(async move {
                     match object.kind() {
-                        "Namespace" => self.claim_namespace(object).await,
+                        "Namespace" => self.claim(object).await.map(drop),
                         _ => self.apply_one(object).await.map(drop),
                     }
                 });
@@ -146,21 +146,27 @@ impl Api {
         self.call(&on_object(Verb::Apply, object), request).await
     }
 
-    /// Creates a namespace. If it exists, updates it if its labels name the same run, and fails otherwise.
-    async fn claim_namespace(&self, object: &Manifest) -> Result<(), Failure> {
+    /// Has the API server validate and admit an object, without storing it.
+    pub(crate) async fn dry_run(&self, object: &Manifest) -> Result<(), Failure> {
+        let params = PatchParams::apply(MANAGER).force().dry_run();
+        let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
+        self.call(&on_object(Verb::Apply, object), request).await.map(drop)
+    }
+
+    /// Creates an object. If it exists, updates it if its labels name the same run, and fails otherwise.
+    pub(crate) async fn claim(&self, object: &Manifest) -> Result<Value, Failure> {
         let conflict = match self.create(object).await {
             // An attempt whose response was lost may have created it.
             Err(failure) if failure.cause == Cause::Conflict => failure,
-            done => return done.map(drop),
+            done => return done,
         };
-        let Some(existing) = self.get::<Namespace>(None, object.name()).await? else {
-            return Err(conflict);
-        };
-        let same = |label: &str| existing.labels().get(label).map(String::as_str) == object.label(label);
+        let request = |path: Path| path.get(object.name(), &GetParams::default());
+        let existing = if_found(self.call(&on_object(Verb::Get, object), request).await)?.ok_or(conflict)?;
+        let same = |label: &str| existing["metadata"]["labels"][label].as_str() == object.label(label);
         if [objects::MANAGED_BY, objects::RUN].into_iter().all(same) {
-            return self.apply_one(object).await.map(drop);
+            return self.apply_one(object).await;
         }
-        let message = "a namespace with this name exists and does not belong to this run; it was not modified";
+        let message = "an object with this name exists and does not belong to this run; it was not modified";
         Err(on_object(Verb::Create, object).failure(self.context(), Cause::Conflict, message))
     }
 
@@ -186,6 +192,18 @@ impl Api {
         if_found(response)?
             .map(|value| self.decode(&operation, value))
             .transpose()
+    }
+
+    /// Like [`Self::get`], but also returns `None` if the credentials may not read the object.
+    pub(crate) async fn get_if_allowed<K: Kind>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<K>, Failure> {
+        match self.get(namespace, name).await {
+            Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
+            found => found,
+        }
     }
 
     /// Lists the objects in a namespace (`None`: the whole cluster) that match a label selector. An empty selector
@@ -401,14 +419,37 @@ pub(crate) fn is_ready(node: &Node) -> bool {
 
 /// Returns whether a cluster node accepts pods that have no tolerations.
 pub(crate) fn is_schedulable(node: &Node) -> bool {
-    node.spec.as_ref().is_none_or(|spec| {
-        let tainted = spec
-            .taints
+    accepts_pod(node, &Value::Null)
+}
+
+/// Returns whether a cluster node is neither cordoned nor tainted by Kubernetes itself, as it is when it is not ready.
+pub(crate) fn is_in_service(node: &Node) -> bool {
+    let is_condition = |taint: &Taint| taint.key.starts_with("node.kubernetes.io/");
+    node.spec
+        .iter()
+        .all(|own| own.unschedulable != Some(true) && !own.taints.iter().flatten().any(is_condition))
+}
+
+/// Returns whether a cluster node is not cordoned, and matches the tolerations and the node selector in a pod's `spec`.
+pub(crate) fn accepts_pod(node: &Node, spec: &Value) -> bool {
+    let is_tolerated = |taint: &Taint| {
+        let mut tolerations = spec["tolerations"].as_array().into_iter().flatten();
+        taint.effect == "PreferNoSchedule" || tolerations.any(|toleration| tolerates(toleration, taint))
+    };
+    let mut selector = spec["nodeSelector"].as_object().into_iter().flatten();
+    selector.all(|(key, value)| node.labels().get(key).is_some_and(|own| value == own))
+        && node
+            .spec
             .iter()
-            .flatten()
-            .any(|taint| taint.effect != "PreferNoSchedule");
-        !tainted && spec.unschedulable != Some(true)
-    })
+            .all(|own| own.unschedulable != Some(true) && own.taints.iter().flatten().all(is_tolerated))
+}
+
+/// Follows `Toleration.ToleratesTaint` in `k8s.io/api/core/v1`.
+fn tolerates(toleration: &Value, taint: &Taint) -> bool {
+    let field = |name: &str| toleration[name].as_str().unwrap_or_default();
+    ["", &taint.effect].contains(&field("effect"))
+        && ["", &taint.key].contains(&field("key"))
+        && (field("operator") == "Exists" || field("value") == taint.value.as_deref().unwrap_or_default())
 }
 
 /// Returns a cluster node's `kubernetes.io/hostname` label, or its name if it has no such label.
@@ -421,6 +462,7 @@ pub(crate) fn hostname(node: &Node) -> String {
 
 /// Returns a kubectl command line, for use in messages.
 pub(crate) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str) -> String {
+    let context = context.filter(|name| *name != provider::IN_CLUSTER);
     let context = context.iter().map(|context| format!(" --context {context}"));
     let namespace = namespace.iter().map(|namespace| format!(" -n {namespace}"));
     let flags: String = context.chain(namespace).collect();

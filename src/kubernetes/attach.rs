@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
+use serde_json::json;
 use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait, unsupported};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -30,11 +31,12 @@ use self::claim::{CLAIM_ANNOTATION, Claim};
 pub(crate) use self::network::AttachedNetwork;
 use crate::api::access::{self, Need};
 use crate::api::watch::bindings::natural_key;
-use crate::api::watch::{self, Pod, PodBindings, PodWatcher};
+use crate::api::watch::{self, NamespaceView, Pod, PodBindings, PodWatcher};
 use crate::api::{Api, Cause};
 use crate::faults::agents::NodeAgents;
+use crate::objects::RunScope;
+use crate::provider;
 use crate::run::{KubernetesOptions, Run, RunPods, UserObjects};
-use crate::{objects, provider};
 
 /// Timeout for the initial pod listing.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,13 +105,13 @@ impl Attached {
     /// The run gets an empty namespace of its own. That namespace shows that the run is alive, lets the reaper
     /// deregister the run, and records which pods the run targets, so that no other run targets them.
     async fn join_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
-        let env = self.run.environment(Need::AttachAgents).await?;
+        let env = self.run.environment(Need::ClusterWide).await?;
         access::require(env.api.client(), Need::NodeAgents).await?;
         let (options, _) = env.object_options(&[], &[]).await?;
         let claim = Claim::of(&self.attach);
-        let mut namespace = objects::namespace(&options);
-        namespace.value["metadata"]["annotations"][CLAIM_ANNOTATION] = serde_json::json!(claim).to_string().into();
-        env.api.apply(&[namespace]).await?;
+        Box::pin(env.ensure_own_namespace()).await?;
+        let patch = json!({ "metadata": { "annotations": { CLAIM_ANNOTATION: json!(claim).to_string() } } });
+        env.api.merge::<v1::Namespace>(None, &env.own_namespace, &patch).await?;
         let own: Vec<Pod> = pods.watcher.with_view(|view| view.run_pods().cloned().collect());
         let agents = env.join_agents(pods, &options).await?;
         claim::ensure_exclusive(&env.api, &options.run, &claim, &own).await?;
@@ -175,7 +177,11 @@ impl Deployer for Attached {
         let Attach {
             namespace, selector, ..
         } = &self.attach;
-        let watcher = PodWatcher::with_bindings(&found.api, namespace, Some(selector), Some(found.bindings.clone()));
+        let view = NamespaceView {
+            bindings: Some(found.bindings.clone()),
+            ..NamespaceView::of(RunScope::whole(namespace))
+        };
+        let watcher = PodWatcher::spawn_from(&found.api, view, Some(selector));
         let pods = self.run.track(&found.api, watcher, found.addresses.clone())?;
         let synced = pods
             .watcher
@@ -195,7 +201,7 @@ impl Deployer for Attached {
             options.persistence,
         ));
         Ok(NodeOps {
-            objects: Some(Arc::new(UserObjects::new(&found.api, namespace))),
+            objects: Some(Arc::new(UserObjects::new(&found.api, RunScope::whole(namespace)))),
             ..network.start()
         })
     }

@@ -34,17 +34,28 @@ use crate::run::{KubernetesOptions, in_context};
 pub fn create_deployer(
     scenario: &ScenarioPlan,
     network: &Plan,
-    options: KubernetesOptions,
+    mut options: KubernetesOptions,
     records: mpsc::UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
     if let Some(attach) = &network.network.attach {
         return Arc::new(Attached::new(options, attach.clone(), records));
+    }
+    for (network, run) in scenario.networks().iter().zip(options.related_runs.clone()) {
+        let further = 1..Placement { scenario, network }.contexts().len();
+        options
+            .related_runs
+            .extend(further.map(|index| member_run_id(&run, index)));
     }
     let placement = Placement { scenario, network };
     match placement.contexts()[..] {
         [context] => Arc::new(Kubernetes::new(options_in(context, placement, options), records)),
         _ => Arc::new(Clusters::new(placement, &options, &records)),
     }
+}
+
+/// Returns the run ID of a network's part in the cluster with this index, which is not the first.
+fn member_run_id(run: &str, index: usize) -> String {
+    format!("{run}-{}", index + 1)
 }
 
 /// Narrows a network's `options` to its part in one cluster.
@@ -105,7 +116,7 @@ impl Clusters {
             let mut options = options_in(*context, placement, options.clone());
             let directory = (index > 0).then(|| options.run_dir.join(format!("cluster-{}", index + 1)));
             if let Some(directory) = &directory {
-                options.run_id = format!("{}-{}", options.run_id, index + 1);
+                options.run_id = member_run_id(&options.run_id, index);
                 options.run_dir.clone_from(directory);
             }
             Member {

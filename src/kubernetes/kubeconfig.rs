@@ -20,31 +20,57 @@ use itertools::Itertools as _;
 use kube::client::{Body, ConfigExt};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
+use serde_json::json;
 use tower::{BoxError, ServiceBuilder};
 use trialnet_model::env;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 pub(super) use self::proxy::Proxy;
 
+/// The name of the context that stands for the service account of trialnet's own pod.
+pub const IN_CLUSTER: &str = "in-cluster";
+/// The default kubeconfig, relative to the home directory.
+const DEFAULT_FILE: &str = ".kube/config";
+
 /// Timeout for connecting to the API server. It is shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the
 /// error names the cause.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the absolute paths of the files that kubectl would merge: `explicit` (`--kubeconfig`), else those in
-/// `KUBECONFIG`, else `~/.kube/config`. They need not exist.
+/// `KUBECONFIG`, else `~/.kube/config`. They need not exist. The list is empty if the pod's service account takes
+/// the place of a missing `~/.kube/config`.
 pub(super) fn files(explicit: Option<&Path>) -> Vec<PathBuf> {
-    select_files(
-        explicit,
-        std::env::var_os("KUBECONFIG").as_deref(),
-        std::env::home_dir(),
-    )
+    let home = std::env::home_dir().filter(|home| home.join(DEFAULT_FILE).exists() || from_service_account().is_none());
+    select_files(explicit, std::env::var_os("KUBECONFIG").as_deref(), home)
+}
+
+/// Returns the equivalent of client-go's `InClusterConfig`; `None` outside a pod that has a service account token.
+fn from_service_account() -> Option<Kubeconfig> {
+    let directory = Path::new("/var/run/secrets/kubernetes.io/serviceaccount");
+    let token = Some(directory.join("token")).filter(|file| file.exists())?;
+    let (host, port) = (
+        env::var("KUBERNETES_SERVICE_HOST")?,
+        env::var("KUBERNETES_SERVICE_PORT")?,
+    );
+    let server = match host.contains(':') {
+        true => format!("https://[{host}]:{port}"),
+        false => format!("https://{host}:{port}"),
+    };
+    let cluster = json!({ "server": server, "certificate-authority": directory.join("ca.crt") });
+    let config = json!({
+        "current-context": IN_CLUSTER,
+        "contexts": [{ "name": IN_CLUSTER, "context": { "cluster": IN_CLUSTER, "user": IN_CLUSTER } }],
+        "clusters": [{ "name": IN_CLUSTER, "cluster": cluster }],
+        "users": [{ "name": IN_CLUSTER, "user": { "tokenFile": token } }],
+    });
+    serde_json::from_value(config).ok()
 }
 
 fn select_files(explicit: Option<&Path>, variable: Option<&OsStr>, home: Option<PathBuf>) -> Vec<PathBuf> {
     let files: Vec<PathBuf> = match (explicit, variable.filter(|list| !list.is_empty())) {
         (Some(path), _) => vec![path.to_owned()],
         (None, Some(list)) => std::env::split_paths(list).collect(),
-        (None, None) => home.iter().map(|home| home.join(".kube/config")).collect(),
+        (None, None) => home.iter().map(|home| home.join(DEFAULT_FILE)).collect(),
     };
     // This also drops the empty entries of a list.
     files.iter().filter_map(|file| std::path::absolute(file).ok()).collect()
@@ -75,6 +101,7 @@ pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
         }
     }
     if files.is_empty() {
+        merged = from_service_account();
         missing.push("no file is specified".to_owned());
     }
     merged.ok_or_else(|| failed(missing.join(", ").into()))

@@ -1,8 +1,10 @@
 //! Creates and removes a run's cluster resources: its namespace, the node agents, and cordons of cluster nodes.
 
 mod cleanup;
+pub mod dry_run;
 pub mod gc;
 pub mod kube_nodes;
+pub(crate) mod lease;
 pub mod node_agents;
 pub mod reaper;
 pub mod teardown;

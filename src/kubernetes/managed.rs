@@ -40,7 +40,7 @@ pub(crate) use self::relays::PortsByNode;
 use self::replace::Deployment;
 use crate::api::access::{self, Need};
 use crate::api::port_forward;
-use crate::api::watch::{NamespaceView, PodWatcher};
+use crate::api::watch::NamespaceView;
 use crate::attach::AttachedNetwork;
 use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::objects::images::ComponentImages;
@@ -48,7 +48,7 @@ use crate::objects::relay::{self, ExposedCluster};
 use crate::objects::{self, Image, ReservedKubeNodes, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
 
-/// The backend that deploys a network as StatefulSets in a new namespace. Clones share their state.
+/// The backend that deploys a network as StatefulSets. Clones share their state.
 #[derive(Clone)]
 pub struct Kubernetes(Arc<Inner>);
 
@@ -90,11 +90,19 @@ impl Kubernetes {
     }
 
     async fn environment(&self) -> Result<&Arc<Environment>, InfraError> {
-        self.0.run.environment(Need::Run(self.namespace())).await
+        let need = match self.0.run.scope.is_shared() {
+            true => Need::SharedNamespace(self.namespace()),
+            false => Need::Run(self.namespace()),
+        };
+        self.0.run.environment(need).await
     }
 
     async fn reserved_kube_nodes(&self, env: &Environment) -> Result<&ReservedKubeNodes, InfraError> {
-        let reserve = || env.options.kube_node_demand.reserve(&env.api);
+        let reserve = || {
+            env.options
+                .kube_node_demand
+                .reserve(&env.api, &env.options.settings.patches)
+        };
         self.0.reserved_kube_nodes.get_or_try_init(reserve).await
     }
 
@@ -121,7 +129,7 @@ impl Deployer for Kubernetes {
     }
 
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
-        let mut addresses = objects::addresses(requests, links)?;
+        let mut addresses = objects::addresses(requests, links, &self.0.run.scope)?;
         // The reaper, which is part of the environment, creates and removes the parent directory.
         let env = self.environment().await?;
         let scratch = env.options.run_dir.join("homes").join(SCRATCH);
@@ -151,7 +159,7 @@ impl Deployer for Kubernetes {
     }
 
     fn namespace(&self) -> &str {
-        &self.0.run.namespace
+        &self.0.run.scope.namespace
     }
 
     async fn prepare_images(&self, specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
@@ -186,11 +194,11 @@ impl Deployer for Kubernetes {
         let inner = Arc::downgrade(&self.0);
         Ok(Arc::new(move || {
             let target = (inner.upgrade())
-                .and_then(|inner| Some((inner.run.pods()?.api.client().clone(), inner.run.namespace.clone())));
+                .and_then(|inner| Some((inner.run.pods()?.api.client().clone(), inner.run.scope.clone())));
             Box::pin(async move {
-                let (client, namespace) = target.ok_or("the network is not deployed")?;
-                let pod = objects::pod_name(observer::NAME);
-                let opened = port_forward::connect(client, &namespace, &pod, observer::PORT).await;
+                let (client, scope) = target.ok_or("the network is not deployed")?;
+                let pod = scope.pod_name(observer::NAME);
+                let opened = port_forward::connect(client, &scope.namespace, &pod, observer::PORT).await;
                 Ok(Box::new(opened.map_err(|(_, reason)| reason)?) as Box<dyn ByteStream>)
             })
         }))
@@ -215,12 +223,13 @@ impl Deployer for Kubernetes {
         options.reserved_kube_nodes = self.reserved_kube_nodes(env).await?.clone();
         let relay_sets = relay::stateful_sets(&remote, &options);
         options.relay_pods = relay_sets.len();
-        let mut objects = objects::network(specs, &addresses, &links, &options)?;
+        let mut objects = objects::setup::prerequisites(&options);
+        objects.extend(objects::network(specs, &addresses, &links, &options)?);
         objects.extend(relay_sets);
         if let Some(observer) = &observer {
             objects.extend(observer::objects(observer, &addresses, &options)?);
         }
-        let watcher = PodWatcher::spawn(&env.api, &env.namespace, None);
+        let watcher = env.watch_pods(None);
         for group in &settings.deployed {
             watcher.add_group(groups::to_pod_group(group)?);
         }

@@ -6,14 +6,19 @@
 
 pub mod images;
 pub mod job;
+pub mod lease;
 pub mod node_agents;
 pub mod observer;
 pub mod quantity;
+pub mod setup;
 
 mod files;
 mod manifest;
+pub(crate) mod network_policy;
+pub(crate) mod patch;
 pub(crate) mod pod;
 pub(crate) mod relay;
+mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -21,34 +26,32 @@ use std::time::SystemTime;
 
 use itertools::Itertools as _;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, Secret, Service};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, Secret, Service};
 use serde_json::{Value, json};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
-use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret};
+use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret, containers};
 
 pub(crate) use self::files::{find_supervisor_spec, select_uploads};
 use self::manifest::with;
 pub use self::manifest::{Kind, Manifest};
+pub use self::scope::{RUN, RunScope, pod_name};
 
 /// The name under which trialnet manages objects: its field manager, and the value of the [`MANAGED_BY`] label.
 pub const MANAGER: &str = "trialnet";
 /// The label that every object carries, with the value [`MANAGER`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The label whose value is the run ID.
-pub const RUN: &str = "trialnet.dev/run";
 /// The label that holds the name of the scenario that an object was created for.
 pub const SCENARIO: &str = "trialnet.dev/scenario";
 /// The label with the node's name, on all objects of that node.
 pub const NODE: &str = "trialnet.dev/node";
 /// The label, with the value `true`, on the pods of voting nodes, which the PodDisruptionBudget selects.
 pub const VOTING: &str = "trialnet.dev/voting";
-/// The namespace annotation that says who started the run, as `user@host pid`. The label with this key holds only
-/// `user`.
+/// The annotation of a namespace or lease that says who started the run, as `user@host pid`. The label with this key
+/// holds only `user`.
 pub const OWNER: &str = "trialnet.dev/owner";
-/// The namespace annotation with the time after which it may be deleted, RFC 3339 in UTC.
+/// The annotation with the time after which a namespace or lease may be deleted, RFC 3339 in UTC.
 pub const EXPIRES: &str = "trialnet.dev/expires";
 /// The well-known label with a cluster node's host name, which affinities and node selectors match.
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -56,6 +59,9 @@ pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The label selector that matches the Kubernetes objects of every trialnet run.
 pub(crate) const ANY_RUN: &str = "app.kubernetes.io/managed-by=trialnet,trialnet.dev/run";
+
+/// The base name of the Job and the Service of a run's [`lease`].
+pub(crate) const LEASE: &str = "trialnet-lease";
 
 /// The type of the Secrets that hold credentials for registries.
 pub(crate) const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
@@ -84,14 +90,18 @@ pub struct Options {
     pub scenario: String,
     /// The user and process that started the run, as `user@host pid`; `None` omits the [`OWNER`] annotation.
     pub owner: Option<String>,
-    /// The name of the run's namespace; see [`namespace_name`].
-    pub namespace: String,
+    /// The run IDs of all parts of the scenario, whose pods may connect to this part's.
+    pub related_runs: Vec<String>,
+    /// The namespace of the run's objects.
+    pub scope: RunScope,
+    /// The UID of the run's [`lease`], which owns all other objects; `None` before it exists.
+    pub lease_uid: Option<String>,
     /// The scenario's `[backend.kubernetes]` settings.
     pub settings: Kubernetes,
     /// Where nodes keep their data: in PersistentVolumeClaims, or in `emptyDir` volumes that are deleted with the pod.
     pub persistence: Persistence,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
-    pub lease: Ms,
+    pub fault_lease: Ms,
     /// The image that contains the trialnet binary, which every pod needs.
     pub own_image: Image,
     /// The image of each node component, by (node, component). Components without an entry run in [`Self::own_image`].
@@ -132,6 +142,54 @@ pub struct ReservedKubeNodes {
 }
 
 impl Options {
+    /// Returns the name of the run's own namespace. A run in a shared namespace creates it only to use the node agents
+    /// or to disrupt cluster nodes, which identify runs by their namespaces.
+    pub(crate) fn own_namespace(&self) -> String {
+        namespace_name(&self.scenario, &self.run)
+    }
+
+    /// Creates an object like [`Manifest::new`], and applies the user's patches. Its [`NODE`] label names its node.
+    fn build<K: Kind>(&self, fields: Value) -> Manifest {
+        let node = fields["metadata"]["labels"][NODE].as_str().map(str::to_owned);
+        self.build_for::<K>(node.as_deref(), fields)
+    }
+
+    /// Like [`Self::build`], for an object that belongs to `node` without having its label.
+    fn build_for<K: Kind>(&self, node: Option<&str>, fields: Value) -> Manifest {
+        let mut object = Manifest::new::<K>(fields);
+        patch::apply(&self.settings.patches, &object.resource.kind, node, &mut object.value);
+        object
+    }
+
+    /// Returns the reference that makes the run's lease the owner of an object; `None` before the lease exists.
+    fn lease_reference(&self) -> Option<Value> {
+        let uid = self.lease_uid.as_ref()?;
+        Some(json!({ "apiVersion": "batch/v1", "kind": "Job", "name": self.scope.name(LEASE), "uid": uid }))
+    }
+
+    /// Marks one of the user's objects as the run's, with its pods and claims, so that the lease's end removes them.
+    pub(crate) fn add_ownership(&self, object: &mut Manifest) {
+        let metadata = json!({ "labels": { RUN: self.run }, "ownerReferences": [self.lease_reference()] });
+        patch::merge(&mut object.value["metadata"], &metadata);
+        if let Some(pod) = object
+            .value
+            .pointer_mut("/spec/template")
+            .filter(|pod| pod["spec"]["containers"].is_array())
+        {
+            patch::merge(&mut pod["metadata"], &json!({ "labels": metadata["labels"] }));
+        }
+        if let Some(Value::Array(claims)) = object.value.pointer_mut("/spec/volumeClaimTemplates") {
+            claims
+                .iter_mut()
+                .for_each(|claim| patch::merge(claim, &json!({ "metadata": metadata })));
+        }
+    }
+
+    /// Returns a selector for the run's pods that have these `labels`.
+    fn select_pods(&self, labels: Value) -> Value {
+        with(labels, json!({ RUN: self.scope.run_label() }))
+    }
+
     /// Returns the size of each PersistentVolumeClaim, as a Kubernetes quantity.
     fn volume_size(&self) -> &str {
         self.settings.storage.as_deref().unwrap_or(DEFAULT_STORAGE)
@@ -166,12 +224,6 @@ pub fn expires_in(ahead: Ms) -> String {
     humantime::format_rfc3339_seconds(SystemTime::now() + ahead.duration()).to_string()
 }
 
-/// Returns the name of a node's pod.
-#[must_use]
-pub fn pod_name(node: &str) -> String {
-    format!("{node}-0")
-}
-
 /// Returns the port on which a component's supervisor listens, on the pod's 127.0.0.1.
 ///
 /// # Panics
@@ -185,12 +237,12 @@ pub(crate) fn control_port(component_index: usize) -> u16 {
 ///
 /// # Errors
 /// If a node's port conflicts with one of its link proxies, or is too high for the link port offset.
-pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
+pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId], scope: &RunScope) -> Result<Addresses, InfraError> {
     let nodes = node_requests.iter().enumerate().map(|(index, node)| {
         let advertised = |port: &Port| Some((port.name.to_string(), proxy_address(index, port.number)?));
         let of = NodeAddresses {
             ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            host: node.node.clone(),
+            host: scope.name(&node.node),
             ports: (node.ports.iter())
                 .map(|port| (port.name.to_string(), port.number))
                 .collect(),
@@ -267,32 +319,11 @@ pub fn namespace(options: &Options) -> Manifest {
         false => "baseline",
     };
     let own_labels = json!({ "pod-security.kubernetes.io/enforce": standard, OWNER: user.map(label_value) });
-    Manifest::new::<Namespace>(json!({ "metadata": {
-        "name": options.namespace,
+    options.build::<Namespace>(json!({ "metadata": {
+        "name": options.own_namespace(),
         "labels": with(labels(options), own_labels),
         "annotations": { OWNER: options.owner, EXPIRES: options.expires },
     } }))
-}
-
-/// Builds the objects that must exist before any pod of the run: Namespace, LimitRange, PDB and image pull Secrets.
-#[must_use]
-pub fn shared(options: &Options) -> Vec<Manifest> {
-    // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
-    // they could be lower than a node's requests.
-    let requests = json!({ "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 });
-    let defaults = Manifest::new::<LimitRange>(json!({
-        "metadata": meta("defaults", options),
-        "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
-    }));
-    let mut objects = vec![namespace(options), defaults];
-    if let Some(min) = options.min_available {
-        objects.push(Manifest::new::<PodDisruptionBudget>(json!({
-            "metadata": meta("voting", options),
-            "spec": { "minAvailable": min, "selector": { "matchLabels": { VOTING: "true" } } },
-        })));
-    }
-    objects.extend(pull_secrets(options, &options.namespace));
-    objects
 }
 
 /// Returns the name under which an image pull Secret is copied into a run's namespace. The name contains a dot, so it
@@ -301,12 +332,12 @@ fn pull_secret_name(secret: &PullSecret) -> String {
     format!("pull.{}", secret.name)
 }
 
-/// Builds a copy of each image pull Secret (`pull_secrets` in the scenario) for `namespace`.
-pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> {
+/// Builds a copy of each image pull Secret (`pull_secrets` in the scenario).
+fn pull_secrets(options: &Options) -> Vec<Manifest> {
     let placeholder = ByteString(PULL_SECRET_PLACEHOLDER.to_vec());
     let copy = |secret| {
-        Manifest::new::<Secret>(json!({
-            "metadata": { "name": pull_secret_name(secret), "namespace": namespace, "labels": labels(options) },
+        options.build::<Secret>(json!({
+            "metadata": meta(&pull_secret_name(secret), options),
             "type": PULL_SECRET_TYPE,
             "data": { PULL_SECRET_KEY: options.credentials.get(secret).unwrap_or(&placeholder) },
         }))
@@ -314,34 +345,16 @@ pub(crate) fn pull_secrets(options: &Options, namespace: &str) -> Vec<Manifest> 
     options.settings.pull_secrets.iter().map(copy).collect()
 }
 
-/// Builds the namespace's ResourceQuota: twice the nodes' requests, plus the relays and a job or the observer. A
-/// replaced pod counts twice, because Kubernetes releases the old pod's share only some time after deleting it. The
-/// scenario's `quota` settings override these values.
+/// Builds the namespace's ResourceQuota for the nodes, the relays, and a job or the observer. A replaced pod counts
+/// twice, because Kubernetes releases the old pod's share only some time after deleting it. CPU and memory are limited
+/// only by the scenario's `quota`, because an admission controller may add containers.
 fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
-    let small = (
-        parse_quantity("cpu", DEFAULT_REQUESTS.0)?,
-        parse_quantity("memory", DEFAULT_REQUESTS.1)?,
-    );
-    let small_pods = 1 + options.relay_pods;
-    let (mut cpu, mut memory) = (small.0 * small_pods as u128, small.1 * small_pods as u128);
-    for spec in specs {
-        let mut sum = (0, 0);
-        for component in &spec.components {
-            let requests = requests(spec, component)?;
-            sum = (sum.0 + requests.0, sum.1 + requests.1);
-        }
-        // The init container runs before the others, so the larger request counts.
-        cpu += 2 * sum.0.max(small.0);
-        memory += 2 * sum.1.max(small.1);
-    }
     let claims: usize = match options.persistence {
         Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
     let hard = json!({
-        "pods": (2 * specs.len() + small_pods).to_string(),
-        "requests.cpu": quantity::cpu(cpu),
-        "requests.memory": quantity::bytes(memory),
+        "pods": (2 * specs.len() + 1 + options.relay_pods).to_string(),
         "persistentvolumeclaims": claims.to_string(),
         "requests.storage": quantity::bytes(parse_quantity("storage", options.volume_size())? * claims as u128),
     });
@@ -351,7 +364,7 @@ fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> 
     } else {
         json!({})
     };
-    Ok(Manifest::new::<ResourceQuota>(json!({
+    Ok(options.build::<ResourceQuota>(json!({
         "metadata": meta("plan", options),
         "spec": { "hard": with(hard, json!(options.settings.quota)) },
     })))
@@ -373,7 +386,7 @@ pub fn nodes(
     let proxied = links.iter().filter(|_| options.settings.deployed.is_empty());
     let mut outbound = proxied.cloned().into_group_map_by(|link| link.from.clone());
     for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
-        validate_spec(spec, addresses)?;
+        validate_spec(spec, addresses, &options.scope)?;
         let links = outbound.remove(&spec.name).unwrap_or_default();
         let mounted = files::MountedFiles::new(spec, addresses, &links, options)?;
         for (name, content) in mounted
@@ -384,9 +397,10 @@ pub fn nodes(
             objects.push(files::config_map(
                 &meta(name, options),
                 [(name, content.inline_bytes())],
+                options,
             ));
         }
-        objects.extend(mounted.objects(&node_meta(&spec.name, options)));
+        objects.extend(mounted.objects(&node_meta(&spec.name, options), options));
         let all_ports = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
         objects.extend(node_service(&spec.name, all_ports.collect(), options));
         objects.push(pod::node_stateful_set(spec, addresses, &mounted, options)?);
@@ -394,7 +408,7 @@ pub fn nodes(
     Ok(objects)
 }
 
-/// Builds all objects of a run, in apply order.
+/// Builds the objects of the nodes and, in a namespace of the run's own, their ResourceQuota.
 ///
 /// # Errors
 /// As [`nodes`], or if a resource request is not a valid quantity.
@@ -404,8 +418,10 @@ pub fn network(
     links: &[LinkId],
     options: &Options,
 ) -> Result<Vec<Manifest>, InfraError> {
-    let mut objects = shared(options);
-    objects.push(quota(specs, options)?);
+    let mut objects = Vec::new();
+    if !options.scope.is_shared() {
+        objects.push(quota(specs, options)?);
+    }
     objects.extend(nodes(specs, addresses, links, options)?);
     Ok(objects)
 }
@@ -425,12 +441,12 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
             exposed.push(json!({ "name": format!("{}-udp", port_name(name)), "port": number, "protocol": "UDP" }));
         }
     }
-    Some(Manifest::new::<Service>(json!({
+    Some(options.build::<Service>(json!({
         "metadata": node_meta(node, options),
         "spec": {
             "type": "ClusterIP",
             "publishNotReadyAddresses": true,
-            "selector": { NODE: node },
+            "selector": options.select_pods(json!({ NODE: node })),
             "ports": exposed,
         },
     })))
@@ -439,7 +455,7 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
 /// Builds the Service at which other clusters reach these ports of a node; `None` if there are none.
 pub(crate) fn peer_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     let mut service = node_service(node, ports, options)?;
-    service.value["metadata"]["name"] = format!("{node}-peers").into();
+    service.value["metadata"]["name"] = options.scope.name(&format!("{node}-peers")).into();
     service.value["spec"]["type"] = "NodePort".into();
     Some(service)
 }
@@ -484,13 +500,14 @@ fn render_error(node: &str, message: impl Into<String>) -> InfraError {
 }
 
 /// Checks that a node can run as a pod: its names are valid in Kubernetes, its ports are free, and it is not root.
-fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraError> {
+fn validate_spec(spec: &NodeSpec, addresses: &Addresses, scope: &RunScope) -> Result<(), InfraError> {
     let node = &spec.name;
     let reject = |message: String| Err(render_error(node, message));
     // The pod's `controller-revision-hash` label is the name plus eleven characters.
-    if !is_dns_label(node, 52) {
+    let longest = 52 - scope.prefix().len();
+    if !is_dns_label(node, longest) {
         return reject(format!(
-            "the node name {node} must be at most 52 letters, digits and dashes"
+            "the node name {node} must be at most {longest} letters, digits and dashes"
         ));
     }
     let Some(reserved) = addresses.nodes.get(node) else {
@@ -499,7 +516,7 @@ fn validate_spec(spec: &NodeSpec, addresses: &Addresses) -> Result<(), InfraErro
     if spec.components.is_empty() {
         return reject(format!("{node} has no component"));
     }
-    let mut names = BTreeSet::from([pod::INSTALL, pod::RECEIVE]);
+    let mut names = BTreeSet::from([containers::INSTALL, containers::RECEIVE]);
     for Component { name, user, ports, .. } in &spec.components {
         if !is_dns_label(name, 63) || !names.insert(name) {
             return reject(format!(
@@ -537,9 +554,14 @@ fn labels(options: &Options) -> Value {
     json!({ MANAGED_BY: MANAGER, RUN: label_value(&options.run), SCENARIO: label_value(&options.scenario) })
 }
 
-/// Returns the metadata of an object in the run's namespace.
+/// Returns the metadata of the run's object with this base name.
 pub(crate) fn meta(name: &str, options: &Options) -> Value {
-    json!({ "name": name, "namespace": options.namespace, "labels": labels(options) })
+    json!({
+        "name": options.scope.name(name),
+        "namespace": options.scope.namespace,
+        "labels": labels(options),
+        "ownerReferences": [options.lease_reference()],
+    })
 }
 
 fn node_meta(node: &str, options: &Options) -> Value {

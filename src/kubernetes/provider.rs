@@ -15,6 +15,7 @@ use trialnet_agent::registry::ClusterLocation;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
 
+pub use crate::kubeconfig::IN_CLUSTER;
 use crate::kubeconfig::{self, Context};
 use crate::local_cluster::{self, LocalCluster, NotLocal};
 
@@ -29,12 +30,26 @@ pub struct Flags {
     pub provider: Option<Provider>,
     /// The file from `--kubeconfig`; `None` uses the files in `KUBECONFIG`, or else `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
+    /// The existing namespace from `--namespace`; `None` leaves the choice to the scenario.
+    pub namespace: Option<String>,
     /// Whether `--allow-remote` was given, which lets `--context` name a cluster that is not on this host.
     pub allow_remote: bool,
     /// Whether to create a kind cluster for this run.
     pub create: bool,
     /// Whether the teardown returns once the pods are deleted, without waiting for the namespace to disappear.
     pub background_deletion: bool,
+}
+
+impl Flags {
+    /// Returns the existing namespace that a run with these `settings` shares; `None` if it creates its own.
+    #[must_use]
+    pub fn shared_namespace<'a>(&'a self, settings: &'a Kubernetes) -> Option<&'a str> {
+        // A new cluster has no namespace to share.
+        self.namespace
+            .as_deref()
+            .or(settings.namespace.as_deref())
+            .filter(|_| !self.create)
+    }
 }
 
 /// The Kubernetes cluster chosen for a run: its provider and name, and how to connect to it.
@@ -85,7 +100,8 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     if flags.create {
         return created::plan(settings, flags);
     }
-    let kubeconfig = kubeconfig::load(&kubeconfig::files(flags.kubeconfig.as_deref()))?;
+    let files = kubeconfig::files(flags.kubeconfig.as_deref());
+    let kubeconfig = kubeconfig::load(&files)?;
     let provider = flags.provider.or(settings.provider);
     // A cluster or context on the command line overrides both settings in the scenario.
     let (cluster, named) = if flags.cluster.is_some() || flags.context.is_some() {
@@ -111,6 +127,8 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     let server = resolved.server.to_string().trim_end_matches('/').to_owned();
     let local = match verify(&resolved) {
         Ok(local) => Some(local),
+        // A pod's service account cannot lead to an unintended cluster.
+        Err(_) if files.is_empty() => None,
         Err(_) if flags.allow_remote && flags.context.is_some() => None,
         Err(reason) => {
             let message = format!(
@@ -189,8 +207,7 @@ impl Cluster {
     }
 }
 
-/// Returns a client for a context. The client has no retries or timeouts of its own, and never falls back to the
-/// in-cluster configuration.
+/// Returns a client for a context. The client has no retries or timeouts of its own.
 ///
 /// # Errors
 /// `infra/cluster-config` if the kubeconfig cannot be used.

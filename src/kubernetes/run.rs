@@ -24,23 +24,23 @@ pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
 use crate::api::access::{self, Need};
 use crate::api::storage::Pin;
-use crate::api::watch::{Pod, PodError, PodWatcher};
+use crate::api::watch::{NamespaceView, Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
 use crate::credentials::{self, Credentials};
 use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::lifecycle::kube_nodes::KubeNodeDemand;
 use crate::lifecycle::reaper::{self, Reaper};
-use crate::lifecycle::{kube_nodes, node_agents, teardown};
+use crate::lifecycle::{kube_nodes, lease, node_agents, teardown};
+use crate::objects::RunScope;
 use crate::objects::images::{ComponentImages, Images};
+use crate::objects::lease::DEFAULT_EXPIRY;
 use crate::provider::{self, Cluster, Flags};
 use crate::{image, kubeconfig, objects};
 
 /// The file in the log directory that receives the reaper's stderr.
 const REAPER_LOG: &str = "trialnet.reaper.log";
-/// How long a run's namespace stays valid by default after each renewal; once it expires, `trialnet gc` may delete it.
-const EXPIRY: Ms = Ms::secs(120);
-/// The longest interval between two updates with which the reaper process postpones the expiry of a run's namespace.
-const RENEWAL: Ms = Ms::secs(30);
+/// The longest interval between two renewals of a run's lease.
+const RENEWAL: Ms = Ms::secs(10);
 /// How long the API server must be unresponsive before the run fails with `infra/cluster-unreachable`.
 const API_LOST_AFTER: Duration = Duration::from_secs(8);
 
@@ -53,6 +53,8 @@ pub struct KubernetesOptions {
     pub run_dir: PathBuf,
     /// The run ID, which becomes part of the namespace's name.
     pub run_id: String,
+    /// The run IDs of all networks of the scenario, in order.
+    pub related_runs: Vec<String>,
     /// The name of the scenario, which becomes part of the namespace's name.
     pub scenario: String,
     /// The backend's settings from the scenario file.
@@ -64,7 +66,7 @@ pub struct KubernetesOptions {
     /// Where nodes keep their data, which decides whether it survives the deletion of a pod.
     pub persistence: Persistence,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
-    pub lease: Ms,
+    pub fault_lease: Ms,
     /// Timeout for the network to start, and for an upgraded node to start again (`timeouts.start`).
     pub start: Ms,
     /// The nodes with voting power, whose pods the PodDisruptionBudget covers.
@@ -87,8 +89,9 @@ pub struct KubernetesOptions {
 /// it.
 pub(crate) struct Run {
     pub(crate) options: KubernetesOptions,
-    /// The name of the namespace that trialnet creates for the run.
-    pub(crate) namespace: String,
+    /// See [`objects::Options::own_namespace`].
+    own_namespace: String,
+    pub(crate) scope: RunScope,
     pub(crate) records: mpsc::UnboundedSender<Record>,
     /// Cancelled when the teardown begins or the run is dropped, to end all of the run's background tasks.
     stopping: CancellationToken,
@@ -102,8 +105,11 @@ pub(crate) struct Run {
 /// delete the run's namespace (the reaper) is running.
 pub(crate) struct Environment {
     pub(crate) options: KubernetesOptions,
-    /// The name of the run's namespace, which may not have been created yet.
-    pub(crate) namespace: String,
+    /// See [`objects::Options::own_namespace`].
+    pub(crate) own_namespace: String,
+    pub(crate) scope: RunScope,
+    /// The options with which the run's lease was created, including its UID.
+    lease: OnceCell<objects::Options>,
     pub(crate) cluster: Cluster,
     pub(crate) api: Api,
     pub(crate) reaper: Arc<Reaper>,
@@ -121,8 +127,14 @@ impl Run {
         if options.flags.create {
             options.created_cluster.add_user(&options.run_id);
         }
+        let own_namespace = objects::namespace_name(&options.scenario, &options.run_id);
         Self {
-            namespace: objects::namespace_name(&options.scenario, &options.run_id),
+            scope: RunScope::of_run(
+                &options.run_id,
+                &own_namespace,
+                options.flags.shared_namespace(&options.settings),
+            ),
+            own_namespace,
             options,
             records,
             stopping: CancellationToken::new(),
@@ -143,16 +155,23 @@ impl Run {
         let options = self.options.clone();
         let settings = &options.settings;
         self.check_in_progress()?;
+        self.scope.check_settings(settings)?;
         let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let agents = options.agent_requirements.any().then_some(Need::NodeAgents);
         let kube_nodes = (!options.dedicated.is_empty() || options.outages).then_some(Need::KubeNodes);
-        for need in [Some(need), agents, kube_nodes].into_iter().flatten() {
+        let cluster_wide = agents
+            .or(kube_nodes)
+            .filter(|_| self.scope.is_shared())
+            .and(Some(Need::ClusterWide));
+        for need in [Some(need), agents, kube_nodes, cluster_wide].into_iter().flatten() {
             access::require(api.client(), need).await?;
         }
         let credentials = credentials::read(&api, &settings.pull_secrets).await?;
         let pin = match need {
-            Need::Run(_) => Pin::find(&api, options.persistence, settings.storage_class.as_deref()).await?,
+            Need::Run(_) | Need::SharedNamespace(_) => {
+                Pin::find(&api, options.persistence, settings.storage_class.as_deref()).await?
+            }
             _ => None,
         };
         if let Some(pin) = pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
@@ -161,9 +180,11 @@ impl Run {
         self.record_milestone(Milestone::ClusterConnected);
         Ok(Arc::new(Environment {
             options,
-            namespace: self.namespace.clone(),
+            own_namespace: self.own_namespace.clone(),
+            scope: self.scope.clone(),
+            lease: OnceCell::new(),
             cluster,
-            user_objects: UserObjects::new(&api, &self.namespace),
+            user_objects: UserObjects::new(&api, self.scope.clone()),
             api,
             reaper,
             control_token: hex::encode(rand::random::<[u8; 32]>()),
@@ -230,7 +251,8 @@ impl Run {
                 kubeconfig: cluster.kubeconfig.clone(),
                 kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
                 context: cluster.context.clone(),
-                namespace: self.namespace.clone(),
+                namespace: self.own_namespace.clone(),
+                shared_namespace: self.scope.is_shared().then(|| self.scope.namespace.clone()),
                 created: cluster.created.then(|| cluster.name.clone()),
                 is_guest,
             },
@@ -309,7 +331,8 @@ impl Drop for Run {
 }
 
 impl Environment {
-    /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to.
+    /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to. The
+    /// first call then creates the run's lease and namespace.
     ///
     /// Returns the settings for building the Kubernetes objects of `specs`, and the images of each spec in `later`.
     pub(crate) async fn object_options(
@@ -322,14 +345,16 @@ impl Environment {
         groups.extend(later.iter().map(|spec| vec![spec.clone()]));
         let prepare = Images::prepare((&self.cluster, self.api.client()), &own.settings, &own.exe, groups);
         let (built, mut images) = Box::pin(prepare).await?;
-        let options = objects::Options {
+        let mut options = objects::Options {
             run: own.run_id,
             scenario: own.scenario,
             owner: Some(owner()),
-            namespace: self.namespace.clone(),
+            related_runs: own.related_runs,
+            scope: self.scope.clone(),
+            lease_uid: None,
             settings: own.settings,
             persistence: own.persistence,
-            lease: own.lease,
+            fault_lease: own.fault_lease,
             arch: built.required_arch(),
             own_image: built.agent,
             images: images.remove(0),
@@ -343,24 +368,67 @@ impl Environment {
             pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
             token_digest: token_digest(&self.control_token),
-            expires: Some(objects::expires_in(expiry()?)),
+            expires: None,
         };
+        let lease = self
+            .lease
+            .get_or_try_init(|| Box::pin(self.create_lease(options.clone())))
+            .await?;
+        options.lease_uid.clone_from(&lease.lease_uid);
         Ok((options, images))
     }
 
-    /// Deploys the node agents unless another run has, and returns a client for `pods`. The run's namespace must exist.
+    async fn create_lease(&self, mut options: objects::Options) -> Result<objects::Options, InfraError> {
+        if let Some(gap) = lease::create(&self.api, &mut options, expiry()?).await? {
+            tracing::warn!("{gap}");
+        }
+        Ok(options)
+    }
+
+    fn lease_options(&self) -> &objects::Options {
+        self.lease.get().expect("`object_options` has succeeded")
+    }
+
+    /// Creates the empty namespace that identifies a run in a shared namespace to the node agents and in the labels of
+    /// cluster nodes. Any other run has its namespace already.
+    pub(crate) async fn ensure_own_namespace(&self) -> Result<(), InfraError> {
+        if !self.scope.is_shared() {
+            return Ok(());
+        }
+        let options = objects::Options {
+            expires: Some(objects::expires_in(expiry()?)),
+            ..self.lease_options().clone()
+        };
+        self.api.claim(&objects::namespace(&options)).await?;
+        if let Some(gap) = lease::bind_namespace(&self.api, &options).await? {
+            tracing::warn!("{gap}");
+        }
+        Ok(())
+    }
+
+    /// Starts watching the run's pods that match `selector`; all of them if it is `None`.
+    pub(crate) fn watch_pods(&self, selector: Option<&str>) -> PodWatcher {
+        let view = NamespaceView {
+            may_scale_up: self.cluster.provider == Provider::Existing,
+            ..NamespaceView::of(self.scope.clone())
+        };
+        PodWatcher::spawn_from(&self.api, view, selector)
+    }
+
+    /// Deploys the node agents unless another run has, and returns a client for `pods`.
     pub(crate) async fn join_agents(
         &self,
         pods: &RunPods,
         options: &objects::Options,
     ) -> Result<NodeAgents, InfraError> {
+        Box::pin(self.ensure_own_namespace()).await?;
         let key = node_agents::register(&self.api, options).await?;
         NodeAgents::new(&self.api, options, &key, pods.watcher.clone(), pods.records.clone()).await
     }
 
     /// Converts a [`PodError`] into an [`InfraError`], adding the crash cause from the log or the image's entry point.
     pub(crate) async fn explain(&self, pod: Option<Pod>, error: PodError) -> InfraError {
-        let error = Box::pin(logs::explain(self.api.client(), &self.namespace, error)).await;
+        let error = Box::pin(logs::explain(self.api.client(), &self.scope.namespace, error)).await;
         if let Some(pod) = pod
             && let Some(host) = &pod.host
             && let Some(container) = pod.containers.iter().find(|one| one.missing_binary().is_some())
@@ -385,13 +453,13 @@ pub(crate) fn in_context(error: InfraError, context: Option<&str>) -> InfraError
     }
 }
 
-/// Returns how long a namespace outlives its last renewal: [`EXPIRY`], unless an environment variable overrides it.
+/// Returns how long a lease outlives its last renewal: [`DEFAULT_EXPIRY`], unless an environment variable overrides it.
 fn expiry() -> Result<Ms, InfraError> {
     let configured = env::expiry().context(
         InfraCode::SupervisorSetup,
         "an environment variable sets an invalid expiry time for the run's namespace",
     )?;
-    Ok(configured.unwrap_or(EXPIRY))
+    Ok(configured.unwrap_or(DEFAULT_EXPIRY))
 }
 
 /// Returns the run's owner as `user@host pid`, for people who inspect the cluster.

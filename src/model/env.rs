@@ -27,6 +27,8 @@ pub const EXPIRY: &str = "TRIALNET_EXPIRY";
 pub const LEASE: &str = "TRIALNET_LEASE";
 /// The node image of the kind clusters that trialnet creates, unless the scenario sets one.
 pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
+/// The variable with the default of `--cluster-file`. Scenario tests use it too.
+pub const CLUSTER_FILE: &str = "TRIALNET_CLUSTER_FILE";
 /// kind's variable for the container engine that runs its cluster nodes; docker if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
 /// The base of the state directory if [`STATE_DIR`] is unset.

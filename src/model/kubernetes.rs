@@ -43,9 +43,100 @@ pub struct Kubernetes {
     /// The kubeconfig context of each node whose group names one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub contexts: BTreeMap<NodeName, String>,
+    /// An existing namespace that the run shares with other workloads; `None` to create one for the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The images to use instead of binaries on the host, by the file name of the binary.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, String>,
+    /// The traffic that the run's NetworkPolicy blocks.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub isolation: Isolation,
+    /// The changes to the objects that trialnet creates, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub patches: Vec<ObjectPatch>,
+    /// The path of the cluster file that has supplied some of these settings, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_file: Option<String>,
+}
+
+/// A strategic merge patch for the objects that trialnet creates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectPatch {
+    /// The kind of the objects to patch.
+    pub kind: PatchKind,
+    /// The nodes and services whose objects are patched; `None` for all objects, including those of no node.
+    pub nodes: Option<Vec<NodeName>>,
+    /// The fields to merge into each object: a map with `metadata` and, for pods, `spec`.
+    pub fields: serde_json::Value,
+}
+
+/// The names of the containers that trialnet creates besides those of components.
+pub mod containers {
+    /// The init container that copies the agent into a pod whose images lack it.
+    pub const INSTALL: &str = "install";
+    /// The init container that receives a node's large files.
+    pub const RECEIVE: &str = "receive-files";
+    /// The container of a setup job.
+    pub const JOB: &str = "job";
+    /// The container of the in-cluster observer.
+    pub const OBSERVER: &str = "observer";
+    /// The container of trialnet's other pods, such as relays.
+    pub const AGENT: &str = "agent";
+    /// In a patch, the name that matches every container of a list.
+    pub const ANY: &str = "*";
+}
+
+crate::keywords! {
+    /// The objects to which a patch applies.
+    #[derive(Default)]
+    pub enum PatchKind {
+        /// Pods, and the pod templates of workloads.
+        #[default]
+        Pod = "Pod",
+        /// The namespaces that trialnet creates.
+        Namespace = "Namespace",
+        /// Services.
+        Service = "Service",
+        /// The claims of the nodes' volumes.
+        PersistentVolumeClaim = "PersistentVolumeClaim",
+        /// StatefulSets, without their pod templates.
+        StatefulSet = "StatefulSet",
+        /// The Job that is the run's lease, without its pod template.
+        Job = "Job",
+        /// Objects of every kind, including pod templates.
+        Any = "*",
+    }
+
+    /// The traffic that a run's NetworkPolicy blocks.
+    #[derive(Default)]
+    pub enum Isolation {
+        /// Other workloads cannot connect to the pods, and the pods cannot connect to public addresses.
+        #[default]
+        Full = "full",
+        /// Other workloads cannot connect to the pods. The pods can connect to any address.
+        Ingress = "ingress",
+        /// Trialnet creates no NetworkPolicy.
+        None = "none",
+    }
 }
 
 impl Kubernetes {
+    /// Returns why the network cannot run in a shared namespace, as an error message; `None` if it can.
+    #[must_use]
+    pub fn own_namespace_reason(&self) -> Option<&'static str> {
+        if !self.deployed.is_empty() {
+            return Some(
+                "`deploy` needs a namespace of its own: the objects of a chart or an operator carry no run ID, so \
+                 trialnet cannot tell them from those of other workloads",
+            );
+        }
+        if !self.quota.is_empty() {
+            return Some("`quota` needs a namespace of its own: a ResourceQuota would also limit the other workloads");
+        }
+        None
+    }
+
     /// Returns the kubeconfig context that a node's group names; `None` for the default cluster.
     #[must_use]
     pub fn context_of(&self, node: &str) -> Option<&str> {

@@ -39,7 +39,10 @@ impl OomKill<'_> {
         };
         let faults = stressors.iter().filter_map(describe).join(" and ");
         let (message, help) = match self.limit {
-            None => (self.cause(), "run fewer nodes, or give the cluster nodes more memory"),
+            None => (
+                self.cause(),
+                "raise any limit that a patch or a LimitRange sets, or give the cluster nodes more memory",
+            ),
             Some(_) if faults.is_empty() => return None,
             Some(_) => (
                 format!("{} during {faults}", self.cause()),

@@ -144,7 +144,12 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
     let seed = prefixed(" --seed ", (!plan.matrix.contains_key("seed")).then_some(report.seed));
     let in_cluster = report.backend == BackendKind::Kubernetes;
     let backend = if in_cluster { " --backend kubernetes" } else { "" };
-    format!("trialnet run {}{only}{seed}{backend}", quote(&file.to_string_lossy()))
+    let settings = prefixed(" --cluster-file ", plan.kubernetes.cluster_file.as_deref().map(quote));
+    let namespace = prefixed(" --namespace ", plan.kubernetes.namespace.as_ref());
+    format!(
+        "trialnet run {}{only}{seed}{backend}{settings}{namespace}",
+        quote(&file.to_string_lossy())
+    )
 }
 
 /// Builds the lines of a run's terminal summary.
@@ -650,6 +655,10 @@ mod tests {
             again(&report, &plan),
             "trialnet run 'a b.toml' --only a-0-38-17 --seed 42 --backend kubernetes"
         );
+        let mut shared = plan.clone();
+        shared.kubernetes.cluster_file = Some("c.toml".into());
+        shared.kubernetes.namespace = Some("team".into());
+        assert!(again(&report, &shared).ends_with(" --cluster-file c.toml --namespace team"));
         plan.matrix.insert("seed".into(), 42.into());
         report.backend = BackendKind::Local;
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --only a-0-38-17");

@@ -155,6 +155,30 @@ pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<Lo
     Ok(plans.into_iter().map(run).collect())
 }
 
+/// Validates the `runs` of the scenario `name` again, with the Kubernetes settings in `file`. The path becomes part of
+/// the scenario's text, so sessions, repetitions and shrunk scenarios use the same settings.
+///
+/// # Errors
+/// All problems in the file, or in the scenario with these settings.
+pub fn with_cluster_file(
+    name: &str,
+    runs: &[LoadedScenario],
+    file: &Path,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    let text = runs.first().map_or("", |run| &run.text);
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    load_all_text(name, &validate::cluster::set_cluster_file(text, &file), options)
+}
+
+/// Returns whether `text` is a cluster file rather than a scenario: it has only keys of `[backend.kubernetes]`.
+#[must_use]
+pub fn is_cluster_file(text: &str) -> bool {
+    let known = raw::keys_of::<raw::Kubernetes>();
+    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+    !root.is_empty() && root.keys().all(|key| known.contains(&key.get_ref().as_ref()))
+}
+
 /// Returns whether `text` is a chain definition rather than a scenario.
 #[must_use]
 pub fn is_definition(text: &str) -> bool {
@@ -219,14 +243,20 @@ fn to_ordered_table(parsed: &DeTable<'_>) -> Option<Table> {
 
 /// Parses and validates one run of a file. Returns its plan and warnings. `random_seed` is used if neither the file nor
 /// the options set a seed.
-fn build_plan(
-    case: raw::Case<'_>,
-    source: &Source,
+fn build_plan<'a>(
+    case: raw::Case<'a>,
+    source: &'a Source,
     random_seed: u64,
     options: &Options,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
-    let raw::Case { suffix, values, root } = case;
-    let (mut plan, warnings) = if root.contains_key("networks") {
+    let raw::Case {
+        suffix,
+        values,
+        mut root,
+    } = case;
+    validate::cluster::merge_cluster_file(&mut root, source, options)?;
+    let settings = validate::cluster::read_settings(&root);
+    let (mut plan, mut warnings) = if root.contains_key("networks") {
         validate::networks::validate_networks(root, source, options, random_seed)?
     } else {
         let mut problems = Vec::new();
@@ -237,6 +267,9 @@ fn build_plan(
         let (network, warnings) = validate::validate(&raw, source, problems, options, seed)?;
         (ScenarioPlan::from(network), warnings)
     };
+    warnings.extend(validate::cluster::apply_settings(
+        &settings, &mut plan, source, options,
+    )?);
     if !suffix.is_empty() {
         plan.rename(&format!("{}-{suffix}", plan.name()));
     }

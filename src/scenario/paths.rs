@@ -52,7 +52,7 @@ fn is_path(key: &str, value: &str) -> bool {
     match parts[..] {
         [.., "deploy" | "apply", "manifests"] => !value.contains('\n'),
         [.., "deploy", "chart"] => value.starts_with('.'),
-        ["steps", "patch", ..] => false,
+        ["steps", "patch", ..] | ["backend", ..] => false,
         _ if parts.windows(2).any(|pair| pair == ["deploy", "values"]) => false,
         ["network" | "matrix", "chain"] | ["networks" | "matrix", _, "chain"] => raw::Chain::is_path(value),
         [.., "env", _]
@@ -68,7 +68,7 @@ fn is_path(key: &str, value: &str) -> bool {
         [.., "tls", "ca", "from"] => true,
         [.., "from"] => parts.contains(&"files") || parts.contains(&"genesis"),
         [.., "proto" | "descriptor_set"] => !parts.contains(&"files") && !parts.contains(&"labels"),
-        ["commands", "directory"] => true,
+        ["commands", "directory"] | ["cluster", "file"] => true,
         _ => false,
     }
 }

@@ -21,7 +21,7 @@ pub(crate) mod table;
 pub(crate) mod value;
 
 use trialnet_model::verdict::Verdict;
-use trialnet_model::{Invariant, LinkFaults, Ms, ObserveFrom, Provider, PullPolicy};
+use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, ObserveFrom, PatchKind, Provider, PullPolicy};
 
 pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
@@ -79,6 +79,8 @@ tables! {
         prepare: Prepare,
         /// Settings for a specific backend, such as Kubernetes. Each backend ignores the settings of the others.
         backend: Backend,
+        /// The file with the settings of the Kubernetes cluster.
+        cluster: Cluster,
         /// Settings for the observer, which polls the nodes.
         observe: Observe,
         /// Runs the scenario once for each combination of values. Takes lists for `seed` and for dotted keys of
@@ -135,6 +137,33 @@ tables! {
         quota: Named<String>,
         /// How link faults such as `partition`, `isolate` and `delay` are injected. Default: "proxies".
         link_faults: LinkFaults,
+        /// An existing namespace to run in, which other workloads and runs may share. Default: a new one for each run.
+        namespace: String,
+        /// Images to use instead of binaries on the host, by the file name of the `binary`, for example
+        /// { "cometbft-0.38.17" = "registry.example/cometbft:0.38.17" }.
+        images: Named<String>,
+        /// The traffic that the run's NetworkPolicy blocks. Default: "full".
+        isolation: Isolation,
+        /// Changes to the objects that trialnet creates, such as labels and tolerations. Applied in order.
+        patches: Vec<At<ObjectPatch>>,
+    }
+
+    /// A change to the Kubernetes objects that trialnet creates.
+    ObjectPatch "a patch" {
+        /// A strategic merge patch, as a table or as YAML text. It can set `metadata.labels`, `metadata.annotations`
+        /// and the `spec` of pods. The container name "*" matches all containers of its list.
+        patch: PatchFields = required,
+        /// The kind of the objects to patch. Default: "Pod".
+        kind: PatchKind,
+        /// The groups and services whose objects are patched, including their setup jobs. Default: all objects.
+        groups: Vec<At<String>>,
+    }
+
+    /// The settings of a cluster that are kept outside the scenario. `--cluster-file` sets this table.
+    Cluster "`cluster`" {
+        /// Path of a TOML file with the keys of `[backend.kubernetes]` at its top level. They replace the scenario's,
+        /// except that the scenario's `patches` are applied after the file's.
+        file: String = required,
     }
 
     /// Settings for the observer, which polls the nodes.
@@ -193,4 +222,13 @@ tables! {
     }
 }
 
-keywords!(impl Provider, PullPolicy, LinkFaults, ObserveFrom, Invariant, Verdict);
+keywords!(
+    impl Provider,
+    PullPolicy,
+    Isolation,
+    PatchKind,
+    LinkFaults,
+    ObserveFrom,
+    Invariant,
+    Verdict
+);

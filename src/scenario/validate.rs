@@ -5,6 +5,7 @@
 
 mod chaos;
 pub(crate) mod checked;
+pub(crate) mod cluster;
 mod complete;
 mod component;
 pub(crate) mod context;
@@ -26,6 +27,7 @@ pub(crate) mod networks;
 mod objects;
 mod overrides;
 mod owner;
+mod patches;
 mod prepare;
 mod query;
 mod readings;

@@ -3,7 +3,7 @@
 //! Tests that need a cluster are `#[ignore]`d and fail unless `TRIALNET_TEST_CONTEXT` names the current context of the
 //! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, kill the agents that all runs share
 //! and run `trialnet gc`. Those in [`kube_nodes`] run on a cluster with three workers, those in [`minikube`] on a
-//! minikube with several nodes, all others on any kind cluster.
+//! minikube with several nodes, all others on any kind cluster. Those in [`shared_cluster`] create their own.
 
 mod agent_failure;
 mod attached;
@@ -30,6 +30,7 @@ mod port_forward;
 mod read_only;
 mod render;
 mod session;
+mod shared_cluster;
 mod smoke;
 mod stress;
 mod upstream_images;

@@ -304,6 +304,12 @@ fn to_manifest(version: &str, kind: &str, mut object: Value) -> Value {
         spec.remove("clusterIP");
         spec.remove("clusterIPs");
     }
+    // The captured run's lease no longer exists, so Kubernetes would delete the claims that it owns.
+    if let Some(Value::Array(claims)) = object.pointer_mut("/spec/volumeClaimTemplates") {
+        for claim in claims {
+            claim["metadata"]["ownerReferences"] = json!([]);
+        }
+    }
     object["apiVersion"] = version.into();
     object["kind"] = kind.into();
     object["metadata"] = metadata;

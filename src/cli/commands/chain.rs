@@ -22,7 +22,7 @@ use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
 use self::queries::QueryWatcher;
 use super::context::Context;
 use super::load::print_diagnostics;
-use super::options::{Backend, ClusterArgs};
+use super::options::{Backend, ClusterArgs, ClusterFileArg};
 use super::run::print_leftovers;
 use crate::error::{self, CommandError};
 use crate::{exit, run};
@@ -60,6 +60,9 @@ pub(crate) struct CheckArgs {
     /// How long the chain may take to make blocks or to recover [default: 30s plus 10 block times].
     #[arg(long, value_name = "DURATION", value_parser = trialnet_model::duration::parse)]
     within: Option<std::time::Duration>,
+
+    #[command(flatten)]
+    cluster_file: ClusterFileArg,
 
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -174,7 +177,9 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
         .render(SCENARIO)
         .expect("the template has all of its variables");
     let options = run::options(args.backend.into(), None);
-    trialnet_scenario::load_all_text("the generated scenario", &text, &options).map(|mut runs| runs.remove(0))
+    let name = "the generated scenario";
+    let runs = trialnet_scenario::load_all_text(name, &text, &options)?;
+    Ok(run::apply_cluster_file(Path::new(name), runs, args.cluster_file.path.as_deref(), &options)?.remove(0))
 }
 
 fn outcome_of(check: &str, report: &Report) -> Outcome {

@@ -8,19 +8,20 @@ mod host;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
-use trialnet_model::Provider;
 use trialnet_model::error::InfraError;
+use trialnet_model::{BackendKind, Plan, Provider};
 use trialnet_report::describe::{count, wrap_indented};
 use trialnet_report::ui::{Ui, paint};
+use trialnet_scenario::load_all_text;
 
 use super::load::LoadArgs;
-use super::options::{Backend, ClusterArgs};
+use super::options::{Backend, ClusterArgs, ClusterFileArg};
 use crate::error::Result;
 use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// A scenario file: also check the capacity and binaries that it needs.
+    /// A scenario file: also check its capacity and binaries, and that the cluster admits its pods.
     #[arg(value_hint = ValueHint::FilePath)]
     file: Option<PathBuf>,
 
@@ -29,13 +30,17 @@ pub(crate) struct DoctorArgs {
     backend: Backend,
 
     #[command(flatten)]
+    cluster_file: ClusterFileArg,
+
+    #[command(flatten)]
     cluster: ClusterArgs,
 }
 
 /// Runs the checks and prints their results.
 pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
+    let load = LoadArgs::all_runs(false, &args.cluster_file);
     let runs = match &args.file {
-        Some(file) => LoadArgs::default().load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
+        Some(file) => load.load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
         None => Vec::new(),
     };
     let plans: Vec<_> = (runs.iter().flat_map(|(_, run)| run.plan.networks()))
@@ -44,9 +49,12 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
     let mut checks = host::checks(args.backend);
     let mut runs_host_binaries = true;
     if args.backend == Backend::Kubernetes {
-        // If the largest network fits, the others do too.
-        let largest = plans.iter().max_by_key(|plan| plan.network.nodes.len());
-        let (cluster_checks, provider) = Box::pin(cluster::checks(&args.cluster.flags(), largest)).await;
+        let checked = match plans.is_empty() {
+            true => load_example(&load, ui)?,
+            false => plans.clone(),
+        };
+        let (cluster_checks, provider) =
+            Box::pin(cluster::checks(&args.cluster.flags(), &checked, !plans.is_empty())).await;
         checks.extend(cluster_checks);
         runs_host_binaries = provider != Some(Provider::Existing);
     }
@@ -56,6 +64,21 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
     }
     ui.out(&render(&checks));
     Ok(exit_code(&checks))
+}
+
+/// Returns a network of one devnode with the settings of the cluster file, to check a cluster without a scenario.
+fn load_example(load: &LoadArgs, ui: &Ui) -> Result<Vec<Plan>> {
+    let text = "format = 2\nname = 'doctor'\nnetwork = { chain = 'devnode', groups.validator.role = 'validator' }\n\
+                steps = [{ wait = '1s' }]";
+    let name = "the example scenario";
+    let options = crate::run::options(BackendKind::Kubernetes, None);
+    let runs = load.load_with(
+        |_, options| load_all_text(name, text, options),
+        name.as_ref(),
+        &options,
+        ui,
+    )?;
+    Ok(runs[0].plan.networks().to_vec())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

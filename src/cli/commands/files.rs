@@ -8,7 +8,7 @@ use itertools::Itertools;
 
 /// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
 /// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
-/// directories are skipped, like chain definitions, unless given explicitly.
+/// directories are skipped, like chain definitions and cluster files, unless given explicitly.
 ///
 /// # Errors
 /// If a path does not exist or cannot be read.
@@ -40,8 +40,9 @@ fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
         if entry.file_type()?.is_dir() && !path.join("CACHEDIR.TAG").exists() {
             collect_toml_files(&path, files)?;
         } else if path.extension().is_some_and(|extension| extension == "toml") && path.is_file() {
-            let is_definition = fs::read_to_string(&path).is_ok_and(|text| trialnet_scenario::is_definition(&text));
-            files.extend((!is_definition).then_some(path));
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            let is_scenario = !trialnet_scenario::is_definition(&text) && !trialnet_scenario::is_cluster_file(&text);
+            files.extend(is_scenario.then_some(path));
         }
     }
     Ok(())

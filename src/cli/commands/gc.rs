@@ -53,7 +53,12 @@ pub(super) async fn run(args: &GcArgs, ui: &Ui) -> Result {
         swept.extend(Box::pin(gc::sweep_registered(dir, &flags, older_than, dry_run, DEFAULT_TIMEOUT)).await);
     }
     match Box::pin(gc::connect(&flags, provider::API_SERVER_TIMEOUT)).await {
-        Ok(Some(api)) => swept.extend(Box::pin(gc::sweep(&api, older_than, dry_run, DEFAULT_TIMEOUT)).await),
+        Ok(Some(api)) => {
+            swept.extend(Box::pin(gc::sweep_shared(&api, flags.namespace.as_deref(), older_than, dry_run)).await);
+            if flags.namespace.is_none() {
+                swept.extend(Box::pin(gc::sweep(&api, older_than, dry_run, DEFAULT_TIMEOUT)).await);
+            }
+        }
         Ok(None) => {}
         Err(error) => exit_code = CommandError::from(error).print(ui),
     }

@@ -7,11 +7,12 @@ use itertools::Itertools;
 use trialnet_model::{BackendKind, list};
 use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
-use trialnet_scenario::{Diagnostics, LoadedScenario, RenderStyle};
+use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle};
 
 use super::files::expand;
+use super::options::ClusterFileArg;
 use crate::error::{CommandError, Result, UsageContext};
-use crate::exit;
+use crate::{exit, run};
 
 /// The maximum number of run names that an error message lists.
 const MAX_NAMES: usize = 20;
@@ -29,9 +30,54 @@ pub(super) struct LoadArgs {
     /// Treat warnings in the scenario files as errors.
     #[arg(long)]
     deny_warnings: bool,
+
+    #[command(flatten)]
+    cluster_file: ClusterFileArg,
 }
 
 impl LoadArgs {
+    /// Returns the arguments that select all runs.
+    pub(super) fn all_runs(deny_warnings: bool, cluster_file: &ClusterFileArg) -> Self {
+        Self {
+            only: None,
+            deny_warnings,
+            cluster_file: cluster_file.clone(),
+        }
+    }
+
+    /// Loads all runs of one file and prints its diagnostics.
+    pub(super) fn load_file(
+        &self,
+        file: &Path,
+        backend: BackendKind,
+        seed: Option<u64>,
+        ui: &Ui,
+    ) -> Result<Vec<LoadedScenario>> {
+        let runs = self.load_with(trialnet_scenario::load_all, file, &run::options(backend, seed), ui)?;
+        if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
+            print_diagnostics(&run.warnings, ui);
+            if self.deny_warnings {
+                let message = "warnings are treated as errors (--deny-warnings); nothing was started";
+                return Err(CommandError::new(exit::SCENARIO_INVALID, message));
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Loads a file with `load`, applies the cluster file, and prints the errors of both.
+    pub(super) fn load_with(
+        &self,
+        load: impl FnOnce(&Path, &Options) -> std::result::Result<Vec<LoadedScenario>, Diagnostics>,
+        file: &Path,
+        options: &Options,
+        ui: &Ui,
+    ) -> Result<Vec<LoadedScenario>> {
+        let configure = |runs| run::apply_cluster_file(file, runs, self.cluster_file.path.as_deref(), options);
+        load(file, options)
+            .and_then(configure)
+            .map_err(|errors| reject_scenario(&errors, ui))
+    }
+
     /// Loads the selected runs. Prints the diagnostics of all files before it fails because of an invalid one.
     pub(super) fn load(
         &self,
@@ -42,7 +88,7 @@ impl LoadArgs {
     ) -> Result<Vec<FileRun>> {
         let (mut runs, mut invalid) = (Vec::new(), false);
         for file in find_files(paths)? {
-            match load_file(&file, backend, seed, self.deny_warnings, ui) {
+            match self.load_file(&file, backend, seed, ui) {
                 Ok(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
                 Err(error) => {
                     error.print(ui);
@@ -79,10 +125,14 @@ impl LoadArgs {
         ui: &Ui,
     ) -> Result<LoadedScenario> {
         if self.deny_warnings {
-            load_file(file, backend, seed, true, ui)?;
+            self.load_file(file, backend, seed, ui)?;
         }
-        let runs = trialnet_scenario::script::load_without_steps(file, &crate::run::options(backend, seed));
-        let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
+        let runs = self.load_with(
+            trialnet_scenario::script::load_without_steps,
+            file,
+            &run::options(backend, seed),
+            ui,
+        )?;
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| (file.to_owned(), run)));
         if let Some(name) = &self.only {
             runs = select_runs(runs, name)?;
@@ -120,25 +170,6 @@ pub(super) fn find_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
 
 pub(super) fn no_scenario_found() -> CommandError {
     CommandError::new(exit::NOTHING_SELECTED, "no scenario found")
-}
-
-/// Loads the runs of one file and prints its diagnostics.
-pub(super) fn load_file(
-    file: &Path,
-    backend: BackendKind,
-    seed: Option<u64>,
-    deny_warnings: bool,
-    ui: &Ui,
-) -> Result<Vec<LoadedScenario>> {
-    let runs = crate::run::load_all(file, backend, seed).map_err(|errors| reject_scenario(&errors, ui))?;
-    if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
-        print_diagnostics(&run.warnings, ui);
-        if deny_warnings {
-            let message = "warnings are treated as errors (--deny-warnings); nothing was started";
-            return Err(CommandError::new(exit::SCENARIO_INVALID, message));
-        }
-    }
-    Ok(runs)
 }
 
 /// Prints diagnostics in color. [`Ui`] strips the colors when they are disabled.
@@ -179,6 +210,7 @@ mod tests {
         std::fs::write(&file, FILE).unwrap();
         let (ui, captured) = Ui::memory();
         let only = LoadArgs {
+            cluster_file: ClusterFileArg::default(),
             deny_warnings: false,
             only: only.map(str::to_owned),
         };

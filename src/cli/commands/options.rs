@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, ValueHint};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::{BackendKind, Provider};
+use trialnet_model::{BackendKind, Provider, env};
 
 /// A backend that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -45,6 +45,10 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     kubeconfig: Option<PathBuf>,
 
+    /// Run in this existing namespace, which other workloads may share [default: a new namespace for each run].
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+
     /// Allow --context to name a remote cluster; by default, trialnet modifies only local clusters.
     #[arg(long, requires = "context")]
     allow_remote: bool,
@@ -61,10 +65,19 @@ impl ClusterArgs {
                 ProviderName::Existing => Provider::Existing,
             }),
             kubeconfig: self.kubeconfig.clone(),
+            namespace: self.namespace.clone(),
             allow_remote: self.allow_remote,
             ..Flags::default()
         }
     }
+}
+
+/// Names the file with a cluster's settings.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct ClusterFileArg {
+    /// A TOML file with the keys of `[backend.kubernetes]` for this cluster, such as `namespace` and `patches`.
+    #[arg(long = "cluster-file", id = "cluster_file", value_name = "FILE", env = env::CLUSTER_FILE)]
+    pub(super) path: Option<PathBuf>,
 }
 
 /// A cluster type that can be chosen on the command line.
@@ -88,6 +101,10 @@ pub(super) struct ReadClusterArgs {
     /// The kubeconfig file [default: $KUBECONFIG, else ~/.kube/config].
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     kubeconfig: Option<PathBuf>,
+
+    /// In the cluster, consider only the runs that share this namespace.
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
 }
 
 impl ReadClusterArgs {
@@ -95,6 +112,7 @@ impl ReadClusterArgs {
         Flags {
             context: self.context.clone(),
             kubeconfig: self.kubeconfig.clone(),
+            namespace: self.namespace.clone(),
             // Read-only commands may use a remote cluster.
             allow_remote: self.context.is_some(),
             ..Flags::default()

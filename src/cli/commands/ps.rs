@@ -45,9 +45,14 @@ pub(super) async fn run(args: &PsArgs, ui: &Ui) -> Result {
             scenario: entry.scenario,
             run_dir: entry.run_dir,
         }));
-    if let Some(api) = Box::pin(gc::connect(&args.cluster.flags(), CLUSTER_TIMEOUT)).await? {
-        let runs = Box::pin(gc::list(&api.with_timeout(CLUSTER_TIMEOUT))).await;
-        listing.cluster = runs.map_err(InfraError::from)?;
+    let flags = args.cluster.flags();
+    if let Some(api) = Box::pin(gc::connect(&flags, CLUSTER_TIMEOUT)).await? {
+        let api = api.with_timeout(CLUSTER_TIMEOUT);
+        if flags.namespace.is_none() {
+            listing.cluster = Box::pin(gc::list(&api)).await.map_err(InfraError::from)?;
+        }
+        let sharing = Box::pin(gc::list_shared(&api, flags.namespace.as_deref())).await;
+        listing.cluster.extend(sharing.map_err(InfraError::from)?);
         listing.context = api.context().unwrap_or_default().to_owned();
     }
     ui.out(&listing.render());

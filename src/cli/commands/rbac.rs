@@ -41,6 +41,10 @@ pub(crate) struct RbacArgs {
     #[arg(long, value_name = "NAMESPACE")]
     attach: Option<String>,
 
+    /// Grant only the permissions that `run --namespace` needs in this existing namespace.
+    #[arg(long, value_name = "NAME", conflicts_with = "attach")]
+    namespace: Option<String>,
+
     /// A Secret that scenarios list in `pull_secrets`; NAMESPACE defaults to `default`. Can be repeated.
     #[arg(long = "pull-secret", value_name = "[NAMESPACE/]NAME", value_parser = parse_pull_secret)]
     pull_secrets: Vec<PullSecret>,
@@ -53,13 +57,15 @@ pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
         (None, Some(group), _) => RoleSubject::Group(group.clone()),
         (None, None, (namespace, name)) => RoleSubject::ServiceAccount(namespace, name),
     };
+    let is_namespaced = args.attach.is_some() || args.namespace.is_some();
     let extra = [
         args.node_agent.then_some(access::NODE_AGENTS),
-        (args.node_agent && args.attach.is_some()).then_some(access::ATTACH_AGENTS),
+        (is_namespaced && (args.node_agent || args.nodes)).then_some(access::CLUSTER_WIDE),
         args.nodes.then_some(access::KUBE_NODES),
     ];
     let options = RoleOptions {
         attach: args.attach.as_deref(),
+        shared: args.namespace.as_deref(),
         extra: &extra.into_iter().flatten().collect_vec(),
         pull_secrets: &args.pull_secrets,
     };
@@ -93,6 +99,7 @@ mod tests {
     fn printed(change: impl FnOnce(&mut RbacArgs)) -> String {
         let (ui, captured) = Ui::memory();
         let mut args = RbacArgs {
+            namespace: None,
             name: "trialnet".into(),
             user: None,
             group: None,

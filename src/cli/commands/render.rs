@@ -9,7 +9,7 @@ use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
-use trialnet_kubernetes::objects::{Image, Options};
+use trialnet_kubernetes::objects::{Image, Options, RunScope};
 use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
@@ -33,7 +33,7 @@ pub(crate) struct RenderArgs {
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
-    /// The namespace [default: trialnet-SCENARIO-SEED].
+    /// Print the objects of a run in this existing namespace [default: a new namespace, trialnet-SCENARIO-SEED].
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
 
@@ -54,12 +54,12 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
         .load_one(&args.file, BackendKind::Kubernetes, args.seed, ui)?
         .plan;
     let networks = render_networks(&plan, args.namespace.as_deref(), |plan, specs| {
-        let platform = Platform::assume(plan.kubernetes.provider.unwrap_or(Provider::Kind));
-        let mut images = Images::new(&plan.kubernetes, platform, exe)?;
-        Ok(PodImages {
-            components: images.choose(specs)?,
-            own: images.agent,
-        })
+        PodImages::choose(
+            plan,
+            specs,
+            Platform::assume(plan.kubernetes.provider.unwrap_or(Provider::Kind)),
+            exe,
+        )
     })?;
     // All networks share one set of node agents.
     let agent_user = plan
@@ -102,21 +102,17 @@ pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandE
     Ok(exit::PASSED)
 }
 
-/// Renders the objects of each network in a namespace of its own. A network's name is appended to `namespace`.
+/// Renders the objects of each network in the shared `namespace`, or else in one of its own.
 fn render_networks(
     plan: &ScenarioPlan,
     namespace: Option<&str>,
     images: impl Fn(&Plan, &[NodeSpec]) -> Result<PodImages, InfraError>,
 ) -> Result<Vec<(Vec<Manifest>, Options)>, InfraError> {
+    let seeds = (0..).map(|position| plan.seed().wrapping_add(position));
+    let run_ids: Vec<String> = seeds.map(derive_run_id).take(plan.networks().len()).collect();
     let mut rendered = Vec::new();
-    for (position, network) in (0..).zip(plan.networks()) {
-        let namespace = match (namespace, network.network_name()) {
-            (Some(prefix), Some(name)) => format!("{prefix}-{name}"),
-            (Some(namespace), None) => namespace.to_owned(),
-            // Long titles are truncated, so only the IDs are certain to differ.
-            (None, _) => objects::namespace_name(&network.title(), &derive_run_id(plan.seed().wrapping_add(position))),
-        };
-        rendered.push(objects_with_images(network, Some(&namespace), |specs| {
+    for (network, run) in plan.networks().iter().zip(&run_ids) {
+        rendered.push(objects_with_images(network, run, &run_ids, namespace, |specs| {
             images(network, specs)
         })?);
     }
@@ -137,19 +133,37 @@ pub struct PodImages {
     pub components: BTreeMap<(NodeName, String), Image>,
 }
 
+impl PodImages {
+    /// Chooses the images as a run on this `platform` would, without loading them. `exe` is the trialnet binary.
+    pub(super) fn choose(plan: &Plan, specs: &[NodeSpec], platform: Platform, exe: &Path) -> Result<Self, InfraError> {
+        let mut images = Images::new(&plan.kubernetes, platform, exe)?;
+        Ok(Self {
+            components: images.choose(specs)?,
+            own: images.agent,
+        })
+    }
+}
+
 /// Renders the Kubernetes objects of a plan, and returns them together with the rendering options. The callback
-/// `images` chooses the container images. The rendered namespace belongs to no run and never expires.
+/// `images` chooses the container images. `namespace` overrides the plan's shared namespace. The objects have no owner,
+/// so they never expire.
 ///
 /// # Errors
 /// If a node, an upgrade of a node or an object cannot be rendered, or if `images` fails.
 pub fn objects_with_images(
     plan: &Plan,
+    run: &str,
+    related_runs: &[String],
     namespace: Option<&str>,
     images: impl FnOnce(&[NodeSpec]) -> Result<PodImages, InfraError>,
 ) -> Result<(Vec<Manifest>, Options), InfraError> {
+    let settings = &plan.kubernetes;
+    let shared = namespace.or(settings.namespace.as_deref());
+    let scope = RunScope::of_run(run, &objects::namespace_name(&plan.title(), run), shared);
+    scope.check_settings(settings)?;
     let chain = chain_by_name(&plan.network.chain);
     let links = trialnet_engine::all_links(plan);
-    let addresses = objects::addresses(&trialnet_engine::node_requests(plan, chain), &links)?;
+    let addresses = objects::addresses(&trialnet_engine::node_requests(plan, chain), &links, &scope)?;
     // Job outputs exist only in a real run, so use placeholders.
     let render = |plan: &Plan| {
         let outputs = chain.placeholder_outputs(plan);
@@ -160,19 +174,26 @@ pub fn objects_with_images(
     // Like a run, fail if an upgrade cannot be rendered.
     trialnet_engine::render_upgrades(plan, &rendered, chain.info().halt_key, render)
         .context(InfraCode::Render, failure)?;
-    let run = derive_run_id(plan.seed);
-    let namespace = namespace.map_or_else(|| objects::namespace_name(&plan.title(), &run), str::to_owned);
-    let settings = &plan.kubernetes;
-    let images = images(&rendered.nodes)?;
+    // Later jobs depend on the outputs of the first, and have similar pods.
+    let jobs =
+        trialnet_chain::next_jobs(chain, plan, &addresses, &BTreeMap::new()).context(InfraCode::Render, failure)?;
+    let specs = rendered
+        .nodes
+        .iter()
+        .cloned()
+        .chain(jobs.iter().map(objects::job::spec));
+    let images = images(&Vec::from_iter(specs))?;
     let (voting, min_available) = backend::min_available(plan).unzip();
     let options = Options {
-        run,
+        run: run.to_owned(),
+        related_runs: related_runs.to_vec(),
         scenario: plan.title(),
         owner: None,
-        namespace,
+        scope,
+        lease_uid: None,
         settings: settings.clone(),
         persistence: plan.network.persistence,
-        lease: Ms::secs(10),
+        fault_lease: Ms::secs(10),
         arch: None,
         own_image: images.own,
         images: images.components,
@@ -189,7 +210,14 @@ pub fn objects_with_images(
         token_digest: String::new(),
         expires: None,
     };
-    let mut objects = objects::network(&rendered.nodes, &addresses, &links, &options)?;
+    let mut objects = objects::setup::preview(&options);
+    for job in &jobs {
+        let image = options
+            .images
+            .get(&(objects::job::spec(job).name, objects::job::CONTAINER.to_owned()));
+        objects.push(objects::job::pod(job, image.unwrap_or(&options.own_image), &options));
+    }
+    objects.extend(objects::network(&rendered.nodes, &addresses, &links, &options)?);
     if let Some(observer) = trialnet_engine::observer(plan, chain, &rendered) {
         objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
     }
@@ -218,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_is_rendered_in_its_own_namespace() {
+    fn each_network_is_rendered_in_its_own_namespace_or_with_its_own_prefix() {
         let network = "chain = 'devnode'\ngroups.v = { role = 'validator', count = 4 }";
         let text = format!(
             "format = 2\nname = 'two'\n[networks.zone]\n{network}\n[networks.hub]\n{network}\n\
@@ -229,7 +257,7 @@ mod tests {
         let runs = trialnet_scenario::load_all_text("two.toml", &text, &options).unwrap();
         for (namespace, expected) in [
             (None, ["trialnet-two-zone-00000001", "trialnet-two-hub-00000002"]),
-            (Some("test"), ["test-zone", "test-hub"]),
+            (Some("test"), ["name: tn-00000001-", "name: tn-00000002-"]),
         ] {
             let networks = render_networks(&runs[0].plan, namespace, |_, specs| Ok(choose_images(specs))).unwrap();
             assert_eq!(networks.len(), expected.len());

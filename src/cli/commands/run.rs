@@ -94,7 +94,7 @@ pub(crate) struct RunArgs {
     #[arg(long, help_heading = "Cluster")]
     wait: bool,
     /// Create a kind cluster for this run, and delete it afterwards.
-    #[arg(long, conflicts_with_all = ["context", "allow_remote"], help_heading = "Cluster")]
+    #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
     create: bool,
 
     #[command(flatten)]
@@ -155,6 +155,9 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
                 break;
             };
             let mut shown_plan = loaded.plan.clone();
+            for network in shown_plan.networks_mut() {
+                network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
+            }
             if is_repeated {
                 shown_plan.rename(&format!("{} #{repetition}", loaded.plan.name()));
             }

@@ -8,8 +8,8 @@ use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 
-use super::load::{find_files, load_file};
-use super::options::Backend;
+use super::load::{LoadArgs, find_files};
+use super::options::{Backend, ClusterFileArg};
 use crate::error::Result;
 use crate::exit;
 
@@ -26,13 +26,17 @@ pub(crate) struct ValidateArgs {
     /// Treat warnings as errors.
     #[arg(long)]
     deny_warnings: bool,
+
+    #[command(flatten)]
+    cluster_file: ClusterFileArg,
 }
 
 /// Validates every scenario file, continuing after an invalid one, and returns the exit code.
 pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
     let mut exit_code = exit::PASSED;
+    let load = LoadArgs::all_runs(args.deny_warnings, &args.cluster_file);
     for file in find_files(&args.files)? {
-        match load_file(&file, args.backend.into(), None, args.deny_warnings, ui) {
+        match load.load_file(&file, args.backend.into(), None, ui) {
             Ok(runs) => ui.out(&format!("{}: valid {}", file.display(), format_sizes(&runs))),
             Err(error) => exit_code = error.print(ui),
         }

@@ -4,6 +4,7 @@
 //! `trialnet rbac` prints it as a role. Add an entry for each new kind of API call.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -41,6 +42,8 @@ pub enum Scope {
     Cluster,
     /// The resource is namespaced, and a run fails without the permission in its namespace.
     Run,
+    /// Like [`Self::Run`], but a run in a shared namespace does not need the permission.
+    OwnNamespace,
     /// The resource is cluster-scoped, and a run works without the permission but skips some checks.
     Optional,
 }
@@ -74,35 +77,56 @@ impl Permission {
 
 /// The RBAC verbs for server-side apply, which needs `create` too because it creates missing objects.
 const APPLY: &[&str] = &["create", "patch"];
-const APPLY_AND_LIST: &[&str] = &["create", "patch", "list"];
+const APPLY_AND_READ: &[&str] = &["create", "patch", "get", "list"];
 const WATCH: &[&str] = &["list", "watch"];
 const CONNECT: &[&str] = &["get", "create"];
 const MANAGE: &[&str] = &["get", "list", "create", "patch", "delete"];
 
-/// The permissions that every run needs.
+const NAMESPACES: Permission =
+    allow("namespaces", MANAGE, "one per run: created, renewed and deleted").scope(Scope::Cluster);
+const LEASE: Permission = allow("jobs.batch", MANAGE, "the lease, whose expiry removes a killed run");
+const IP_ADDRESSES: Permission = allow(
+    "ipaddresses.networking.k8s.io",
+    &["get"],
+    "removing the namespace of a killed run",
+)
+.scope(Scope::Optional);
+
+/// The part of [`RUN_PERMISSIONS`] that a run in a shared namespace needs. Kubernetes' `admin` role includes it.
+static SHARED_NAMESPACE: LazyLock<Vec<Permission>> = LazyLock::new(|| {
+    let all = RUN_PERMISSIONS.iter().copied();
+    all.filter(|permission| permission.scope == Scope::Run).collect()
+});
+
+/// The permissions of a run that creates its own namespace.
 pub const RUN_PERMISSIONS: &[Permission] = &[
-    allow("namespaces", MANAGE, "one per run: created, renewed and deleted").scope(Scope::Cluster),
-    allow("resourcequotas", APPLY_AND_LIST, "namespace limits; diagnostics"),
-    allow("limitranges", APPLY, "default limits for containers"),
+    NAMESPACES,
+    allow("resourcequotas", APPLY_AND_READ, "namespace limits; diagnostics").scope(Scope::OwnNamespace),
+    allow("limitranges", APPLY, "default limits for containers").scope(Scope::OwnNamespace),
+    LEASE,
+    allow("networkpolicies.networking.k8s.io", APPLY, "isolating the nodes"),
     allow("poddisruptionbudgets.policy", APPLY, "keeping a quorum available"),
-    allow("services", APPLY_AND_LIST, "a DNS name per node; diagnostics"),
-    allow("configmaps", APPLY_AND_LIST, "node files; diagnostics"),
+    allow("services", APPLY_AND_READ, "a DNS name per node; diagnostics"),
+    allow("configmaps", APPLY_AND_READ, "node files; diagnostics"),
     allow("secrets", APPLY, "node keys"),
-    allow("statefulsets.apps", &["list", "create", "patch"], "one per node"),
+    allow("statefulsets.apps", APPLY_AND_READ, "one per node"),
     allow(
         "persistentvolumeclaims",
-        &["list", "create", "patch", "deletecollection"],
+        APPLY_AND_READ,
         "node volumes, created directly when a job populates them",
     ),
     allow(
         "pods",
-        &["get", "list", "watch", "create", "patch", "delete", "deletecollection"],
+        &["get", "list", "watch", "create", "patch", "delete"],
         "watching pods, pod deletion faults, jobs",
     ),
+    allow("pods", &["deletecollection"], "a fast teardown").scope(Scope::OwnNamespace),
+    allow("persistentvolumeclaims", &["deletecollection"], "a fast teardown").scope(Scope::OwnNamespace),
     allow("pods/log", &["get"], "collecting logs"),
     allow("pods/portforward", CONNECT, "connecting to nodes, supervisors and jobs"),
     allow("pods/eviction", &["create"], "eviction faults"),
     allow("events", WATCH, "diagnosing pods that do not start"),
+    IP_ADDRESSES,
     allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),
     allow("persistentvolumes", &["list", "patch"], "deleting retained volumes").scope(Scope::Optional),
     allow("storageclasses.storage.k8s.io", &["list"], "checking the storage class").scope(Scope::Optional),
@@ -129,14 +153,17 @@ pub const NODE_AGENTS: &[Permission] = &[
     allow("daemonsets.apps", &["create"], "deploying the node agents"),
 ];
 
-/// Additional permissions for node agents that target attached pods.
-pub const ATTACH_AGENTS: &[Permission] = &[
-    allow("namespaces", MANAGE, "one per run, to mark the run as alive").scope(Scope::Cluster),
+/// The cluster-wide permissions with which a run on attached pods or in a shared namespace creates a namespace of its
+/// own, and uses the node agents.
+pub const CLUSTER_WIDE: &[Permission] = &[
+    NAMESPACES,
+    LEASE,
+    IP_ADDRESSES,
     allow("secrets", APPLY, "the node agents' key"),
     allow("pods", WATCH, "watching the node agents"),
     allow("pods/portforward", CONNECT, "connecting to the node agents"),
     allow("events", WATCH, "diagnosing node agents that do not start"),
-    allow("services", &["list"], "finding the nodes' Service IPs"),
+    allow("services", APPLY_AND_READ, "the lease; finding the nodes' Service IPs"),
 ];
 
 /// The additional RBAC permissions for runs with faults on cluster nodes: to read, label and cordon Node objects.
@@ -179,22 +206,36 @@ impl std::fmt::Display for MissingPermission {
 }
 
 /// Returns the RBAC permissions that a plan needs, as (namespace, permissions) pairs; `None` means all namespaces.
+/// `shared` is the namespace that the run shares, if any.
 #[must_use]
-pub fn required_permissions(plan: &Plan) -> Vec<(Option<&str>, &'static [Permission])> {
-    let mut permissions = vec![match &plan.network.attach {
-        Some(attach) => (Some(attach.namespace.as_str()), ATTACH),
-        None => (None, RUN_PERMISSIONS),
-    }];
+pub fn required_permissions<'a>(
+    plan: &'a Plan,
+    shared: Option<&'a str>,
+) -> Vec<(Option<&'a str>, &'static [Permission])> {
+    let attached = plan.network.attach.as_ref().map(|attach| attach.namespace.as_str());
+    let mut permissions = vec![basic_permissions(attached, shared)];
     if plan.agent_requirements().any() {
         permissions.push((Some(SYSTEM), NODE_AGENTS));
-        if plan.network.attach.is_some() {
-            permissions.push((None, ATTACH_AGENTS));
-        }
     }
     if !plan.dedicated_nodes().is_empty() || plan.has_cluster_outage() {
         permissions.push((None, KUBE_NODES));
     }
+    if permissions.len() > 1 && attached.or(shared).is_some() {
+        permissions.push((None, CLUSTER_WIDE));
+    }
     permissions
+}
+
+/// Returns the permissions of a run without privileged faults, and the namespace in which it needs them.
+fn basic_permissions<'a>(
+    attached: Option<&'a str>,
+    shared: Option<&'a str>,
+) -> (Option<&'a str>, &'static [Permission]) {
+    match (attached, shared) {
+        (Some(_), _) => (attached, ATTACH),
+        (None, Some(_)) => (shared, &SHARED_NAMESPACE),
+        (None, None) => (None, RUN_PERMISSIONS),
+    }
 }
 
 /// Returns the `permissions` that the credentials lack in `namespace` (`None`: all namespaces), which need not exist.
@@ -234,12 +275,14 @@ pub async fn check_for(
 pub enum Need<'a> {
     /// The permissions to deploy a network in the given namespace ([`RUN_PERMISSIONS`]).
     Run(&'a str),
+    /// The permissions to deploy a network in the given namespace, which trialnet does not create.
+    SharedNamespace(&'a str),
     /// The permissions to attach to existing pods in the given namespace ([`ATTACH`]).
     Attach(&'a str),
     /// The permissions to deploy the node agents, a privileged DaemonSet ([`NODE_AGENTS`]).
     NodeAgents,
-    /// The additional permissions to use the node agents on attached pods ([`ATTACH_AGENTS`]).
-    AttachAgents,
+    /// The additional permissions for privileged faults outside a run's own namespace ([`CLUSTER_WIDE`]).
+    ClusterWide,
     /// The permissions to cordon, drain, stop or pause cluster nodes ([`KUBE_NODES`]).
     KubeNodes,
 }
@@ -251,9 +294,14 @@ pub enum Need<'a> {
 pub async fn require(client: &Client, need: Need<'_>) -> Result<(), InfraError> {
     let (namespace, permissions, flags) = match need {
         Need::Run(namespace) => (Some(namespace), RUN_PERMISSIONS, "".to_owned()),
+        Need::SharedNamespace(namespace) => (
+            Some(namespace),
+            &SHARED_NAMESPACE[..],
+            format!(" --namespace {namespace}"),
+        ),
         Need::Attach(namespace) => (Some(namespace), ATTACH, format!(" --attach {namespace}")),
         Need::NodeAgents => (Some(SYSTEM), NODE_AGENTS, " --node-agent".to_owned()),
-        Need::AttachAgents => (None, ATTACH_AGENTS, " --attach NAMESPACE --node-agent".to_owned()),
+        Need::ClusterWide => (None, CLUSTER_WIDE, " --node-agent".to_owned()),
         Need::KubeNodes => (None, KUBE_NODES, " --nodes".to_owned()),
     };
     let mut missing = check_for(client, namespace, permissions).await?;
@@ -273,6 +321,14 @@ pub async fn require(client: &Client, need: Need<'_>) -> Result<(), InfraError> 
         .unwrap_or_default();
     let message = format!("the credentials are missing permissions{place}: {}", entries.join("; "));
     let help = format!("`trialnet rbac{flags}` prints a sufficient role");
+    if matches!(need, Need::Run(_))
+        && missing
+            .iter()
+            .any(|missing| missing.permission == NAMESPACES && missing.verb == "create")
+    {
+        let error = InfraError::new(InfraCode::ClusterForbidden, "the credentials cannot create namespaces");
+        return Err(error.with_help(format!("use an existing one with --namespace, or {help}")));
+    }
     Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help))
 }
 
@@ -285,7 +341,7 @@ fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manife
         "subresource": subresource,
         "verb": verb,
         "name": permission.name,
-        "namespace": namespace.filter(|_| permission.scope == Scope::Run),
+        "namespace": namespace.filter(|_| matches!(permission.scope, Scope::Run | Scope::OwnNamespace)),
     } } }))
 }
 
@@ -307,6 +363,8 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 pub struct RoleOptions<'a> {
     /// The namespace of existing pods that the runs attach to; `None` if the runs deploy their own networks.
     pub attach: Option<&'a str>,
+    /// The namespace that the runs share; `None` if each creates its own.
+    pub shared: Option<&'a str>,
     /// Additional lists of permissions that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
     pub extra: &'a [&'a [Permission]],
     /// The pull secrets that the runs read from other namespaces.
@@ -331,8 +389,8 @@ pub fn role(name: &str, subject: &RoleSubject, options: RoleOptions<'_>) -> Vec<
     };
     // The rules by namespace, with those of the ClusterRole first.
     let mut rules: BTreeMap<Option<&str>, Vec<Value>> = BTreeMap::new();
-    let own = options.attach.map_or(RUN_PERMISSIONS, |_| ATTACH);
-    rules.insert(options.attach, own.iter().map(rule).collect());
+    let (namespace, own) = basic_permissions(options.attach, options.shared);
+    rules.insert(namespace, own.iter().map(rule).collect());
     for permission in options.extra.iter().copied().flatten() {
         rules.entry(None).or_default().push(rule(permission));
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -16,8 +17,8 @@ use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
 use crate::api::watch::{self, NamespaceView, Pod, PodWatcher};
-use crate::api::{Api, is_terminating, on_node};
-use crate::objects::{observer, pod_name};
+use crate::api::{Api, Failure, Kind, is_terminating, on_node};
+use crate::objects::{LEASE, observer};
 
 /// Timeout for the request that checks whether the whole namespace is being deleted.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -113,8 +114,10 @@ impl Deletions {
         let namespace = &first.namespace;
         let api = self.api.with_timeout(NAMESPACE_TIMEOUT);
         let found = api.get::<Namespace>(None, namespace).await;
-        let errors = if found.is_ok_and(|found| found.is_none_or(|found| is_terminating(&found))) {
+        let errors = if is_gone(found) {
             vec![namespace_deleted(namespace)]
+        } else if self.is_lease_gone(&api).await {
+            vec![lease_ended(namespace)]
         } else {
             deleted.iter().map(pod_deleted).collect()
         };
@@ -122,6 +125,16 @@ impl Deletions {
             // The receiver is closed only after the run.
             drop(self.records.send(error.into()));
         }
+    }
+
+    async fn is_lease_gone(&self, api: &Api) -> bool {
+        let Some(scope) = self
+            .pods
+            .with_view(|view| (!view.is_attached()).then(|| view.scope.clone()))
+        else {
+            return false;
+        };
+        is_gone(api.get::<Job>(Some(&scope.namespace), &scope.name(LEASE)).await)
     }
 
     /// Called when a container of `node` in the pod `uid` shuts down unexpectedly. Waits up to [`REPORT_TIMEOUT`] for
@@ -170,7 +183,9 @@ impl Tracker {
         // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
         let is_live = |pod: &&Pod| pod.is_live() && !is_removed(pod);
         let is_tracked = |pod: &&Pod| {
-            pod.node.is_some() || pod.is_relay() || !view.is_attached() && pod.name == pod_name(observer::NAME)
+            pod.node.is_some()
+                || pod.is_relay()
+                || !view.is_attached() && pod.name == view.scope.pod_name(observer::NAME)
         };
         let live = view.pods.values().filter(is_live).filter(is_tracked);
         self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();
@@ -189,6 +204,17 @@ pub(crate) fn namespace_deleted(namespace: &str) -> InfraError {
         InfraCode::NamespaceGone,
         format!("the namespace {namespace} was deleted externally"),
     )
+}
+
+/// Returns the error for a run whose lease no longer exists.
+pub(crate) fn lease_ended(namespace: &str) -> InfraError {
+    let message = format!("the Job that is the run's lease in {namespace} has expired or was deleted");
+    InfraError::new(InfraCode::NamespaceGone, message).with_help("TRIALNET_EXPIRY sets its duration in seconds")
+}
+
+/// Returns whether the API server has confirmed that an object is deleted or terminating.
+fn is_gone(response: Result<Option<impl Kind>, Failure>) -> bool {
+    response.is_ok_and(|found| found.is_none_or(|found| is_terminating(&found)))
 }
 
 fn pod_deleted(pod: &Pod) -> InfraError {

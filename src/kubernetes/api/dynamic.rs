@@ -7,8 +7,8 @@ use serde_json::Value;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use super::failure::{Operation, Verb};
-use super::{Api, Manifest, TOTAL_TIMEOUT, if_found};
-use crate::objects::MANAGER;
+use super::{Api, Manifest, TOTAL_TIMEOUT, if_found, select};
+use crate::objects::{MANAGER, RunScope};
 use crate::provider::with_retries;
 
 /// The short names that kubectl accepts for common kinds. The discovery client does not expose them.
@@ -115,6 +115,30 @@ impl Api {
         Ok(if_found(self.call(&operation, request).await)?)
     }
 
+    /// Returns the actual name of the run's object that a scenario calls `name`; `None` if the run has no such object.
+    pub(crate) async fn resolve_name(
+        &self,
+        scope: &RunScope,
+        (resource, name): (ApiResource, &str),
+    ) -> Result<Option<String>, InfraError> {
+        if !scope.is_shared() {
+            return Ok(Some(name.to_owned()));
+        }
+        let operation = on_resource(Verb::List, resource, &scope.namespace, "");
+        let list = self
+            .call(&operation, |path| path.list(&select(&scope.selector())))
+            .await?;
+        let mut names = list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|item| item["metadata"]["name"].as_str());
+        // The prefix of a claim follows the name of its volume.
+        Ok(names
+            .find(|own| own.replacen(&scope.prefix(), "", 1) == name)
+            .map(str::to_owned))
+    }
+
     /// Merges `fields` into an object. A built-in kind gets a strategic merge patch, which merges lists such as
     /// `containers` by name; a custom resource gets a JSON merge patch, which replaces lists.
     pub(crate) async fn patch_any(
@@ -209,5 +233,20 @@ mod tests {
         }
         assert_eq!(kinds.resolve("po/a").unwrap().0.kind, "Pod");
         assert!(kinds.resolve("fullnode.other.org/a").is_err());
+    }
+
+    #[tokio::test]
+    async fn names_resolve_to_the_prefixed_objects_of_the_run() {
+        let items = ["tn-r-full-0", "home-tn-r-full-0-0"].map(|name| json!({ "metadata": { "name": name } }));
+        let (client, _) = server(move |_| MockResponse::Json(200, json!({ "items": items })));
+        let (api, scope) = (Api::new(client), RunScope::shared("team", "r"));
+        for (name, expected) in [
+            ("full-0", Some("tn-r-full-0")),
+            ("home-full-0-0", Some("home-tn-r-full-0-0")),
+            ("foreign", None),
+        ] {
+            let object = (ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&()), name);
+            assert_eq!(api.resolve_name(&scope, object).await.unwrap().as_deref(), expected);
+        }
     }
 }

@@ -10,6 +10,15 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 use super::kubectl;
 
+/// The advice for an object that the cluster does not admit or schedule.
+pub(super) const PATCH_HELP: &str =
+    "set labels, tolerations or other fields with `patches` in [backend.kubernetes] or in a --cluster-file";
+
+/// Returns whether an error message comes from a ValidatingAdmissionPolicy or a webhook, which choose any status code.
+pub(super) fn is_denied_by_policy(message: &str) -> bool {
+    message.contains("denied request") || message.contains("denied the request")
+}
+
 /// The category of a failed API server call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -73,14 +82,14 @@ pub struct Failure {
     operation: String,
     /// The chain node that the call's object belongs to, if any.
     node: Option<NodeName>,
-    /// A kubectl command that helps the user to diagnose the failure.
-    diagnostic_command: String,
+    /// How the user can fix or diagnose the failure.
+    help: String,
 }
 
 impl From<Failure> for InfraError {
     fn from(failure: Failure) -> Self {
         let error = Self::new(failure.cause.code(), failure.to_string());
-        super::on_node(error, failure.node).with_help(format!("for details, run `{}`", failure.diagnostic_command))
+        super::on_node(error, failure.node).with_help(failure.help)
     }
 }
 
@@ -135,6 +144,7 @@ impl Operation<'_> {
             Cause::NoServiceAccount => (namespace, "get serviceaccounts".to_owned()),
             Cause::Unreachable => (None, "cluster-info".to_owned()),
             Cause::Busy => (None, "get --raw '/readyz?verbose'".to_owned()),
+            Cause::Missing if self.verb == Verb::Create => (None, "get namespaces".to_owned()),
             Cause::NamespaceGone => (
                 None,
                 format!("get namespace {} -o yaml", namespace.unwrap_or(self.name)),
@@ -145,12 +155,19 @@ impl Operation<'_> {
                 format!("get {} -o yaml", format!("{plural} {}", self.name).trim_end()),
             ),
         };
+        let message: String = message.into();
+        let help = match (cause, self.verb) {
+            (Cause::Quota, _) if message.contains("must specify") => PATCH_HELP.to_owned(),
+            // The object does not exist, so kubectl cannot show it.
+            (Cause::Invalid | Cause::Refused, Verb::Create | Verb::Apply) => PATCH_HELP.to_owned(),
+            _ => format!("for details, run `{}`", kubectl(context, namespace, &arguments)),
+        };
         Failure {
             cause,
-            message: message.into(),
+            message,
             operation: self.to_string(),
             node: self.node.map(str::to_owned),
-            diagnostic_command: kubectl(context, namespace, &arguments),
+            help,
         }
     }
 }
@@ -219,6 +236,7 @@ impl AttemptError {
             403 if has_cause("NamespaceTerminating") || has("because it is being terminated") => {
                 (Cause::NamespaceGone, None)
             }
+            400..=499 if is_denied_by_policy(&message) => (Cause::Refused, None),
             403 if message.is_empty() || (has(" cannot ") && has(" resource ")) => (Cause::Forbidden, None),
             403 => (Cause::Refused, None),
             404 => (Cause::Missing, None),

@@ -9,11 +9,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
-use trialnet_model::Ms;
 use trialnet_model::error::InfraError;
+use trialnet_model::{Ms, ObjectPatch};
 
-use super::{Api, Cause, Manifest, is_ready, is_schedulable};
-use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, quantity};
+use super::{Api, Cause, Manifest, accepts_pod, is_ready};
+use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, patch, quantity};
 
 /// Timeout for one request to the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -29,7 +29,7 @@ pub struct KubeNode {
     pub name: String,
     /// Whether the cluster node's `Ready` condition is true.
     pub ready: bool,
-    /// Whether the cluster node accepts pods without tolerations: it is neither cordoned nor tainted.
+    /// Whether the cluster node accepts any of the run's pods, with the tolerations and selectors of their patches.
     pub schedulable: bool,
     /// The CPU architecture, as Kubernetes names it, such as `amd64`.
     pub architecture: String,
@@ -87,7 +87,14 @@ impl std::fmt::Display for ResourceAmount {
 ///
 /// # Errors
 /// If an API request fails.
-pub async fn kube_nodes(client: &Client) -> Result<Vec<KubeNode>, InfraError> {
+pub async fn kube_nodes(client: &Client, patches: &[ObjectPatch]) -> Result<Vec<KubeNode>, InfraError> {
+    let samples = patches
+        .iter()
+        .map(|patch| Some(patch.nodes.as_ref()?.first()?.as_str()));
+    let specs: Vec<_> = samples
+        .chain([None])
+        .map(|node| patch::collect_pod_spec(patches, node))
+        .collect();
     let api = api(client);
     let (nodes, pods) = tokio::try_join!(api.list::<core::Node>(None, ""), api.list::<Pod>(None, ""))?;
     let mut used: BTreeMap<String, ResourceAmount> = BTreeMap::new();
@@ -105,7 +112,7 @@ pub async fn kube_nodes(client: &Client) -> Result<Vec<KubeNode>, InfraError> {
     let kube_node = |node: core::Node| {
         let name = node.name_any();
         let ready = is_ready(&node);
-        let schedulable = is_schedulable(&node);
+        let schedulable = specs.iter().any(|spec| accepts_pod(&node, spec));
         let status = node.status.unwrap_or_default();
         let allocatable = amount(status.allocatable.as_ref());
         KubeNode {

@@ -1,3 +1,4 @@
+use k8s_openapi::api::core::v1::Namespace;
 use kube::core::ApiResource;
 
 use super::*;
@@ -164,6 +165,10 @@ async fn permanent_failures_are_not_retried() {
             status(422, "Invalid", "spec: Forbidden: updates"),
             "infra/object-invalid",
         ),
+        (
+            status(422, "Invalid", "ValidatingAdmissionPolicy 'a' denied request: no"),
+            "infra/object-refused",
+        ),
         (status(400, "BadRequest", "no"), "infra/object-invalid"),
         (
             status(
@@ -183,7 +188,13 @@ async fn permanent_failures_are_not_retried() {
                 .starts_with("cannot apply StatefulSet a in trialnet-s-1: ")
         );
         assert_eq!(error.node(), Some("a"));
-        assert!(error.to_string().contains("`kubectl --context kind-x"), "{error}");
+        let is_rejected = ["infra/object-refused", "infra/object-invalid"].contains(&code);
+        let help = if is_rejected {
+            "`patches`"
+        } else {
+            "`kubectl --context kind-x"
+        };
+        assert!(error.to_string().contains(help), "{error}");
         assert!(trialnet_model::codes::find(code).is_some(), "{code}");
     }
 }
@@ -251,4 +262,22 @@ async fn refused_eviction_is_distinguished_from_busy_server() {
     assert_eq!(requests[0].route(), "POST /api/v1/namespaces/n/pods/p-0/eviction");
     let options = &requests[0].body["deleteOptions"];
     assert_eq!(options, &json!({ "preconditions": { "uid": "u" } }));
+}
+
+#[test]
+fn a_cluster_node_accepts_a_pod_that_tolerates_its_taints() {
+    let taint = json!({ "key": "pool", "value": "chain", "effect": "NoSchedule" });
+    let node = serde_json::from_value(json!({ "spec": { "taints": [taint] } })).unwrap();
+    for (spec, expected) in [
+        (json!({}), false),
+        (json!({ "tolerations": [taint] }), true),
+        (json!({ "tolerations": [{ "operator": "Exists" }] }), true),
+        (json!({ "tolerations": [{ "key": "pool", "value": "web" }] }), false),
+        (
+            json!({ "tolerations": [taint], "nodeSelector": { "zone": "a" } }),
+            false,
+        ),
+    ] {
+        assert_eq!(accepts_pod(&node, &spec), expected, "{spec}");
+    }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use backon::ExponentialBuilder;
 use futures::StreamExt;
+use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::WatchStreamExt;
@@ -26,7 +27,7 @@ pub use self::diagnose::{CrashedContainer, PodError};
 pub use self::pod::{Container, Event, Pod, State, Terminated};
 pub(crate) use self::pod::{convert_pod, strip_runtime_prefix};
 use crate::api;
-use crate::objects::NODE;
+use crate::objects::{NODE, RunScope};
 
 /// The maximum number of Kubernetes events that a [`NamespaceView`] keeps.
 const MAX_EVENTS: usize = 20_000;
@@ -53,8 +54,10 @@ pub struct PodWatcher {
 pub struct NamespaceView {
     /// The cluster's kubeconfig context, if one was given.
     pub context: Option<String>,
-    /// The name of the watched namespace.
-    pub namespace: String,
+    /// The watched part of the namespace.
+    pub scope: RunScope,
+    /// Whether an autoscaler may add a cluster node for a pod that cannot be scheduled.
+    pub may_scale_up: bool,
     /// Whether the initial list of pods has been read.
     pub synced: bool,
     /// The pods by name.
@@ -78,25 +81,22 @@ impl PodWatcher {
     /// retried; see [`NamespaceView::watch_error`]. Must be called within a tokio runtime.
     #[must_use]
     pub fn spawn(cluster: &api::Api, namespace: &str, selector: Option<&str>) -> Self {
-        Self::with_bindings(cluster, namespace, selector, None)
+        Self::spawn_from(cluster, NamespaceView::of(RunScope::whole(namespace)), selector)
     }
 
-    /// Like [`Self::spawn`]. For attached pods, which have no node label, `bindings` assigns the pods to nodes.
-    pub(crate) fn with_bindings(
-        cluster: &api::Api,
-        namespace: &str,
-        selector: Option<&str>,
-        bindings: Option<PodBindings>,
-    ) -> Self {
-        let empty = NamespaceView {
-            context: cluster.context().map(str::to_owned),
-            namespace: namespace.to_owned(),
-            bindings,
-            ..NamespaceView::default()
-        };
+    /// Like [`Self::spawn`], for the scope and with the settings of an `empty` view.
+    pub(crate) fn spawn_from(cluster: &api::Api, mut empty: NamespaceView, selector: Option<&str>) -> Self {
+        empty.context = cluster.context().map(str::to_owned);
+        let parts = [&empty.scope.selector(), selector.unwrap_or_default()];
+        let selector = parts.into_iter().filter(|part| !part.is_empty()).join(",");
+        let scope = empty.scope.clone();
         let (sender, view) = watch::channel(empty);
-        let (client, selector) = (cluster.client().clone(), selector.map(str::to_owned));
-        let watching = tokio::spawn(Box::pin(follow(client, namespace.to_owned(), selector, sender.clone())));
+        let watching = tokio::spawn(Box::pin(follow(
+            cluster.client().clone(),
+            scope,
+            selector,
+            sender.clone(),
+        )));
         Self {
             view,
             sender,
@@ -181,6 +181,14 @@ impl PodWatcher {
 }
 
 impl NamespaceView {
+    /// Returns an empty view of `scope`.
+    pub(crate) fn of(scope: RunScope) -> Self {
+        Self {
+            scope,
+            ..Self::default()
+        }
+    }
+
     /// Returns whether the namespace belongs to the user, as opposed to the run.
     pub(crate) const fn is_attached(&self) -> bool {
         self.bindings.is_some() && self.groups.is_empty()
@@ -207,7 +215,7 @@ impl NamespaceView {
             return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
         }
         // The lookup by name saves a search through the pods of a large network.
-        let (by_name, runs_node) = (self.pods.get(&format!("{node}-0")), |pod: &&Pod| {
+        let (by_name, runs_node) = (self.pods.get(&self.scope.pod_name(node)), |pod: &&Pod| {
             pod.node.as_deref() == Some(node)
         });
         by_name
@@ -248,6 +256,10 @@ impl NamespaceView {
     }
 
     fn push_event(&mut self, event: Event) {
+        // Events have no labels that the watch could select.
+        if !self.scope.contains(&self.scope.namespace, &event.name) {
+            return;
+        }
         if self.events.len() >= MAX_EVENTS {
             self.events.pop_front();
             self.dropped += 1;
@@ -256,15 +268,15 @@ impl NamespaceView {
     }
 }
 
-async fn follow(client: Client, namespace: String, selector: Option<String>, view: Sender<NamespaceView>) {
-    let pods = follow_pods(Api::namespaced(client.clone(), &namespace), selector, &view);
-    let events = follow_events(Api::namespaced(client, &namespace), &view);
+async fn follow(client: Client, scope: RunScope, selector: String, view: Sender<NamespaceView>) {
+    let pods = follow_pods(Api::namespaced(client.clone(), &scope.namespace), selector, &view);
+    let events = follow_events(Api::namespaced(client, &scope.namespace), &view);
     tokio::join!(pods, events);
 }
 
-async fn follow_pods(pods: Api<v1::Pod>, selector: Option<String>, view: &Sender<NamespaceView>) {
+async fn follow_pods(pods: Api<v1::Pod>, selector: String, view: &Sender<NamespaceView>) {
     let config = watcher::Config {
-        label_selector: selector,
+        label_selector: (!selector.is_empty()).then_some(selector),
         ..watcher::Config::default()
     };
     let mut changes = watcher::watcher(pods, config)

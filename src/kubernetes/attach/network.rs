@@ -90,7 +90,7 @@ impl AttachedNetwork {
 
     /// Records the container starts and exits of the attached pods, and reports pods that cannot run. Never returns.
     async fn watch(&self) {
-        let (client, namespace) = (self.pods.api.client(), &self.pods.namespace);
+        let (client, namespace) = (self.pods.api.client(), &self.pods.scope.namespace);
         let mut watcher = self.pods.watcher.clone();
         let mut reported = HashSet::new();
         loop {
@@ -139,7 +139,7 @@ impl AttachedNetwork {
     fn unsupported(&self, action: &str) -> InfraError {
         let message = format!(
             "cannot {action} the attached pods in {}, because trialnet did not deploy them",
-            self.pods.namespace
+            self.pods.scope.namespace
         );
         InfraError::new(InfraCode::Unsupported, message)
             .with_help("use another fault, or let trialnet deploy the nodes")

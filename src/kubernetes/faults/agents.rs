@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
+use itertools::Itertools as _;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use serde::de::DeserializeOwned;
@@ -134,8 +135,8 @@ impl NodeAgents {
         pods: PodWatcher,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
-        let namespace = pods.with_view(|view| view.namespace.clone());
-        let services = api.list::<Service>(Some(&namespace), "").await?;
+        let scope = pods.with_view(|view| view.scope.clone());
+        let services = api.list::<Service>(Some(&scope.namespace), &scope.selector()).await?;
         let services = services.iter().filter_map(|service| {
             let spec = service.spec.as_ref()?;
             let selector = spec.selector.clone().filter(|selector| !selector.is_empty())?;
@@ -146,7 +147,7 @@ impl NodeAgents {
             run: options.run.clone(),
             key: key.to_vec(),
             placement_error: Mutex::default(),
-            lease: options.lease,
+            lease: options.fault_lease,
             records,
             agents: PodWatcher::spawn(api, SYSTEM, None),
             pods,
@@ -210,6 +211,13 @@ impl NodeAgents {
     /// pod from running.
     pub(crate) async fn wait_until_ready(&self, requirements: AgentRequirements, start: Ms) -> Result<(), InfraError> {
         let inner = &self.inner;
+        if requirements.packets || requirements.delays || requirements.rates || requirements.duplicates {
+            // Reject unsuitable addresses before the first step.
+            let nodes: Vec<_> = inner
+                .pods
+                .with_view(|view| node_pods(view).filter_map(|pod| pod.node.clone()).collect());
+            nodes.iter().try_for_each(|node| self.addresses(node).map(drop))?;
+        }
         let hosts: BTreeSet<String> =
             (inner.pods).with_view(|view| node_pods(view).filter_map(|pod| pod.host.clone()).collect());
         let commands = hosts.into_iter().map(|host| (host, Vec::new())).collect();
@@ -383,10 +391,22 @@ impl LazyAgents {
 #[async_trait]
 impl Dns for LazyAgents {
     async fn set_dns_fault(&self, node: &str, fault: Option<&DnsFault>) -> Result<(), InfraError> {
-        self.require_for_dns()?
+        let agents = self.require_for_dns()?;
+        let scope = agents.inner.pods.with_view(|view| view.scope.clone());
+        // In a shared namespace, the host name of a node has the run's prefix.
+        let fault = fault.map(|fault| DnsFault {
+            names: fault
+                .names
+                .iter()
+                .flat_map(|name| [name.clone(), scope.name(name)])
+                .dedup()
+                .collect(),
+            ..fault.clone()
+        });
+        agents
             .update(|desired| {
                 desired.dns.remove(node);
-                desired.dns.extend(fault.map(|fault| (node.to_owned(), fault.clone())));
+                desired.dns.extend(fault.map(|fault| (node.to_owned(), fault)));
             })
             .await
     }

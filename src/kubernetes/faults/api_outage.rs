@@ -16,7 +16,8 @@ use trialnet_model::error::{InfraCode, InfraError};
 use super::kube_nodes::check_running;
 use crate::api::Api;
 use crate::lifecycle::kube_nodes::docker;
-use crate::objects::{ANY_RUN, CONTROL_PLANE};
+use crate::lifecycle::lease;
+use crate::objects::{ANY_RUN, CONTROL_PLANE, RunScope};
 use crate::provider;
 
 /// Timeout for one probe of the paused API server.
@@ -40,8 +41,14 @@ kill -STOP $servers
 /// # Errors
 /// `infra/kube-node-shared` if other runs use the cluster; `infra/kube-node-docker`; `infra/api-outage-no-effect` if it
 /// responds during the outage; `infra/cluster-unreachable` if it does not recover.
-pub(crate) async fn pause_api_server(api: &Api, namespace: &str, cluster: &str, time: Ms) -> Result<(), InfraError> {
-    check_no_other_runs(api, namespace).await?;
+pub(crate) async fn pause_api_server(
+    api: &Api,
+    namespace: &str,
+    scope: &RunScope,
+    cluster: &str,
+    time: Ms,
+) -> Result<(), InfraError> {
+    check_no_other_runs(api, namespace, scope).await?;
     let planes = api.list::<Node>(None, CONTROL_PLANE).await?;
     let seconds = time.duration().as_secs_f64().to_string();
     let names: Vec<String> = planes.iter().map(ResourceExt::name_any).collect();
@@ -70,10 +77,19 @@ pub(crate) async fn pause_api_server(api: &Api, namespace: &str, cluster: &str, 
 }
 
 /// Checks that no other run uses the cluster, since the outage would affect it too.
-async fn check_no_other_runs(api: &Api, namespace: &str) -> Result<(), InfraError> {
-    // Every run has a namespace, even one with attached pods.
+async fn check_no_other_runs(api: &Api, namespace: &str, scope: &RunScope) -> Result<(), InfraError> {
     let runs = api.list::<Namespace>(None, ANY_RUN).await?;
-    let Some(other) = runs.iter().map(ResourceExt::name_any).find(|run| run != namespace) else {
+    let leases = lease::list_shared(api, None).await?.into_iter();
+    let sharing = leases
+        .filter(|(_, other)| other != scope)
+        .map(|(_, other)| other.namespace);
+    let Some(other) = runs
+        .iter()
+        .map(ResourceExt::name_any)
+        .filter(|run| run != namespace)
+        .chain(sharing)
+        .next()
+    else {
         return Ok(());
     };
     let message = format!("an API server outage would also affect the run in {other}");

@@ -58,7 +58,7 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
     let spare = async {
         let open = names(is_schedulable)?;
         // One cluster node for the target, and one for the other nodes.
-        kube_nodes::reserve_kube_nodes(api, 1, true).await?;
+        kube_nodes::reserve_kube_nodes(api, 1, true, &[]).await?;
         Ok(format!("{} schedulable cluster nodes: {}", open.len(), open.join(", ")))
     };
     let spare = spare.await;

@@ -15,10 +15,11 @@ use trialnet_model::process::KubeNodeState;
 use trialnet_model::{NodeName, Outage, env};
 
 use crate::api::watch::NamespaceView;
-use crate::api::{Api, Cause, is_schedulable};
+use crate::api::{Api, Cause, is_in_service};
 use crate::lifecycle::kube_nodes::{
     CORDONED, DOCKER_TIMEOUT, KindNode, REQUEST_TIMEOUT, STOPPED_BY, docker, fault_label, inspect_container,
 };
+use crate::objects::RunScope;
 use crate::objects::{ANY_RUN, CONTROL_PLANE};
 
 /// Delay before retrying a failed `docker pause` of a cluster node.
@@ -61,10 +62,11 @@ pub(crate) async fn inject_outage(
     api: &Api,
     kube_node: &str,
     (namespace, cluster): (&str, &str),
+    scope: &RunScope,
     outage: Outage,
 ) -> Result<(), InfraError> {
     check_running(kube_node, cluster).await?;
-    check_no_other_runs(api, kube_node, namespace).await?;
+    check_no_other_runs(api, kube_node, scope).await?;
     mark(api, kube_node, namespace, STOPPED_BY).await?;
     if outage == Outage::Stop {
         return docker(&["kill", kube_node]).await.map(drop);
@@ -111,11 +113,14 @@ async fn check_container(kube_node: &str, cluster: &str, expected: &str, code: I
 }
 
 /// Checks that no other run has pods on a cluster node, since they would fail with it.
-async fn check_no_other_runs(api: &Api, kube_node: &str, namespace: &str) -> Result<(), InfraError> {
+async fn check_no_other_runs(api: &Api, kube_node: &str, scope: &RunScope) -> Result<(), InfraError> {
     let pods = api.list::<Pod>(None, ANY_RUN).await?;
     let is_hosted = |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(kube_node);
-    let mut runs = pods.iter().filter(is_hosted).filter_map(ResourceExt::namespace);
-    let Some(other) = runs.find(|run| run != namespace) else {
+    let namespace_if_foreign = |pod: &Pod| {
+        pod.namespace()
+            .filter(|namespace| !scope.contains(namespace, &pod.name_any()))
+    };
+    let Some(other) = pods.iter().filter(is_hosted).find_map(namespace_if_foreign) else {
         return Ok(());
     };
     let message = format!("the target cluster node {kube_node} also hosts pods of another run ({other})");
@@ -136,7 +141,7 @@ pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &st
         match fault_label(&node) {
             Some((key, by)) if by == namespace && key == label => return Ok(()),
             Some((_, by)) => return refuse(&format!("the run in namespace {by} has an active fault on it")),
-            None if !is_schedulable(&node) => {
+            None if !is_in_service(&node) => {
                 return refuse("it was already cordoned or tainted outside trialnet, and is left unchanged");
             }
             None if label == STOPPED_BY && node.labels().contains_key(CONTROL_PLANE) => {
@@ -175,7 +180,7 @@ pub(crate) async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str)
 
 /// Verifies that a restored cluster node is schedulable.
 pub(crate) async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<KubeNodeState, InfraError> {
-    match is_schedulable(&get(api, kube_node).await?) {
+    match is_in_service(&get(api, kube_node).await?) {
         true => Ok(KubeNodeState::Schedulable),
         false => Err(state_error(kube_node, "is still cordoned or tainted")),
     }

@@ -4,12 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Namespace;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::{process_table, registry};
 use trialnet_model::error::InfraError;
 
 use super::{kube_nodes, node_agents, teardown};
 use crate::api::Api;
+use crate::objects::RunScope;
 use crate::provider;
 
 /// How long a helper process of the run (kind) may take to exit after SIGKILL.
@@ -45,14 +47,27 @@ async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Dura
     let release = || Box::pin(release_shared(api, run, namespace, timeout));
     // A request from a killed trialnet process may reach the API server after the first release, so there are two. The
     // namespace deletion handles such late requests itself.
-    let (left, _) = tokio::join!(teardown::remove(api, namespace, timeout), release());
+    let (left, _) = tokio::join!(Box::pin(remove_objects(api, run, cluster, timeout)), release());
     [left, release().await].concat()
+}
+
+/// Deletes a run's objects in a shared namespace, if any, and its own namespace.
+async fn remove_objects(api: &Api, run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
+    let Some(shared) = &cluster.shared_namespace else {
+        return teardown::remove(api, &cluster.namespace, timeout).await;
+    };
+    let mut left = teardown::remove_from_shared(api, &RunScope::shared(shared, run), timeout).await;
+    if let Ok(Some(_)) = api.get::<Namespace>(None, &cluster.namespace).await {
+        left.extend(teardown::remove(api, &cluster.namespace, timeout).await);
+    }
+    left
 }
 
 /// Deletes a run's namespace and pods, and releases what it holds outside the namespace. Returns `true` if Kubernetes
 /// will remove the rest by itself, which matters because a CI runner kills the reaper when its job ends.
 pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout: Duration) -> bool {
-    let (None, Ok(api)) = (&cluster.created, connect(cluster).await) else {
+    // In a shared namespace, the next run may need this run's part of the quota.
+    let (None, None, Ok(api)) = (&cluster.created, &cluster.shared_namespace, connect(cluster).await) else {
         return false;
     };
     let (has_begun, left) = tokio::join!(

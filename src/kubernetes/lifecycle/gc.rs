@@ -10,15 +10,16 @@ use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, StreamExt};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
-use kube::ResourceExt;
+use kube::{Resource, ResourceExt};
 use trialnet_agent::registry;
 use trialnet_agent::registry::{ClusterLocation, GcReport, RunEntry, RunLiveness};
 use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, Ms};
 
+use super::lease::{self, read_expiry};
 use super::{cleanup, kube_nodes, node_agents, report, teardown};
 use crate::api::{Api, Failure, is_terminating};
-use crate::objects::{ANY_RUN, EXPIRES, OWNER, RUN, SCENARIO};
+use crate::objects::{ANY_RUN, OWNER, RUN, SCENARIO};
 use crate::provider::{self, Flags};
 
 /// How many namespaces are deleted concurrently.
@@ -48,39 +49,37 @@ pub struct ClusterRun {
 }
 
 impl ClusterRun {
-    /// Builds the entry for a run's `namespace`. `pods` may include pods of other namespaces, which are not counted.
-    fn of(namespace: &Namespace, pods: &[Pod]) -> Self {
-        let pods = pods
-            .iter()
-            .filter(|pod| pod.metadata.namespace == namespace.metadata.name);
+    /// Builds the entry for a run's own namespace or its lease. `pods` may include those of other runs.
+    fn of(object: &impl Resource, pods: &[Pod]) -> Self {
+        let namespace = object.namespace().unwrap_or_else(|| object.name_any());
+        let is_own = |pod: &&Pod| match object.namespace() {
+            Some(_) => pod.labels().get(RUN) == object.labels().get(RUN),
+            None => pod.metadata.namespace == object.meta().name,
+        };
+        let pods = pods.iter().filter(is_own);
         let is_running = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-        let label = |name| namespace.labels().get(name).cloned().unwrap_or_default();
+        let label = |name| object.labels().get(name).cloned().unwrap_or_default();
         Self {
-            namespace: namespace.name_any(),
+            namespace,
             run: label(RUN),
             scenario: label(SCENARIO),
-            owner: namespace.annotations().get(OWNER).cloned().unwrap_or_default(),
-            created: namespace.creation_timestamp().map(|time| SystemTime::from(time.0)),
-            expires: expiry(namespace),
-            terminating: is_terminating(namespace),
+            owner: object.annotations().get(OWNER).cloned().unwrap_or_default(),
+            created: object.creation_timestamp().map(|time| SystemTime::from(time.0)),
+            expires: read_expiry(object),
+            terminating: is_terminating(object),
             pods: pods.clone().count(),
             running: pods.filter(is_running).count(),
         }
     }
 }
 
-/// Returns the time in a namespace's [`EXPIRES`] annotation; `None` if the annotation is missing or invalid.
-fn expiry(namespace: &Namespace) -> Option<SystemTime> {
-    humantime::parse_rfc3339(namespace.annotations().get(EXPIRES)?).ok()
-}
-
 fn has_expired(expires: SystemTime, now: SystemTime, older_than: Duration) -> bool {
     now.duration_since(expires).is_ok_and(|since| since >= older_than)
 }
 
-/// Returns whether a namespace expired at least `older_than` ago.
-pub(crate) fn is_expired(namespace: &Namespace, older_than: Duration) -> bool {
-    expiry(namespace).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
+/// Returns whether a namespace or lease expired at least `older_than` ago.
+pub(crate) fn is_expired(object: &impl Resource, older_than: Duration) -> bool {
+    read_expiry(object).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
 }
 
 /// Lists the namespaces of all runs in a cluster, sorted by name. Also lists the node agents' namespace if no run uses
@@ -89,7 +88,7 @@ pub(crate) fn is_expired(namespace: &Namespace, older_than: Duration) -> bool {
 /// # Errors
 /// If the namespaces cannot be listed.
 pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
-    let (namespaces, pods) = tokio::join!(api.list(None, ANY_RUN), api.list(None, ANY_RUN));
+    let (namespaces, pods) = tokio::join!(api.list::<Namespace>(None, ANY_RUN), api.list(None, ANY_RUN));
     // Without permission to list pods cluster-wide, the namespaces are still shown.
     let pods = pods.unwrap_or_default();
     let mut found: Vec<_> = namespaces?.iter().map(|run| ClusterRun::of(run, &pods)).collect();
@@ -97,6 +96,38 @@ pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
     found.extend(find_unused_agents(api).await.unwrap_or_default());
     found.sort_by(|a, b| a.namespace.cmp(&b.namespace));
     Ok(found)
+}
+
+/// Lists the runs that share `namespace` or, with `None`, any namespace.
+///
+/// # Errors
+/// If their leases cannot be listed.
+pub async fn list_shared(api: &Api, namespace: Option<&str>) -> Result<Vec<ClusterRun>, Failure> {
+    let leases = lease::list_shared(api, namespace).await?;
+    let pods = api.list(namespace, ANY_RUN).await.unwrap_or_default();
+    Ok(leases.iter().map(|(job, _)| ClusterRun::of(job, &pods)).collect())
+}
+
+/// Removes the runs in a shared `namespace` (`None`: any) that expired at least `older_than` ago. Kubernetes does that
+/// by itself, unless an admission controller has changed the lease.
+pub async fn sweep_shared(api: &Api, namespace: Option<&str>, older_than: Duration, dry_run: bool) -> GcReport {
+    let leases = match lease::list_shared(api, namespace).await {
+        Ok(leases) => leases,
+        Err(failure) => return report(String::new(), vec![failure.to_string()]),
+    };
+    let mut swept = GcReport::default();
+    for (job, scope) in leases.iter().filter(|(job, _)| is_expired(job, older_than)) {
+        let ClusterRun { run, namespace, .. } = ClusterRun::of(job, &[]);
+        let (verb, left) = match dry_run {
+            true => ("would remove", Vec::new()),
+            false => (
+                "removed",
+                teardown::remove_from_shared(api, scope, teardown::DEFAULT_TIMEOUT).await,
+            ),
+        };
+        swept.extend(run_report(&run, &format!("{verb} its objects in {namespace}"), &left));
+    }
+    swept
 }
 
 /// Returns the `trialnet ps` entry for the node agents' namespace, if it exists but no run uses the node agents.
@@ -191,7 +222,10 @@ pub async fn sweep_registered(
         let what = match &cluster.created {
             Some(name) if cluster.is_guest => format!("the registry entry of a network in the cluster {name}"),
             Some(name) => format!("the cluster {name}"),
-            None => format!("the namespace {} in the context {}", cluster.namespace, cluster.context),
+            None => match &cluster.shared_namespace {
+                Some(shared) => format!("its part of the namespace {shared} in the context {}", cluster.context),
+                None => format!("the namespace {} in the context {}", cluster.namespace, cluster.context),
+            },
         };
         let allowed = flags.allow_remote && flags.context.as_ref() == Some(&cluster.context);
         let remote = (cluster.created.is_none() && !allowed).then(|| provider::remote_reason(cluster));
@@ -223,16 +257,16 @@ pub async fn sweep_registered(
 /// Returns whether an abandoned run expired at least `older_than` ago. If `cluster` is `None` or the run's namespace
 /// cannot be read, the time is measured from the run's start instead.
 async fn is_old(entry: &RunEntry, cluster: Option<&ClusterLocation>, older_than: Duration) -> bool {
-    let read_expiry = async {
+    let expires = async {
         let cluster = cluster?;
         let api = cleanup::connect(cluster)
             .await
             .ok()?
             .with_timeout(provider::API_SERVER_TIMEOUT);
-        expiry(&api.get::<Namespace>(None, &cluster.namespace).await.ok()??)
+        read_expiry(&api.get::<Namespace>(None, &cluster.namespace).await.ok()??)
     };
     let began = SystemTime::UNIX_EPOCH + Duration::from_millis(entry.started_at);
-    has_expired(read_expiry.await.unwrap_or(began), SystemTime::now(), older_than)
+    has_expired(expires.await.unwrap_or(began), SystemTime::now(), older_than)
 }
 
 /// Checks that a cluster's API server responds. Skips a cluster made by `--create`, whose deletion needs no API server.
@@ -276,7 +310,7 @@ pub fn forget(state_dir: &Path, run: &str) -> Result<(), ForgetError> {
 
 /// Deletes the kind clusters that trialnet created and whose run expired at least `older_than` ago.
 pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: bool) -> GcReport {
-    let expired = |namespace: &Namespace| expiry(namespace).is_none() || is_expired(namespace, older_than);
+    let expired = |namespace: &Namespace| read_expiry(namespace).is_none() || is_expired(namespace, older_than);
     let mut swept = GcReport::default();
     for (name, created) in provider::list_created().await {
         // Check right before deleting, because earlier deletions may have taken minutes. Clusters of registered runs
@@ -305,10 +339,12 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
 /// # Errors
 /// If a named context, cluster or kubeconfig does not exist or does not respond.
 pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, InfraError> {
-    let named = flags.context.is_some() || flags.kubeconfig.is_some() || flags.cluster.is_some();
+    let named =
+        flags.context.is_some() || flags.kubeconfig.is_some() || flags.cluster.is_some() || flags.namespace.is_some();
     let connect = async { Api::connect(&provider::choose_async(&Kubernetes::default(), flags).await?, timeout).await };
     match Box::pin(connect).await {
-        Ok(api) => Ok(Some(api)),
+        // A CI job with local runs may itself be in a pod.
+        Ok(api) => Ok((named || api.context() != Some(provider::IN_CLUSTER)).then_some(api)),
         Err(error) if named => Err(error),
         Err(error) => {
             tracing::debug!("no cluster: {error}");
@@ -333,7 +369,7 @@ mod tests {
 
     use super::*;
     use crate::mock::{MockResponse, server, status};
-    use crate::objects::{MANAGED_BY, MANAGER};
+    use crate::objects::{EXPIRES, MANAGED_BY, MANAGER};
 
     fn namespace(name: &str, expires: Option<SystemTime>) -> Value {
         let annotations = match expires {

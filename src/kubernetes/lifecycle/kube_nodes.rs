@@ -14,12 +14,12 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, Provider, env};
+use trialnet_model::{Ms, ObjectPatch, Provider, env};
 
 use super::{report, teardown};
-use crate::api::{Api, Cause, Failure, hostname, is_schedulable};
+use crate::api::{Api, Cause, Failure, accepts_pod, hostname, is_in_service};
 use crate::command::Invocation;
-use crate::objects::ReservedKubeNodes;
+use crate::objects::{ReservedKubeNodes, patch};
 use crate::provider::Cluster;
 
 /// The label on a cluster node that a run has cordoned. Its value is the run's namespace.
@@ -51,11 +51,11 @@ pub struct KubeNodeDemand {
 
 impl KubeNodeDemand {
     /// Reserves the cluster nodes. All networks choose the same ones, because no fault precedes their start.
-    pub(crate) async fn reserve(&self, api: &Api) -> Result<ReservedKubeNodes, InfraError> {
+    pub(crate) async fn reserve(&self, api: &Api, patches: &[ObjectPatch]) -> Result<ReservedKubeNodes, InfraError> {
         if self.total == 0 {
             return Ok(ReservedKubeNodes::default());
         }
-        Ok(self.divide(reserve_kube_nodes(api, self.total, self.has_other_pods).await?))
+        Ok(self.divide(reserve_kube_nodes(api, self.total, self.has_other_pods, patches).await?))
     }
 
     /// Assigns `all` reserved cluster nodes to the targets in turn, so that no two networks share one.
@@ -72,16 +72,23 @@ impl KubeNodeDemand {
 /// Chooses the cluster nodes for the chain nodes that cluster node faults target, and returns their host names.
 ///
 /// `dedicated` is the number of such chain nodes. Each gets two cluster nodes where possible, so that a drained pod can
-/// move. If `others` is set, at least one cluster node is left for the remaining pods.
+/// move. If `others` is set, at least one cluster node is left for the remaining pods. The `patches` for all
+/// pods supply tolerations and a node selector.
 ///
 /// # Errors
 /// `infra/kube-nodes-insufficient`, or any API failure.
-pub async fn reserve_kube_nodes(api: &Api, dedicated: usize, others: bool) -> Result<Vec<String>, InfraError> {
+pub async fn reserve_kube_nodes(
+    api: &Api,
+    dedicated: usize,
+    others: bool,
+    patches: &[ObjectPatch],
+) -> Result<Vec<String>, InfraError> {
     let kube_nodes = api.list::<Node>(None, "").await?;
+    let spec = patch::collect_pod_spec(patches, None);
     let open: Vec<String> = kube_nodes
         .iter()
         // A cluster node that another run has stopped may not be tainted yet.
-        .filter(|node| is_schedulable(node) && fault_label(node).is_none())
+        .filter(|node| is_in_service(node) && accepts_pod(node, &spec) && fault_label(node).is_none())
         .map(hostname)
         .collect();
     let needed = dedicated + usize::from(others);

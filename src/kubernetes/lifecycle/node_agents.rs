@@ -15,7 +15,7 @@ use std::time::Duration;
 use backon::Retryable as _;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
-use kube::ResourceExt;
+use kube::{Resource as _, ResourceExt};
 use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
@@ -25,8 +25,8 @@ use trialnet_model::error::{InfraCode, InfraError};
 use super::teardown;
 use crate::api::{Api, Cause, Failure, is_terminating};
 pub use crate::objects::node_agents::{AGENTS, NAME, SYSTEM, objects};
-use crate::objects::node_agents::{KEY, daemon_set, namespace, secret};
-use crate::objects::{ANY_RUN, Options, pull_secrets};
+use crate::objects::node_agents::{KEY, daemon_set, namespace, pull_secrets, secret};
+use crate::objects::{ANY_RUN, Options};
 
 /// The key prefix of the annotations that register runs with the node agents: `<prefix><run ID>: <run's namespace>`.
 pub const REGISTERED: &str = "run.trialnet.dev/";
@@ -51,7 +51,8 @@ fn is_ours(system: &Namespace) -> bool {
 
 /// Returns the node agents' namespace, if it exists and trialnet created it.
 async fn own_namespace(api: &Api) -> Result<Option<Namespace>, Failure> {
-    Ok(api.get::<Namespace>(None, SYSTEM).await?.filter(is_ours))
+    // Credentials that may not read the namespace cannot have used the node agents.
+    Ok(api.get_if_allowed::<Namespace>(None, SYSTEM).await?.filter(is_ours))
 }
 
 /// The reason why an attempt to register a run with the node agents did not succeed.
@@ -96,18 +97,29 @@ pub(crate) async fn register(api: &Api, options: &Options) -> Result<Vec<u8>, In
 
 async fn try_register(api: &Api, options: &Options) -> Result<Vec<u8>, NotRegistered> {
     let pending = |state| Err(NotRegistered::Pending(state));
-    let uid = match api.get::<Namespace>(None, SYSTEM).await? {
+    // The runs' namespaces own that of the agents, so Kubernetes deletes it even if the last run is killed.
+    let own = api.get::<Namespace>(None, &options.own_namespace()).await?;
+    let mut owners = Vec::from_iter(own.and_then(|own| own.owner_ref(&())));
+    let system = match api.get::<Namespace>(None, SYSTEM).await? {
         None => {
             // Create rather than apply, since another run may create it first.
-            api.create(&namespace()).await?;
+            let mut system = namespace(options);
+            system.value["metadata"]["ownerReferences"] = json!(owners);
+            api.create(&system).await?;
             return pending("it was just created");
         }
         Some(system) if !is_ours(&system) => return pending("it exists without trialnet's labels"),
         Some(system) if is_terminating(&system) => return pending("it is still terminating after earlier runs"),
-        Some(system) => system.uid(),
+        Some(system) => system,
     };
-    let annotations = json!({ format!("{REGISTERED}{}", options.run): options.namespace });
-    let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
+    owners.retain(|owner| !system.owner_references().contains(owner));
+    owners.extend_from_slice(system.owner_references());
+    let annotations = json!({ format!("{REGISTERED}{}", options.run): options.own_namespace() });
+    let patch = json!({ "metadata": {
+        "resourceVersion": system.resource_version(),
+        "annotations": annotations,
+        "ownerReferences": owners,
+    } });
     api.merge::<Namespace>(None, SYSTEM, &patch).await?;
     // No run deletes the namespace from here on, but one may just have done so.
     match own_namespace(api).await? {
@@ -116,14 +128,15 @@ async fn try_register(api: &Api, options: &Options) -> Result<Vec<u8>, NotRegist
     }
     let Some(known) = api.get::<Secret>(Some(SYSTEM), NAME).await? else {
         // If another run creates the Secret first, its key is used.
-        api.create(&secret(&hex::encode(rand::random::<[u8; 32]>()))).await?;
+        api.create(&secret(&hex::encode(rand::random::<[u8; 32]>()), options))
+            .await?;
         return pending("its Secret was just created");
     };
     let Some(key) = known.data.unwrap_or_default().remove(KEY) else {
         return pending("its Secret has no key");
     };
     if api.get::<DaemonSet>(Some(SYSTEM), NAME).await?.is_none() {
-        for secret in pull_secrets(options, SYSTEM) {
+        for secret in pull_secrets(options) {
             api.apply_one(&secret).await?;
         }
         // Applying it would reset the placement of a run that was faster.

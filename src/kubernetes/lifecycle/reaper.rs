@@ -1,6 +1,6 @@
 //! The reaper: a helper process that deletes a run's namespace, even if trialnet is killed.
 //!
-//! While the run lasts, the reaper keeps its namespace from expiring. At the end, or when trialnet dies, it removes the
+//! While the run lasts, the reaper keeps its lease from expiring. At the end, or when trialnet dies, it removes the
 //! run from the cluster. It connects to the cluster only when it needs to, so it can start before the cluster exists.
 //! [`Reaper`] is trialnet's handle to it.
 //!
@@ -14,12 +14,10 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, Stream, StreamExt};
-use k8s_openapi::api::core::v1::Namespace;
-use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tokio::process::Command;
 use tokio::sync::{OnceCell, mpsc};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_agent::lease::Lease;
 use trialnet_agent::process_group::{self, Signals};
@@ -31,10 +29,10 @@ use trialnet_model::record::Record;
 
 use super::cleanup::begin_removal;
 use super::cleanup::{clean_up, connect};
-use super::{kube_nodes, teardown};
-use crate::api::deletions::namespace_deleted;
-use crate::api::{Api, Failure};
-use crate::objects::{EXPIRES, RUN, expires_in};
+use super::{kube_nodes, lease, teardown};
+use crate::api::Api;
+use crate::api::deletions::{lease_ended, namespace_deleted};
+use crate::objects::RunScope;
 use crate::provider;
 
 /// How long the API server must be unresponsive before trialnet stops waiting for the reaper to delete the namespace.
@@ -60,7 +58,7 @@ pub struct ReaperArgs {
 /// The description of a run that trialnet sends to the reaper, the process that deletes the run's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
-    /// The run ID, which the namespace's [`RUN`] label must match.
+    /// The run ID, which the labels of the namespace and the lease must match.
     pub run: String,
     /// The name of the scenario that the run executes.
     pub scenario: String,
@@ -72,7 +70,7 @@ pub struct Setup {
     pub state_dir: PathBuf,
     /// The run's namespace, and how to connect to its cluster.
     pub cluster: ClusterLocation,
-    /// How far into the future each renewal sets the namespace's expiry, after which `trialnet gc` may delete it.
+    /// How far into the future each renewal sets the expiry of the run's lease and namespace.
     pub expiry: Ms,
     /// The interval at which the reaper extends the namespace's expiry.
     pub renewal: Ms,
@@ -185,10 +183,10 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
             cleaning.await;
         }
         error = Box::pin(unreachable) => {
-            let (namespace, pid) = (&cluster.namespace, std::process::id());
+            let (namespace, pid) = (cluster.shared_namespace.as_ref().unwrap_or(&cluster.namespace), std::process::id());
             let left = vec![format!(
                 "namespace {namespace}: {error}; the reaper (process {pid}) keeps trying for {timeout}; after that, \
-                 remove it with `trialnet gc`"
+                 remove the run with `trialnet gc`"
             )];
             responder.respond(Ok(Outcome { left, continues: true }));
             cleaning.await;
@@ -196,35 +194,40 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     }
 }
 
-/// Moves the namespace's expiry annotation forward periodically, so that `trialnet gc` does not delete it. Notifies
-/// trialnet and returns if the namespace disappears.
+/// Renews the run's lease and its own namespace periodically. Notifies trialnet and returns if one of them disappears,
+/// or if the cluster keeps rejecting the renewals.
 async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
-    let namespace = &setup.cluster.namespace;
+    let Setup {
+        run, cluster, expiry, ..
+    } = setup;
+    let scope = RunScope::of_run(run, &cluster.namespace, cluster.shared_namespace.as_deref());
     let api = OnceCell::new();
-    let mut existed = false;
-    loop {
+    let (mut had_namespace, mut had_lease) = (false, false);
+    let mut renewed_at = Instant::now();
+    let error = loop {
         tokio::time::sleep(setup.renewal.duration()).await;
-        let Ok(api) = api.get_or_try_init(|| connect(&setup.cluster)).await else {
+        let Ok(api) = api.get_or_try_init(|| connect(cluster)).await else {
             continue;
         };
-        let extend = async {
-            let existing = api.get::<Namespace>(None, namespace).await?;
-            // Do not modify a namespace with the same name that belongs to another run.
-            let Some(ours) = existing.filter(|existing| existing.labels().get(RUN) == Some(&setup.run)) else {
-                return Ok::<_, Failure>(false);
-            };
-            let metadata = json!({ "uid": ours.uid(), "annotations": { EXPIRES: expires_in(setup.expiry) } });
-            api.merge::<Namespace>(None, namespace, &json!({ "metadata": metadata }))
-                .await
-        };
-        match extend.await {
-            Ok(true) => existed = true,
-            Ok(false) if existed => break,
-            // The namespace does not exist yet, or the API server is unreachable, which is reported elsewhere.
-            Ok(false) | Err(_) => {}
+        let (namespace, lease) = tokio::join!(
+            lease::renew_namespace(api, run, &cluster.namespace, *expiry),
+            lease::renew(api, run, &scope, *expiry),
+        );
+        had_namespace |= namespace == Ok(true);
+        had_lease |= lease == Ok(true);
+        match (namespace, lease) {
+            (Ok(false), _) if had_namespace => break namespace_deleted(&cluster.namespace),
+            (_, Ok(false)) if had_lease => break lease_ended(&scope.namespace),
+            (_, Ok(_)) => renewed_at = Instant::now(),
+            // Report the cause while the pods still exist.
+            (_, Err(failure)) if !failure.cause.is_transient() && renewed_at.elapsed() > expiry.duration() / 2 => {
+                break failure.into();
+            }
+            // An unreachable API server is reported elsewhere.
+            _ => {}
         }
-    }
-    outbox.send_event(&namespace_deleted(namespace));
+    };
+    outbox.send_event(&error);
 }
 
 /// Runs `reaper --lease`: restores the run's cluster nodes if trialnet sends no lease renewal for `duration`.
@@ -449,6 +452,7 @@ mod tests {
                 namespace: "n".to_owned(),
                 created: None,
                 is_guest: false,
+                shared_namespace: None,
             },
             expiry: Ms::secs(120),
             renewal: Ms::secs(30),

@@ -12,7 +12,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Service,
+};
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use serde_json::json;
@@ -21,7 +24,7 @@ use trialnet_model::Ms;
 
 use crate::api::{Api, CONCURRENCY, Cause, Failure, Kind, is_terminating, only_if};
 use crate::objects::node_agents::AGENTS;
-use crate::objects::{MANAGED_BY, MANAGER, RUN};
+use crate::objects::{LEASE, MANAGED_BY, MANAGER, RUN, RunScope};
 
 /// The default timeout for deleting a namespace.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +52,36 @@ pub async fn remove(api: &Api, namespace: &str, timeout: Duration) -> Vec<String
     Box::pin(Removal::new(api, namespace, None).finish(timeout)).await
 }
 
+/// Removes a run from a shared namespace: deletes its lease, and waits up to `timeout` for the garbage collector to
+/// delete the objects that the lease owns. Then waits for the volumes. Returns a message for each leftover.
+pub(super) async fn remove_from_shared(api: &Api, scope: &RunScope, timeout: Duration) -> Vec<String> {
+    let deadline = Instant::now() + timeout;
+    reclaim_volumes(api, scope).await;
+    for pause in poll_delays() {
+        let poll = async {
+            delete_lease(api, scope).await?;
+            list_remaining(api, scope).await
+        };
+        let is_late = Instant::now() >= deadline;
+        match Box::pin(poll).await {
+            Ok(left) if left.is_empty() => break,
+            Ok(left) if is_late => return left,
+            Err(failure) if is_late || !failure.cause.is_transient() => return vec![failure.to_string()],
+            _ => tokio::time::sleep(pause).await,
+        }
+    }
+    remove_volumes(api, scope, timeout * VOLUME_TIMEOUT_FACTOR).await
+}
+
+/// Deletes a run's lease, if it exists. Kubernetes then deletes the objects that it owns.
+pub(super) async fn delete_lease(api: &Api, scope: &RunScope) -> Result<(), Failure> {
+    // By default, the deletion of a Job orphans its dependents.
+    let params = DeleteParams::background();
+    api.delete::<Job>(Some(&scope.namespace), &scope.name(LEASE), &params)
+        .await
+        .map(drop)
+}
+
 /// Marks a trialnet namespace as deleted and force-deletes its pods. Returns whether Kubernetes will remove the rest by
 /// itself, including the volumes; [`remove`] makes that faster.
 pub(super) async fn begin(api: &Api, namespace: &str) -> Result<bool, Failure> {
@@ -57,8 +90,9 @@ pub(super) async fn begin(api: &Api, namespace: &str) -> Result<bool, Failure> {
     };
     api.delete::<Namespace>(None, namespace, &only_if(found.uid(), None))
         .await?;
-    reclaim_volumes(api, namespace).await;
-    let (pods, volumes) = tokio::join!(api.list::<Pod>(Some(namespace), ""), volumes(api, namespace));
+    let scope = &RunScope::whole(namespace);
+    reclaim_volumes(api, scope).await;
+    let (pods, volumes) = tokio::join!(api.list::<Pod>(Some(namespace), ""), volumes(api, scope));
     // The API server deletes a collection one by one, and the kubelet's work on the first pods delays the others.
     let at_once = &DeleteParams::default().grace_period(0);
     let delete = |pod: Pod| async move {
@@ -137,7 +171,7 @@ impl<'a> Removal<'a> {
         for pause in poll_delays() {
             match tokio::time::timeout_at(deadline, self.poll()).await {
                 Ok(Ok(PollResult::Gone)) => {
-                    return remove_volumes(api, namespace, timeout * VOLUME_TIMEOUT_FACTOR).await;
+                    return remove_volumes(api, &RunScope::whole(namespace), timeout * VOLUME_TIMEOUT_FACTOR).await;
                 }
                 Ok(Ok(PollResult::NotOurs)) => {
                     return vec![format!(
@@ -200,13 +234,14 @@ impl<'a> Removal<'a> {
     async fn delete_contents(&mut self) {
         let Self { api, namespace, .. } = *self;
         let at_once = DeleteParams::default().grace_period(0);
+        let scope = &RunScope::whole(namespace);
         let background = DeleteParams::background();
         let (pods, claims, ()) = tokio::join!(
             api.delete_all::<Pod>(namespace, &at_once),
             api.delete_all::<PersistentVolumeClaim>(namespace, &background),
             // Done while the namespace exists, so that an interrupted teardown never leaves retained volumes without
             // their namespace.
-            reclaim_volumes(api, namespace),
+            reclaim_volumes(api, scope),
         );
         for failure in [pods, claims].into_iter().filter_map(Result::err) {
             // The namespace is still deleted, only more slowly.
@@ -236,12 +271,8 @@ impl<'a> Removal<'a> {
         let timeout = Ms::from(timeout);
         let own = format!("namespace {namespace} still exists after {timeout}: {reason}; run `{show}` for details");
         let api = api.with_timeout(FINAL_LIST_TIMEOUT);
-        let (sets, pods, claims) = tokio::join!(
-            remaining::<StatefulSet>(&api, namespace),
-            remaining::<Pod>(&api, namespace),
-            remaining::<PersistentVolumeClaim>(&api, namespace),
-        );
-        [vec![own], sets, pods, claims].concat()
+        let objects = list_remaining(&api, &RunScope::whole(namespace)).await;
+        [vec![own], objects.unwrap_or_default()].concat()
     }
 }
 
@@ -266,8 +297,24 @@ fn blocking_reasons(namespace: &Namespace) -> BTreeSet<String> {
     messages.chain(held).collect()
 }
 
-/// Describes the objects of a kind that remain in a namespace; none if they cannot be listed.
-async fn remaining<K: Kind>(api: &Api, namespace: &str) -> Vec<String> {
+/// Describes the run's main objects that still exist.
+async fn list_remaining(api: &Api, scope: &RunScope) -> Result<Vec<String>, Failure> {
+    let (sets, pods, claims, services, files) = Box::pin(async {
+        tokio::try_join!(
+            remaining::<StatefulSet>(api, scope),
+            remaining::<Pod>(api, scope),
+            remaining::<PersistentVolumeClaim>(api, scope),
+            remaining::<Service>(api, scope),
+            remaining::<ConfigMap>(api, scope),
+        )
+    })
+    .await?;
+    Ok([sets, pods, claims, services, files].concat())
+}
+
+/// Describes the run's objects of one kind.
+async fn remaining<K: Kind>(api: &Api, scope: &RunScope) -> Result<Vec<String>, Failure> {
+    let namespace = &scope.namespace;
     let describe = |object: K| {
         let (kind, name) = (K::kind(&()), object.name_any());
         match object.finalizers().join(", ").as_str() {
@@ -275,16 +322,17 @@ async fn remaining<K: Kind>(api: &Api, namespace: &str) -> Vec<String> {
             finalizers => format!("{kind} {name}, blocked by the finalizer {finalizers}, in {namespace}"),
         }
     };
-    let objects = api.list::<K>(Some(namespace), "").await.unwrap_or_default();
-    objects.into_iter().map(describe).collect()
+    let objects = api.list::<K>(Some(namespace), &scope.selector()).await?;
+    Ok(objects.into_iter().map(describe).collect())
 }
 
-/// Waits until the PersistentVolumes of a deleted namespace are gone. Returns a description of each one that remains.
-async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<String> {
+/// Waits until the PersistentVolumes of a removed run are gone. Returns a description of each one that remains.
+async fn remove_volumes(api: &Api, scope: &RunScope, timeout: Duration) -> Vec<String> {
+    let namespace = &scope.namespace;
     let deadline = Instant::now() + timeout;
     let wait = async {
         for pause in poll_delays() {
-            let left = match volumes(api, namespace).await {
+            let left = match volumes(api, scope).await {
                 Ok(volumes) => volumes,
                 // Volumes are cluster-scoped. Without permission to list them, rely on the storage class.
                 Err(failure) if !failure.cause.is_transient() => break,
@@ -314,16 +362,22 @@ async fn remove_volumes(api: &Api, namespace: &str, timeout: Duration) -> Vec<St
         })
 }
 
-/// Lists the PersistentVolumes that are or were bound to a claim in `namespace`.
-async fn volumes(api: &Api, namespace: &str) -> Result<Vec<PersistentVolume>, Failure> {
+/// Lists the PersistentVolumes that are or were bound to a claim of the run.
+async fn volumes(api: &Api, scope: &RunScope) -> Result<Vec<PersistentVolume>, Failure> {
     let mut all = api.list::<PersistentVolume>(None, "").await?;
-    all.retain(|volume| claim_of(volume).and_then(|claim| claim.namespace.as_deref()) == Some(namespace));
+    let is_own = |claim: &ObjectReference| {
+        scope.contains(
+            claim.namespace.as_deref().unwrap_or_default(),
+            claim.name.as_deref().unwrap_or_default(),
+        )
+    };
+    all.retain(|volume| claim_of(volume).is_some_and(is_own));
     Ok(all)
 }
 
-/// Sets the reclaim policy `Delete` on the PersistentVolumes of a namespace. [`remove_volumes`] reports failures.
-async fn reclaim_volumes(api: &Api, namespace: &str) {
-    let all = volumes(api, namespace).await.unwrap_or_default();
+/// Sets the reclaim policy `Delete` on the PersistentVolumes of a run. [`remove_volumes`] reports failures.
+pub(crate) async fn reclaim_volumes(api: &Api, scope: &RunScope) {
+    let all = volumes(api, scope).await.unwrap_or_default();
     join_all(all.iter().map(|volume| reclaim_volume(api, volume))).await;
 }
 

@@ -43,7 +43,7 @@ impl ClusterDisruptor {
         kube_node: &str,
         disruption: Option<KubeNodeDisruption>,
     ) -> Result<KubeNodeState, InfraError> {
-        let (api, namespace, cluster) = (&self.env.api, &self.env.namespace, &self.env.cluster);
+        let (api, namespace, cluster) = (&self.env.api, &self.env.own_namespace, &self.env.cluster);
         match disruption {
             None => kube_nodes::verify_schedulable(api, kube_node).await,
             Some(KubeNodeDisruption::Fail(outage)) => kube_nodes::verify_outage(kube_node, &cluster.name, outage).await,
@@ -70,10 +70,15 @@ impl ClusterFaults for ClusterDisruptor {
         nodes: &[NodeName],
         disruption: KubeNodeDisruption,
     ) -> Result<(), InfraError> {
-        let Environment { api, namespace, .. } = &*self.env;
+        let Environment {
+            api,
+            own_namespace: namespace,
+            ..
+        } = &*self.env;
         let pods = &self.network.pods;
         let targets = (pods.watcher).with_view(|view| kube_nodes::target_kube_nodes(view, nodes))?;
-        self.env.reaper.acquire_lease(self.env.options.lease).await?;
+        self.env.ensure_own_namespace().await?;
+        self.env.reaper.acquire_lease(self.env.options.fault_lease).await?;
         // Record the fault before injecting it, because a response may be lost.
         let entry = KubeNodeFault {
             disruption: Some(disruption),
@@ -88,7 +93,8 @@ impl ClusterFaults for ClusterDisruptor {
                 pods.deletions.expect_current(node);
             }
             let run = (namespace.as_str(), self.env.cluster.name.as_str());
-            let outages = (targets.iter()).map(|kube_node| kube_nodes::inject_outage(api, kube_node, run, outage));
+            let outages = (targets.iter())
+                .map(|kube_node| kube_nodes::inject_outage(api, kube_node, run, &self.env.scope, outage));
             return try_join_all(outages).await.map(drop);
         }
         for kube_node in &targets {
@@ -122,7 +128,11 @@ impl ClusterFaults for ClusterDisruptor {
         let Some(mut entry) = lock(&self.faults).get(fault).cloned() else {
             return Ok(());
         };
-        let Environment { api, namespace, .. } = &*self.env;
+        let Environment {
+            api,
+            own_namespace: namespace,
+            ..
+        } = &*self.env;
         try_join_all(entry.kube_nodes.iter().map(|name| restore(api, name, namespace))).await?;
         let disruption = entry.disruption.take();
         if disruption == Some(KubeNodeDisruption::Fail(Outage::Pause)) {
@@ -140,6 +150,13 @@ impl ClusterFaults for ClusterDisruptor {
     }
 
     async fn pause_api_server(&self, duration: Ms) -> Result<(), InfraError> {
-        api_outage::pause_api_server(&self.env.api, &self.env.namespace, &self.env.cluster.name, duration).await
+        api_outage::pause_api_server(
+            &self.env.api,
+            &self.env.own_namespace,
+            &self.env.scope,
+            &self.env.cluster.name,
+            duration,
+        )
+        .await
     }
 }

@@ -30,13 +30,13 @@ const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Creates the namespace and every node's Service, and makes the nodes dial the Services instead of link proxies.
 pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresses) -> Result<(), InfraError> {
     let (options, _) = env.object_options(&[], &[]).await?;
-    let mut manifests = objects::shared(&options);
+    let mut manifests = objects::setup::prerequisites(&options);
     for (name, node) in &addresses.nodes {
         let ports = node.ports.iter().map(|(port, number)| (port.as_str(), *number));
         manifests.extend(objects::node_service(name, ports.collect(), &options));
     }
     env.api.apply(&manifests).await?;
-    let services: Vec<v1::Service> = env.api.list(Some(&env.namespace), NODE).await?;
+    let services: Vec<v1::Service> = env.api.list(Some(&env.scope.namespace), NODE).await?;
     let cluster_ip = |service: &v1::Service| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
     let ips: BTreeMap<NodeName, IpAddr> = (services.iter())
         .filter_map(|service| Some((service.name_any(), cluster_ip(service)?)))
@@ -102,7 +102,7 @@ async fn label_pods(pods: Arc<RunPods>) {
             // A conflict means that the pod was replaced, and other transient failures are retried in the next pass.
             if let Err(failure) = pods
                 .api
-                .merge::<v1::Pod>(Some(&pods.namespace), &pod.name, &patch)
+                .merge::<v1::Pod>(Some(&pods.scope.namespace), &pod.name, &patch)
                 .await
                 && !failure.cause.is_transient()
                 && watcher

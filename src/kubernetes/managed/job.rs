@@ -50,19 +50,20 @@ impl Jobs {
         let options = self.prepare(env, job).await?;
         // The options have no other image than the job's, and none if it runs trialnet itself.
         let image = options.images.values().next().unwrap_or(&options.own_image);
-        let name = object::pod_name(&job.name);
+        let label = object::pod_name(&job.name);
+        let name = env.scope.name(&label);
         let output = async {
             // Start the watch before creating the pod, so that no state change is missed.
-            let watcher = PodWatcher::spawn(&env.api, &env.namespace, Some(&format!("{JOB}={name}")));
+            let watcher = env.watch_pods(Some(&format!("{JOB}={label}")));
             let mut objects = object::claims(job, &options);
             objects.extend([object::secret(job, image, &options)?, object::pod(job, image, &options)]);
             env.api.apply(&objects).await?;
             wait_for_output(env, watcher, job, &name).await
         };
         let output = Box::pin(output).await;
-        // The pod runs until it is deleted. If that fails, it is deleted with the namespace.
+        // The pod runs until it is deleted. If that fails, it is deleted with the run.
         let params = DeleteParams::default().grace_period(0);
-        if let Err(failure) = env.api.delete::<Pod>(Some(&env.namespace), &name, &params).await {
+        if let Err(failure) = env.api.delete::<Pod>(Some(&env.scope.namespace), &name, &params).await {
             tracing::debug!("{failure}");
         }
         output
@@ -75,7 +76,7 @@ impl Jobs {
             return Ok(options.clone());
         }
         let (options, _) = env.object_options(&[object::spec(job)], &[]).await?;
-        env.api.apply(&objects::shared(&options)).await?;
+        env.api.apply(&objects::setup::prerequisites(&options)).await?;
         prepared.push((job.program.clone(), options.clone()));
         Ok(options)
     }
@@ -92,7 +93,7 @@ async fn wait_for_output(
     let connect = || {
         Box::pin(port_forward::connect(
             env.api.client().clone(),
-            &env.namespace,
+            &env.scope.namespace,
             name,
             PORT,
         ))
@@ -198,7 +199,7 @@ async fn explain_termination(env: &Environment, job: &Job, pod: &str, ended: &Te
         container: Some(CONTAINER.to_owned()),
         ..LogParams::default()
     };
-    let pods = kube::Api::<Pod>::namespaced(env.api.client().clone(), &env.namespace);
+    let pods = kube::Api::<Pod>::namespaced(env.api.client().clone(), &env.scope.namespace);
     let explanation = match Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await {
         Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
         Err(cause) => format!("; could not read its log: {cause}"),

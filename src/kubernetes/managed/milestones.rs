@@ -41,7 +41,9 @@ async fn wait_for_pods(pods: &RunPods, nodes: &[NodeName], holds: fn(&Pod) -> bo
 async fn wait_for_claims(pods: &RunPods) {
     let is_bound = |claim: &PersistentVolumeClaim| claim.spec.iter().any(|spec| spec.volume_name.is_some());
     let begun = Instant::now();
-    while !(pods.api.list(Some(&pods.namespace), "").await).is_ok_and(|claims| claims.iter().all(is_bound)) {
+    while !(pods.api.list(Some(&pods.scope.namespace), &pods.scope.selector()).await)
+        .is_ok_and(|claims| claims.iter().all(is_bound))
+    {
         sleep(CLAIM_POLL.max(begun.elapsed() / 10)).await;
     }
 }

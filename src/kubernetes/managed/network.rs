@@ -29,6 +29,7 @@ use super::upload::{self, Uploader};
 use super::volumes::ReadOnlyMounts;
 use crate::faults::RENEW_TIMEOUT;
 use crate::faults::agents::{LazyAgents, NodeAgents};
+use crate::lifecycle::teardown;
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
@@ -231,7 +232,10 @@ impl Network {
                 }
             };
             // The objects are dumped now, in case the final dump is not possible.
-            tokio::join!(watched.pods.dump(), watched.report_pod_errors(&env), report_lost_api);
+            let dump = watched.pods.dump();
+            // If trialnet is killed, no process is left to change a `Retain` policy.
+            let reclaim = teardown::reclaim_volumes(&env.api, &env.scope);
+            tokio::join!(dump, reclaim, watched.report_pod_errors(&env), report_lost_api);
         });
         Ok(network.ops())
     }
@@ -368,7 +372,7 @@ impl Nodes for Network {
     }
 
     fn domain(&self) -> Option<String> {
-        Some(format!("{}.svc", self.pods.namespace))
+        Some(format!("{}.svc", self.pods.scope.namespace))
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {

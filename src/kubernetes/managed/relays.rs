@@ -17,7 +17,7 @@ use crate::api::watch::{NamespaceView, Pod};
 use crate::api::{Api, hostname, is_ready, port_forward};
 use crate::lifecycle::kube_nodes::fault_label;
 use crate::objects::relay::{self, ExposedCluster, MONITOR};
-use crate::objects::{self, Manifest, Options, pod_name};
+use crate::objects::{self, Manifest, Options, network_policy};
 use crate::run::{Environment, RunPods};
 
 /// Timeout for one request to the monitor.
@@ -35,7 +35,14 @@ pub(super) async fn expose(
     reserved: &[String],
 ) -> Result<ExposedCluster, InfraError> {
     let (options, _) = env.object_options(&[], &[]).await?;
-    env.api.apply(&objects::shared(&options)).await?;
+    let numbers = ports
+        .values()
+        .flat_map(BTreeMap::values)
+        .copied()
+        .chain([monitor::PORT]);
+    env.api
+        .apply(&network_policy::connect_clusters(numbers.collect(), &options))
+        .await?;
     let ip = find_external_ip(&env.api, reserved).await?;
     let mut nodes = BTreeMap::new();
     for (node, ports) in ports {
@@ -131,7 +138,10 @@ pub(super) async fn connect(
         .flat_map(|cluster| cluster.nodes.keys())
         .map(|node| relay::relay_name(node));
     for name in relays.chain([MONITOR.to_owned()]).collect_vec() {
-        while !watcher.get(&pod_name(&name)).is_some_and(|pod| pod.is_running()) {
+        while !watcher
+            .get(&pods.scope.pod_name(&name))
+            .is_some_and(|pod| pod.is_running())
+        {
             if let Some(error) = watcher.with_view(|view| view.diagnose_node(&name, Instant::now())) {
                 return Err(env.explain(None, error).await);
             }
@@ -198,7 +208,13 @@ fn connection_lost(route: &str, relay: Option<NodeName>) -> InfraError {
 /// Returns the byte that [`monitor::PORT`] sends; `None` if the monitor does not respond.
 async fn read_monitor_status(pods: &RunPods) -> Option<u8> {
     let client = pods.api.client().clone();
-    let connection = port_forward::connect(client, &pods.namespace, &pod_name(MONITOR), monitor::PORT).await;
+    let connection = port_forward::connect(
+        client,
+        &pods.scope.namespace,
+        &pods.scope.pod_name(MONITOR),
+        monitor::PORT,
+    )
+    .await;
     connection.ok()?.read_u8().await.ok()
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1;
+use kube::ResourceExt as _;
 use kube::core::ApiResource;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -111,7 +112,7 @@ impl Network {
         deadline: Instant,
     ) -> Result<(), InfraError> {
         let (name, supervisor) = (&node.spec.name, node.supervisor(component)?);
-        let pod_name = objects::pod_name(name);
+        let pod_name = env.scope.pod_name(name);
         let find_image = |pod_spec: &Value| {
             let mut containers = pod_spec["containers"].as_array()?.iter();
             Some(containers.find(|container| container["name"] == component)?["image"].clone())
@@ -120,7 +121,7 @@ impl Network {
         let (Some(spec), Some(image)) = (objects::find_supervisor_spec(objects, component), image) else {
             return Err(unknown_component(name, component));
         };
-        let pod: Option<v1::Pod> = env.api.get(Some(&env.namespace), &pod_name).await?;
+        let pod: Option<v1::Pod> = env.api.get(Some(&env.scope.namespace), &pod_name).await?;
         let before = supervisor.control.status().generation;
         let redefine = SupervisorRequest::Redefine(Box::new(spec));
         supervisor.request::<()>(redefine).await?;
@@ -131,7 +132,7 @@ impl Network {
             // The kubelet restarts a container whose image has changed.
             let patch = json!({ "spec": { "containers": [{ "name": component, "image": image }] } });
             let pod = (ApiResource::erase::<v1::Pod>(&()), pod_name.as_str());
-            env.api.patch_any(&env.namespace, pod, &patch).await?;
+            env.api.patch_any(&env.scope.namespace, pod, &patch).await?;
         }
         let mut watcher = self.pods.watcher.clone();
         while supervisor.control.status().generation <= before {
@@ -191,12 +192,18 @@ impl Network {
 /// Waits until the StatefulSet controller has seen the update of a node's StatefulSet, and returns the new revision.
 async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> Result<String, InfraError> {
     loop {
-        let sets: Vec<StatefulSet> = env.api.list(Some(&env.namespace), &format!("{NODE}={node}")).await?;
-        let revision = sets.into_iter().find_map(|set| {
-            let status = set.status?;
-            let is_current = status.observed_generation >= set.metadata.generation;
-            status.update_revision.filter(|_| is_current)
-        });
+        let sets: Vec<StatefulSet> = env
+            .api
+            .list(Some(&env.scope.namespace), &format!("{NODE}={node}"))
+            .await?;
+        let revision = sets
+            .into_iter()
+            .filter(|set| set.name_any() == env.scope.name(node))
+            .find_map(|set| {
+                let status = set.status?;
+                let is_current = status.observed_generation >= set.metadata.generation;
+                status.update_revision.filter(|_| is_current)
+            });
         match revision {
             Some(revision) => return Ok(revision),
             None if Instant::now() > deadline => {

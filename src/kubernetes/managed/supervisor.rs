@@ -143,7 +143,11 @@ impl Supervisor {
 
 /// Returns a function that waits for a node's `container` to run, and then port-forwards to its supervisor's `port`.
 fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect {
-    let names = (pods.namespace.clone(), objects::pod_name(node), container.to_owned());
+    let names = (
+        pods.scope.namespace.clone(),
+        pods.scope.pod_name(node),
+        container.to_owned(),
+    );
     let target = Arc::new((pods.api.client().clone(), pods.watcher.clone(), names));
     Arc::new(move || {
         let target = Arc::clone(&target);

@@ -9,6 +9,7 @@ use trialnet_model::LinkFaults;
 use super::*;
 use crate::api::Api;
 use crate::api::logs::Logs;
+use crate::api::watch::PodWatcher;
 use crate::mock::{self, MockRequest, MockResponse};
 use crate::objects::tests::{large_network, options};
 use crate::run::RunPods;
@@ -46,15 +47,15 @@ async fn requests_and_their_size_are_linear_in_a_thousand_nodes() {
     api.apply(&objects::network(&specs, &addresses, &[], &options).unwrap())
         .await
         .unwrap();
-    let watcher = PodWatcher::spawn(&api, &options.namespace, None);
-    let _logs = Logs::spawn(client, &options.namespace, watcher.clone(), dir.path()).unwrap();
+    let watcher = PodWatcher::spawn(&api, &options.scope.namespace, None);
+    let _logs = Logs::spawn(client, &options.scope.namespace, watcher.clone(), dir.path()).unwrap();
     let pods = RunPods::new(&api, watcher, addresses, mpsc::unbounded_channel().0);
     let _network = Network::connect(pods.into(), &specs, "token", LinkFaults::default());
     tokio::time::sleep(Duration::from_secs(2)).await;
 
     let requests = lock(&requests);
     let expected = [
-        ("write", 3007),
+        ("write", 3002),
         ("read", 2),
         ("watch=true", 2),
         ("/portforward", 1000),

@@ -8,13 +8,14 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, 
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::large_files::{self, CHUNK, STALL_TIMEOUT};
+use trialnet_model::containers::RECEIVE;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::progress::Progress;
 use trialnet_model::spec::{Content, File, NodeSpec};
 
 use crate::api::port_forward;
 use crate::api::watch::Pod;
-use crate::objects::{self, pod::RECEIVE};
+use crate::objects;
 use crate::run::RunPods;
 
 /// The delay between attempts to upload a node's files.
@@ -40,17 +41,23 @@ pub(super) fn spawn(pods: &Arc<RunPods>, spec: &NodeSpec) -> Option<Uploader> {
 }
 
 async fn serve(pods: Arc<RunPods>, node: String, files: Vec<File>) {
-    let (mut watcher, pod) = (pods.watcher.clone(), objects::pod_name(&node));
+    let (mut watcher, pod) = (pods.watcher.clone(), pods.scope.pod_name(&node));
     let is_receiving = |pod: Pod| pod.containers.iter().any(|one| one.name == RECEIVE && one.is_running());
     loop {
         while !watcher.pod_of(&node).is_some_and(is_receiving) {
             watcher.changed().await;
         }
-        let sent =
-            match port_forward::connect(pods.api.client().clone(), &pods.namespace, &pod, large_files::PORT).await {
-                Ok(stream) => send_requested(stream, &node, &files).await,
-                Err((_, reason)) => Err(Failure::Connection(io::Error::other(reason))),
-            };
+        let sent = match port_forward::connect(
+            pods.api.client().clone(),
+            &pods.scope.namespace,
+            &pod,
+            large_files::PORT,
+        )
+        .await
+        {
+            Ok(stream) => send_requested(stream, &node, &files).await,
+            Err((_, reason)) => Err(Failure::Connection(io::Error::other(reason))),
+        };
         match sent {
             Ok(()) => {}
             // If the init container has failed, the pod's status reports the cause.

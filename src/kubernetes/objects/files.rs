@@ -100,7 +100,7 @@ impl MountedFiles {
                 started: spec.started,
                 needs_fuse: options.fuse_nodes.contains(&spec.name),
                 memory_limit: component.resources.memory_limit.clone(),
-                lease: options.lease,
+                lease: options.fault_lease,
                 shapes: initial_link_shapes(spec, component, options),
             };
             let text = serde_json::to_string_pretty(&supervised).expect("a spec has only string keys");
@@ -184,21 +184,25 @@ impl MountedFiles {
     }
 
     /// Builds the node's ConfigMap and, if it has secret files, its Secret.
-    pub(super) fn objects(&self, metadata: &Value) -> Vec<Manifest> {
+    pub(super) fn objects(&self, metadata: &Value, options: &Options) -> Vec<Manifest> {
         let specs = self.specs.iter().map(|(key, text)| (key, text.as_bytes()));
         let files = self.files.iter().map(|(key, content)| (key, content.as_slice()));
-        let mut objects = vec![config_map(metadata, specs.chain(files))];
+        let mut objects = vec![config_map(metadata, specs.chain(files), options)];
         if !self.secrets.is_empty() {
             let encoded = (self.secrets.iter()).map(|(key, content)| (key, ByteString(content.clone())));
             let secret = json!({ "metadata": metadata, "type": "Opaque", "data": BTreeMap::from_iter(encoded) });
-            objects.push(Manifest::new::<Secret>(secret));
+            objects.push(options.build::<Secret>(secret));
         }
         objects
     }
 }
 
 /// Builds a ConfigMap from the keys and contents of `files`.
-pub(super) fn config_map<'a>(metadata: &Value, files: impl IntoIterator<Item = (&'a String, &'a [u8])>) -> Manifest {
+pub(super) fn config_map<'a>(
+    metadata: &Value,
+    files: impl IntoIterator<Item = (&'a String, &'a [u8])>,
+    options: &Options,
+) -> Manifest {
     let mut object = json!({ "metadata": metadata });
     for (key, content) in files {
         match str::from_utf8(content) {
@@ -206,7 +210,7 @@ pub(super) fn config_map<'a>(metadata: &Value, files: impl IntoIterator<Item = (
             Err(_) => object["binaryData"][key] = json!(ByteString(content.to_vec())),
         }
     }
-    Manifest::new::<ConfigMap>(object)
+    options.build::<ConfigMap>(object)
 }
 
 /// Returns the name of the configuration file of a component's supervisor.

@@ -25,6 +25,8 @@ pub struct Images {
     agent_lacks_chains: bool,
     /// The pull policy for images that come from a registry.
     pull: PullPolicy,
+    /// The `images` setting: the images that replace binaries, by the binary's file name.
+    replacements: BTreeMap<String, String>,
     /// The images built so far, by the host path of their binary and its `LD_LIBRARY_PATH`. The path of trialnet's own
     /// image is [`AGENT_PATH`].
     built: BTreeMap<(PathBuf, String), BuiltImage>,
@@ -59,6 +61,7 @@ impl Images {
             platform,
             agent_lacks_chains,
             pull,
+            replacements: settings.images.clone(),
             built,
         })
     }
@@ -139,6 +142,10 @@ impl Images {
             let (name, program) = (name.to_owned(), Some(program.to_owned()));
             Ok(Some(Image { name, program, pull }))
         };
+        let file_name = binary.as_deref().and_then(|binary| binary.rsplit('/').next());
+        if let Some(name) = file_name.and_then(|name| self.replacements.get(name)) {
+            return chosen(name, program, self.pull);
+        }
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
         // Without an `image`, the attempt to build one from a script reports the cause.
@@ -175,7 +182,8 @@ impl Images {
                 format!("images cannot be loaded into this cluster, and {table} has only the host binary {binary}"),
                 format!(
                     "build its image with `trialnet image {binary} --as {program} --name REGISTRY/{program}:TAG \
-                     --output {program}.tar`, push it, and set `image = \"REGISTRY/{program}:TAG\"` in that table"
+                     --output {program}.tar`, push it, and set `image = \"REGISTRY/{program}:TAG\"` in that table, \
+                     or add the image to `images` in the cluster file"
                 ),
             ),
         };

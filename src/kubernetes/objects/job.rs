@@ -11,23 +11,23 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::spec::{Job, NodeSpec};
 
 use super::files::MAX_OBJECT_BYTES;
-use super::{Image, Manifest, NODE, Options, label_value, meta, pod};
+use super::{Image, Manifest, Options, label_value, meta, node_meta, pod};
 
 /// The key of the [`JobSpec`] in a job's Secret.
 const SPEC_FILE: &str = "job.json";
 /// The volume that is the working directory of a job without a node.
-const SCRATCH: &str = "scratch";
+const SCRATCH: &str = "trialnet-scratch";
 
 /// The label with a job's name. Job pods have no node label.
 pub const JOB: &str = "trialnet.dev/job";
 
 /// The name of the container in a job's pod.
-pub const CONTAINER: &str = "job";
+pub const CONTAINER: &str = trialnet_model::containers::JOB;
 
 /// The port on which a job's pod serves its result, on its 127.0.0.1.
 pub const PORT: u16 = super::CONTROL_PORT_BASE;
 
-/// Returns the name of a job's pod, which is also the value of the pod's [`JOB`] label.
+/// Returns the base name of a job's pod, which is also the value of the pod's [`JOB`] label.
 #[must_use]
 pub fn pod_name(job: &str) -> String {
     let plain = label_value(&format!("job-{}", job.to_ascii_lowercase()));
@@ -60,9 +60,9 @@ pub fn spec(job: &Job) -> NodeSpec {
 pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     let Some(node) = &job.node else { return Vec::new() };
     let claim = |volume: &String| {
-        let mut metadata = meta(&claim_name(volume, node), options);
-        metadata["labels"][NODE] = json!(node);
-        pod::claim(&metadata, options)
+        let mut metadata = node_meta(node, options);
+        metadata["name"] = claim_name(volume, node, options).into();
+        pod::claim(&metadata, node, options)
     };
     job.volumes.iter().map(claim).collect()
 }
@@ -91,7 +91,7 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
         return Err(InfraError::new(InfraCode::ObjectTooLarge, message).with_help(help));
     }
     let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": { SPEC_FILE: ByteString(json) } });
-    Ok(Manifest::new::<Secret>(secret))
+    Ok(options.build::<Secret>(secret))
 }
 
 /// Builds a pod that runs the task in the job's [`secret`] and serves its result; see [`trialnet_agent::runner`].
@@ -99,15 +99,17 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
     let node = job.node.as_deref().unwrap_or_default();
-    let volume =
-        |name: &String| json!({ "name": name, "persistentVolumeClaim": { "claimName": claim_name(name, node) } });
+    let volume = |name: &String| {
+        let claim = claim_name(name, node, options);
+        json!({ "name": name, "persistentVolumeClaim": { "claimName": claim } })
+    };
     let mut volumes: Vec<_> = job.volumes.iter().map(volume).collect();
     let mut mounts: Vec<_> = job.volumes.iter().map(|volume| pod::data_mount(volume)).collect();
     if job.volumes.is_empty() {
         volumes.push(json!({ "name": SCRATCH, "emptyDir": {} }));
         mounts.push(pod::data_mount(SCRATCH));
     }
-    volumes.push(json!({ "name": "trialnet-spec", "secret": { "secretName": name } }));
+    volumes.push(json!({ "name": "trialnet-spec", "secret": { "secretName": options.scope.name(&name) } }));
     mounts.push(pod::read_only_mount("trialnet-spec", pod::SPEC));
     let foreign = image.name != options.own_image.name;
     if foreign {
@@ -123,12 +125,13 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     });
     object["metadata"]["labels"][JOB] = name.into();
     object["spec"]["restartPolicy"] = "Never".into();
-    Manifest::new::<Pod>(object)
+    object["metadata"]["annotations"] = pod::no_eviction_annotations();
+    options.build_for::<Pod>(job.node.as_deref(), object)
 }
 
 /// Returns the name of the PersistentVolumeClaim for a node's `volume`, as the node's StatefulSet would name it.
-fn claim_name(volume: &str, node: &str) -> String {
-    format!("{volume}-{node}-0")
+fn claim_name(volume: &str, node: &str, options: &Options) -> String {
+    format!("{volume}-{}", options.scope.pod_name(node))
 }
 
 #[cfg(test)]
@@ -140,6 +143,7 @@ mod tests {
 
     use super::super::tests::options;
     use super::*;
+    use crate::objects::NODE;
 
     #[test]
     fn a_job_is_a_restricted_pod_that_mounts_the_nodes_claims() {

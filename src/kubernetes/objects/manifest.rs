@@ -1,6 +1,7 @@
 //! A Kubernetes object of any kind, as JSON.
 
 use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Resource;
 use kube::core::ApiResource;
 use serde::Serialize;
@@ -8,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
-use super::{PULL_SECRET_PLACEHOLDER, PULL_SECRET_TYPE};
+use super::{PULL_SECRET_PLACEHOLDER, PULL_SECRET_TYPE, patch, pod_name};
 
 /// A typed Kubernetes object from the `k8s-openapi` crate, such as `Pod`.
 pub trait Kind: Resource<DynamicType = ()> + Serialize + DeserializeOwned {}
@@ -66,6 +67,51 @@ impl Manifest {
         self.value["metadata"]["labels"][key].as_str()
     }
 
+    /// Returns a pod like those that this workload creates; `None` if the object has no pod template.
+    pub(crate) fn to_pod(&self) -> Option<Self> {
+        let mut value = self.value.pointer("/spec/template")?.clone();
+        // Some policies reject pods without a controller.
+        let owner = json!({
+            "apiVersion": self.value["apiVersion"],
+            "kind": self.kind(),
+            "name": self.name(),
+            "uid": "dry-run",
+            "controller": true,
+        });
+        let metadata =
+            json!({ "name": pod_name(self.name()), "namespace": self.namespace(), "ownerReferences": [owner] });
+        patch::merge(
+            &mut value,
+            &json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata }),
+        );
+        for claim in self.claim_templates() {
+            let name = &claim["metadata"]["name"];
+            let volume = json!({ "name": name, "persistentVolumeClaim": { "claimName": name } });
+            patch::merge(&mut value["spec"], &json!({ "volumes": [volume] }));
+        }
+        Some(Self {
+            resource: ApiResource::erase::<Pod>(&()),
+            value,
+        })
+    }
+
+    /// Returns claims like those that this StatefulSet creates; none for another kind.
+    pub(crate) fn to_claims(&self) -> impl Iterator<Item = Self> {
+        self.claim_templates().cloned().map(|mut claim| {
+            let volume = claim["metadata"]["name"].as_str().unwrap_or_default();
+            claim["metadata"]["name"] = format!("{volume}-{}", pod_name(self.name())).into();
+            claim["metadata"]["namespace"] = self.namespace().into();
+            Self::new::<PersistentVolumeClaim>(claim)
+        })
+    }
+
+    fn claim_templates(&self) -> impl Iterator<Item = &Value> {
+        self.value["spec"]["volumeClaimTemplates"]
+            .as_array()
+            .into_iter()
+            .flatten()
+    }
+
     /// Serializes the object as a YAML document that starts with `---`.
     ///
     /// # Errors
@@ -103,7 +149,7 @@ impl Manifest {
 
 /// Recursively removes nulls, empty lists, and maps that become empty as a result. Returns whether the caller should
 /// remove `value` itself for the same reason.
-fn remove_unset(value: &mut Value) -> bool {
+pub(super) fn remove_unset(value: &mut Value) -> bool {
     match value {
         Value::Null => true,
         Value::Array(items) => {

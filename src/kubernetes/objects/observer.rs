@@ -13,8 +13,7 @@ use trialnet_engine::backend::Observer;
 use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, ObserverFile};
 
-use super::manifest::with;
-use super::{Manifest, Options, labels, meta, pod, render_error};
+use super::{Manifest, Options, meta, pod, render_error};
 
 /// The name of the observer's StatefulSet and ConfigMap.
 pub const NAME: &str = "trialnet-observer";
@@ -22,7 +21,7 @@ pub const NAME: &str = "trialnet-observer";
 pub const PORT: u16 = super::CONTROL_PORT_BASE;
 /// The label that selects the observer's pod.
 const OBSERVER: &str = "trialnet.dev/observer";
-const CONTAINER: &str = "observer";
+const CONTAINER: &str = trialnet_model::containers::OBSERVER;
 /// The name of the observer's configuration file in its ConfigMap.
 const FILE: &str = "observer.json";
 /// The size limit of the volume in which the observer buffers records; slightly above the observer's own limit.
@@ -42,7 +41,7 @@ pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, 
             )
         };
         let number = ports.and_then(|ports| ports.get(port)).ok_or_else(unreserved)?;
-        Ok((node.clone(), format!("{node}:{number}")))
+        Ok((node.clone(), format!("{}:{number}", addresses.nodes[node].host)))
     };
     Ok(ObserverFile {
         listen: PORT,
@@ -69,15 +68,14 @@ pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) ->
     let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": pod::agent_mounts() });
     let container = pod::restricted_container(&options.own_image, None, fields);
     let volumes = [
-        json!({ "name": "trialnet-spec", "configMap": { "name": NAME } }),
+        json!({ "name": "trialnet-spec", "configMap": { "name": metadata["name"] } }),
         json!({ "name": "trialnet-state", "emptyDir": { "sizeLimit": SPOOL_SIZE_LIMIT } }),
     ];
     let pod = pod::restricted_pod(options, &[container], &volumes, false);
-    let selector = json!({ OBSERVER: "true" });
-    let set = pod::stateful_set(&metadata, &selector, &with(labels(options), selector.clone()), &pod);
+    let set = pod::stateful_set(&metadata, json!({ OBSERVER: "true" }), &pod, options);
     Ok(vec![
-        Manifest::new::<ConfigMap>(json!({ "metadata": metadata, "data": { FILE: config } })),
-        Manifest::new::<StatefulSet>(set),
+        options.build::<ConfigMap>(json!({ "metadata": metadata, "data": { FILE: config } })),
+        options.build::<StatefulSet>(set),
     ])
 }
 
@@ -96,7 +94,7 @@ mod tests {
             ports: vec![Port::new("rpc", 26657)],
             volumes: Vec::new(),
         };
-        addresses(&[request], &[]).unwrap()
+        addresses(&[request], &[], &crate::objects::RunScope::default()).unwrap()
     }
 
     fn observer(port: &str) -> Observer {

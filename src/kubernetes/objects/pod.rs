@@ -8,21 +8,18 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 use trialnet_agent::binary::AGENT_PATH;
+use trialnet_model::containers::{INSTALL, RECEIVE};
 use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
 use super::files::{MountedFiles, large_files_directory, spec_file};
-use super::manifest::with;
+use super::manifest::{remove_unset, with};
 use super::{
-    DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, port_name, ports,
-    pull_secret_name, quantity, requests,
+    DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, patch, port_name,
+    ports, pull_secret_name, quantity, requests,
 };
 
-/// The name of the init container that copies the trialnet binary into pods whose images do not contain it.
-pub(super) const INSTALL: &str = "install";
-/// The name of the init container that receives a node's large files.
-pub(crate) const RECEIVE: &str = "receive-files";
 /// The directory into which a pod's init container copies the trialnet binary, for the other containers to mount.
 const INSTALL_TO: &str = "/trialnet/install";
 /// The container directory that holds the trialnet binary.
@@ -88,16 +85,22 @@ pub(super) fn agent_mounts() -> Vec<Value> {
     vec![read_only_mount("trialnet-spec", SPEC), mount("trialnet-state", STATE)]
 }
 
-/// Builds a StatefulSet with one pod. `selector` must be among `pod_labels`.
-pub(super) fn stateful_set(metadata: &Value, selector: &Value, pod_labels: &Value, pod: &Value) -> Value {
+/// Returns the annotations that ask Cluster Autoscaler and Karpenter not to evict a pod.
+pub(super) fn no_eviction_annotations() -> Value {
+    json!({ "cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true" })
+}
+
+/// Builds a StatefulSet with one pod, which has the run's labels and those of `selector`.
+pub(super) fn stateful_set(metadata: &Value, selector: Value, pod: &Value, options: &Options) -> Value {
+    let pod_labels = with(labels(options), selector.clone());
     json!({
         "metadata": metadata,
         "spec": {
             "replicas": 1,
             "podManagementPolicy": "Parallel",
             "serviceName": metadata["name"],
-            "selector": { "matchLabels": selector },
-            "template": { "metadata": { "labels": pod_labels }, "spec": pod },
+            "selector": { "matchLabels": options.select_pods(selector) },
+            "template": { "metadata": { "labels": pod_labels, "annotations": no_eviction_annotations() }, "spec": pod },
         },
     })
 }
@@ -123,20 +126,39 @@ pub(super) fn node_stateful_set(
         pod["affinity"] = dedicated_affinity(options);
     }
     let voting = options.voting.contains(&spec.name).then_some("true");
-    let pod_labels = with(labels(options), json!({ NODE: spec.name, VOTING: voting }));
     let mut set = stateful_set(
         &node_meta(&spec.name, options),
-        &json!({ NODE: spec.name }),
-        &pod_labels,
+        json!({ NODE: spec.name }),
         &pod,
+        options,
     );
+    set["spec"]["template"]["metadata"]["labels"][VOTING] = json!(voting);
     // An upgrade deletes the pod itself, or keeps it and replaces one container.
     set["spec"]["updateStrategy"] = json!({ "type": "OnDelete" });
     if options.persistence == Persistence::Volume {
-        let template = |volume| claim(&json!({ "name": volume, "labels": labels(options) }), options).value;
+        let template = |volume| {
+            // The StatefulSet controller copies the owner to the claims.
+            let owners = [options.lease_reference()];
+            let metadata = json!({ "name": volume, "labels": labels(options), "ownerReferences": owners });
+            claim(&metadata, &spec.name, options).value
+        };
         set["spec"]["volumeClaimTemplates"] = spec.volumes.iter().map(template).collect();
     }
-    Ok(Manifest::new::<StatefulSet>(set))
+    let mut set = options.build::<StatefulSet>(set);
+    restore_declared_resources(&mut set.value["spec"]["template"]["spec"], spec);
+    Ok(set)
+}
+
+/// Undoes the patches of the requests and limits that the scenario declares, on which its faults and verdict depend.
+fn restore_declared_resources(pod: &mut Value, spec: &NodeSpec) {
+    for Component { name, resources, .. } in &spec.components {
+        let mut declared = json!({ "containers": [{ "name": name, "resources": {
+            "requests": { "cpu": resources.cpu, "memory": resources.memory },
+            "limits": { "cpu": resources.cpu_limit, "memory": resources.memory_limit },
+        } }] });
+        remove_unset(&mut declared);
+        patch::merge(pod, &declared);
+    }
 }
 
 /// Returns the sysctl that excludes the node's listen ports from the ephemeral port range; `None` if they are all
@@ -195,7 +217,7 @@ pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &
 pub(super) fn image_pull_secrets(options: &Options) -> Value {
     let secrets = options.settings.pull_secrets.iter();
     secrets
-        .map(|secret| json!({ "name": pull_secret_name(secret) }))
+        .map(|secret| json!({ "name": options.scope.name(&pull_secret_name(secret)) }))
         .collect()
 }
 
@@ -288,8 +310,9 @@ fn container(
 
 fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, foreign: bool) -> Vec<Value> {
     let item = |key: &String| json!({ "key": key, "path": key });
+    let object = options.scope.name(&spec.name);
     let config_map =
-        |name: &str, items: Value| json!({ "name": name, "configMap": { "name": spec.name, "items": items } });
+        |name: &str, items: Value| json!({ "name": name, "configMap": { "name": object, "items": items } });
     let specs = mounted.specs.keys().map(item).collect();
     let mut volumes = vec![config_map("trialnet-spec", specs), empty_dir("trialnet-state")];
     if foreign {
@@ -302,13 +325,13 @@ fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, foreign: 
         let sources: Value = mounted
             .shared
             .keys()
-            .map(|name| json!({ "configMap": { "name": name } }))
+            .map(|name| json!({ "configMap": { "name": options.scope.name(name) } }))
             .collect();
         volumes.push(json!({ "name": "trialnet-shared", "projected": { "sources": sources } }));
     }
     if !mounted.secrets.is_empty() {
         let items: Value = mounted.secrets.keys().map(item).collect();
-        let secret = json!({ "secretName": spec.name, "defaultMode": SECRET_MODE, "items": items });
+        let secret = json!({ "secretName": object, "defaultMode": SECRET_MODE, "items": items });
         volumes.push(json!({ "name": "trialnet-secrets", "secret": secret }));
     }
     let size = options.settings.storage.as_deref().unwrap_or(MEMORY_STORAGE);
@@ -340,13 +363,16 @@ pub(super) fn data_mount(volume: &str) -> Value {
 }
 
 /// Builds a PersistentVolumeClaim for one volume of a node, with the configured size and storage class.
-pub(super) fn claim(metadata: &Value, options: &Options) -> Manifest {
-    Manifest::new::<PersistentVolumeClaim>(json!({
-        "metadata": metadata,
-        "spec": {
-            "accessModes": ["ReadWriteOnce"],
-            "resources": { "requests": { "storage": options.volume_size() } },
-            "storageClassName": options.settings.storage_class,
-        },
-    }))
+pub(super) fn claim(metadata: &Value, node: &str, options: &Options) -> Manifest {
+    options.build_for::<PersistentVolumeClaim>(
+        Some(node),
+        json!({
+            "metadata": metadata,
+            "spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "resources": { "requests": { "storage": options.volume_size() } },
+                "storageClassName": options.settings.storage_class,
+            },
+        }),
+    )
 }

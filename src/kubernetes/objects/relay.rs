@@ -9,10 +9,9 @@ use std::net::SocketAddr;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
-use trialnet_model::NodeName;
+use trialnet_model::{NodeName, containers};
 
-use super::manifest::with;
-use super::{Manifest, NODE, Options, labels, meta, pod};
+use super::{Manifest, NODE, Options, meta, pod};
 
 /// The label, with the value `true`, on the pods of the relays and of the monitor.
 pub(crate) const RELAY: &str = "trialnet.dev/relay";
@@ -53,21 +52,24 @@ pub(crate) fn relay_name(node: &str) -> String {
 }
 
 fn stateful_set(name: &str, (label, value): (&str, &str), command: &[String], options: &Options) -> Manifest {
-    let container = pod::restricted_container(&options.own_image, None, json!({ "name": "agent", "command": command }));
+    let container = pod::restricted_container(
+        &options.own_image,
+        None,
+        json!({ "name": containers::AGENT, "command": command }),
+    );
     let pod = pod::restricted_pod(options, &[container], &[], false);
     let selector = json!({ label: value, RELAY: "true" });
-    let pod_labels = with(labels(options), selector.clone());
-    Manifest::new::<StatefulSet>(pod::stateful_set(&meta(name, options), &selector, &pod_labels, &pod))
+    options.build::<StatefulSet>(pod::stateful_set(&meta(name, options), selector, &pod, options))
 }
 
 /// Builds the NodePort Service at which the other clusters reach the monitor.
 pub(crate) fn monitor_service(options: &Options) -> Manifest {
-    Manifest::new::<Service>(json!({
+    options.build::<Service>(json!({
         "metadata": meta(MONITOR, options),
         "spec": {
             "type": "NodePort",
             "publishNotReadyAddresses": true,
-            "selector": { MONITOR_LABEL: "true" },
+            "selector": options.select_pods(json!({ MONITOR_LABEL: "true" })),
             "ports": [{ "port": trialnet_agent::monitor::PORT, "protocol": "TCP" }],
         },
     }))

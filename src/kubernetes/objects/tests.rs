@@ -3,8 +3,8 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use trialnet_agent::supervise::protocol::Spec;
-use trialnet_model::Resources;
 use trialnet_model::spec::{File, Port, WritePolicy};
+use trialnet_model::{Isolation, ObjectPatch, PatchKind, Resources};
 
 use super::*;
 
@@ -97,7 +97,7 @@ pub(crate) fn large_network(count: usize) -> (Vec<NodeSpec>, Addresses) {
         ..component("core")
     };
     let specs = Vec::from_iter((0..count).map(|index| node(&format!("full-{index}"), vec![core.clone()])));
-    let addresses = addresses(&node_requests(&specs), &[]).unwrap();
+    let addresses = addresses(&node_requests(&specs), &[], &RunScope::default()).unwrap();
     (specs, addresses)
 }
 
@@ -133,7 +133,9 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
         run: "0badcafe".into(),
         scenario: "kill-one".into(),
         owner: Some("user@host 7".into()),
-        namespace: namespace_name("kill-one", "0badcafe"),
+        related_runs: Vec::new(),
+        scope: RunScope::whole(&namespace_name("kill-one", "0badcafe")),
+        lease_uid: None,
         settings: Kubernetes {
             storage_class: Some("fast".into()),
             pull_secrets: vec![PullSecret::of("registry"), PullSecret::of("ci/other")],
@@ -141,7 +143,7 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
             ..Kubernetes::default()
         },
         persistence: Persistence::Volume,
-        lease: Ms::secs(10),
+        fault_lease: Ms::secs(10),
         own_image: image("trialnet.local/trialnet:fedcba9876543210", None),
         images: specs.iter().map(core).collect(),
         credentials: BTreeMap::from([(
@@ -165,8 +167,8 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
 /// Builds a network of two nodes that dial each other.
 fn network_of(specs: &[NodeSpec], options: &Options) -> Result<Vec<Manifest>, InfraError> {
     let links = [link("validator-0", "full-0"), link("full-0", "validator-0")];
-    let addresses = addresses(&node_requests(specs), &links)?;
-    network(specs, &addresses, &links, options)
+    let addresses = addresses(&node_requests(specs), &links, &options.scope)?;
+    Ok([setup::preview(options), network(specs, &addresses, &links, options)?].concat())
 }
 
 fn specs() -> Vec<NodeSpec> {
@@ -184,7 +186,7 @@ fn error_after(change: impl FnOnce(&mut NodeSpec)) -> InfraError {
     let mut specs = specs();
     let options = options(&specs);
     change(&mut specs[0]);
-    let addresses = addresses(&node_requests(&specs), &[]).unwrap();
+    let addresses = addresses(&node_requests(&specs), &[], &RunScope::default()).unwrap();
     network(&specs, &addresses, &[], &options).unwrap_err()
 }
 
@@ -232,7 +234,13 @@ fn a_node_of_six_services_is_one_pod() {
             .collect(),
         volumes: spec.volumes.clone(),
     });
-    let objects = network(&specs, &addresses(&requests, &[]).unwrap(), &[], &options(&specs)).unwrap();
+    let objects = network(
+        &specs,
+        &addresses(&requests, &[], &RunScope::default()).unwrap(),
+        &[],
+        &options(&specs),
+    )
+    .unwrap();
     let pod = pod_of(&objects, "node-1");
     let containers = pod["containers"].as_array().unwrap();
     let ports = |container: &Value| container["ports"][0]["containerPort"].as_u64();
@@ -310,7 +318,7 @@ fn links_use_loopback_addresses_in_the_dialing_pod() {
         link("n-1", "n-250"),
         link("n-1", "n-251"),
     ];
-    let reserved = addresses(&node_requests(&nodes), &links).unwrap();
+    let reserved = addresses(&node_requests(&nodes), &links, &RunScope::default()).unwrap();
     let at = |link: &LinkId| reserved.links[link].to_string();
     assert_eq!(
         links.each_ref().map(at),
@@ -335,7 +343,7 @@ fn conflicting_ports_are_rejected() {
             let ports = ports.iter();
             node.ports = ports.map(|&(name, number)| Port::new(name, number)).collect();
         }
-        addresses(&requests, &[link("a-0", "b-0")]).map_err(|error| error.to_string())
+        addresses(&requests, &[link("a-0", "b-0")], &RunScope::default()).map_err(|error| error.to_string())
     };
     assert!(with(&[("p2p", 26656)]).is_ok());
     assert!(with(&[("p2p", 60_000)]).unwrap_err().contains("60000"));
@@ -446,10 +454,8 @@ fn the_quota_leaves_room_to_replace_every_pod() {
     assert_eq!(
         hard(&options),
         json!({
-            // Two nodes, their replacements and a spare pod. `app` requests half a CPU and 32 MiB (its limit); `core`
-            // has the default requests.
+            // Two nodes, their replacements and a spare pod.
             "pods": "5",
-            "requests.memory": "448Mi",
             "persistentvolumeclaims": "2",
             "requests.storage": "2048Mi",
             // From the scenario's settings.
@@ -459,7 +465,7 @@ fn the_quota_leaves_room_to_replace_every_pod() {
     );
     options.settings.quota.clear();
     options.settings.storage = Some("10Gi".into());
-    assert_eq!(hard(&options)["requests.cpu"], "2100m");
+    assert_eq!(hard(&options)["requests.cpu"], Value::Null);
     assert_eq!(hard(&options)["requests.storage"], "20480Mi");
     options.settings.storage = Some("much".into());
     assert!(quota(&specs, &options).unwrap_err().to_string().contains("much"));
@@ -579,5 +585,94 @@ fn keys_appear_only_in_unredacted_secrets() {
     assert_eq!(shown["data"], json!({ "f1": "UkVEQUNURUQ=" }));
     for object in objects.into_iter().filter(|object| object.kind() != "Secret") {
         assert!(!object.yaml().unwrap().contains("the key"), "{object:?}");
+    }
+}
+
+#[test]
+fn objects_in_a_shared_namespace_belong_to_the_lease_and_select_only_the_run() {
+    let specs = specs();
+    let options = Options {
+        scope: RunScope::shared("team", "0badcafe"),
+        lease_uid: Some("lease".into()),
+        ..options(&specs)
+    };
+    let objects = network_of(&specs, &options).unwrap();
+    let claims = objects.iter().flat_map(Manifest::to_claims).collect_vec();
+    for object in objects.iter().chain(&claims).filter(|object| object.kind() != "Job") {
+        let Manifest { value, .. } = object;
+        assert!(
+            options.scope.contains(object.namespace().unwrap(), object.name()),
+            "{value}"
+        );
+        assert_eq!(value["metadata"]["ownerReferences"][0]["uid"], "lease", "{value}");
+        assert!(!["LimitRange", "ResourceQuota"].contains(&object.kind()));
+        for selector in ["selector", "podSelector"]
+            .iter()
+            .filter_map(|key| value["spec"].get(key))
+        {
+            assert_eq!(selector.get("matchLabels").unwrap_or(selector)[RUN], "0badcafe");
+        }
+    }
+}
+
+#[test]
+fn patches_reach_the_selected_pods_and_keep_declared_resources() {
+    let specs = specs();
+    let mut options = options(&specs);
+    let limited = json!([{ "name": "*", "resources": { "limits": { "memory": "1Gi" } } }]);
+    let for_pods = |nodes, spec| ObjectPatch {
+        kind: PatchKind::Pod,
+        nodes,
+        fields: json!({ "spec": spec }),
+    };
+    options.settings.patches = vec![
+        for_pods(
+            None,
+            json!({ "containers": limited, "initContainers": limited, "serviceAccountName": "own" }),
+        ),
+        for_pods(Some(vec!["full-0".into()]), json!({ "priorityClassName": "low" })),
+        ObjectPatch {
+            kind: PatchKind::Any,
+            nodes: None,
+            fields: json!({ "metadata": { "labels": { "team": "chain" } } }),
+        },
+    ];
+    let mut objects = network_of(&specs, &options).unwrap();
+    objects.extend(node_agents::objects(&options));
+    objects.extend(objects.iter().filter_map(Manifest::to_pod).collect_vec());
+    objects.extend(objects.iter().flat_map(Manifest::to_claims).collect_vec());
+    assert!(objects.iter().all(|object| object.label("team") == Some("chain")));
+    let (validator, full) = (pod_of(&objects, "validator-0"), pod_of(&objects, "full-0"));
+    assert!(validator["priorityClassName"].is_null() && full["priorityClassName"] == "low");
+    let agent = &find(&objects, "Pod", "trialnet-agent-0").value["spec"];
+    assert!(agent["serviceAccountName"].is_null());
+    for (container, limit) in [
+        (&full["initContainers"][0], "1Gi"),
+        (&full["containers"][0], "1Gi"),
+        (&full["containers"][1], "32Mi"),
+        (&agent["containers"][0], "1Gi"),
+    ] {
+        assert_eq!(container["resources"]["limits"]["memory"], limit);
+    }
+}
+
+#[test]
+fn isolation_selects_the_directions_of_the_network_policy() {
+    let mut options = options(&[]);
+    for (isolation, expected) in [
+        (Isolation::Full, Some(json!(["Ingress", "Egress"]))),
+        (Isolation::Ingress, Some(json!(["Ingress"]))),
+        (Isolation::None, None),
+    ] {
+        options.settings.isolation = isolation;
+        assert_eq!(
+            network_policy::connect_clusters([1].into(), &options).is_empty(),
+            expected.is_none()
+        );
+        let policy = network_policy::isolate(&options);
+        assert_eq!(
+            policy.map(|policy| policy.value["spec"]["policyTypes"].clone()),
+            expected
+        );
     }
 }

@@ -25,7 +25,7 @@ use crate::api::deletions::Deletions;
 use crate::api::logs::{self, LogGap, Logs};
 use crate::api::port_forward::{self, PortForward};
 use crate::api::watch::{NamespaceView, Pod, PodWatcher};
-use crate::objects::pod_name;
+use crate::objects::RunScope;
 
 /// Timeout for reading the last log lines at teardown, and for saving the namespace's objects in the run directory.
 const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Watches, connects to and removes the pods of a run's nodes.
 pub(crate) struct RunPods {
     pub(crate) api: Api,
-    pub(crate) namespace: String,
+    pub(crate) scope: RunScope,
     pub(crate) watcher: PodWatcher,
     pub(crate) addresses: Addresses,
     pub(crate) records: mpsc::UnboundedSender<Record>,
@@ -57,7 +57,7 @@ impl RunPods {
     ) -> Self {
         Self {
             api: api.clone(),
-            namespace: watcher.with_view(|view| view.namespace.clone()),
+            scope: watcher.with_view(|view| view.scope.clone()),
             deletions: Deletions::new(api.clone(), watcher.clone(), records.clone()).into(),
             watcher,
             addresses,
@@ -74,7 +74,7 @@ impl RunPods {
     pub(super) fn tracked(mut self, run_dir: &Path, stopping: CancellationToken) -> Result<Self, InfraError> {
         let logs = Logs::spawn(
             self.api.client().clone(),
-            &self.namespace,
+            &self.scope.namespace,
             self.watcher.clone(),
             run_dir,
         );
@@ -137,12 +137,13 @@ impl RunPods {
         let number = self.addresses.nodes.get(node).and_then(|node| node.ports.get(port));
         let unknown = || InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node);
         let (watcher, name) = (self.watcher.clone(), node.to_owned());
+        let own = self.scope.pod_name(node);
         let pod = move || {
             let attached = watcher.with_view(|view| Some(view.bindings.as_ref()?.get(&name)?.pod.clone()));
-            attached.unwrap_or_else(|| pod_name(&name))
+            attached.unwrap_or_else(|| own.clone())
         };
         let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
-        let forward = port_forward::open_dynamic(client, &self.namespace, node, number, pod)?;
+        let forward = port_forward::open_dynamic(client, &self.scope.namespace, node, number, pod)?;
         Ok(entry.insert(forward).endpoint())
     }
 
@@ -163,7 +164,7 @@ impl RunPods {
 
     /// Saves the namespace's objects in the run directory. Failures are only logged.
     pub(crate) async fn dump(&self) {
-        for error in Box::pin(logs::dump(&self.api, &self.namespace, &self.run_dir)).await {
+        for error in Box::pin(logs::dump(&self.api, &self.scope, &self.run_dir)).await {
             tracing::debug!("{error}");
         }
     }

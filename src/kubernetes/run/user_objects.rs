@@ -13,6 +13,8 @@ use super::Environment;
 use crate::api::Api;
 use crate::api::dynamic::Kinds;
 use crate::command::Invocation;
+use crate::objects::RunScope;
+use crate::provider::IN_CLUSTER;
 
 /// The time that `helm` gets beyond its own timeout, so that it reports the cause itself.
 const HELM_SLACK: Duration = Duration::from_secs(30);
@@ -20,15 +22,15 @@ const HELM_SLACK: Duration = Duration::from_secs(30);
 /// Access to the objects of any kind in a namespace.
 pub(crate) struct UserObjects {
     api: Api,
-    namespace: String,
+    scope: RunScope,
     kinds: OnceCell<Kinds>,
 }
 
 impl UserObjects {
-    pub(crate) fn new(api: &Api, namespace: &str) -> Self {
+    pub(crate) fn new(api: &Api, scope: RunScope) -> Self {
         Self {
             api: api.clone(),
-            namespace: namespace.to_owned(),
+            scope,
             kinds: OnceCell::new(),
         }
     }
@@ -53,7 +55,7 @@ impl UserObjects {
             }
         };
         let kinds = self.kinds().await?;
-        (texts.iter()).try_for_each(|text| kinds.parse(text, &self.namespace).map(drop))
+        (texts.iter()).try_for_each(|text| kinds.parse(text, &self.scope.namespace).map(drop))
     }
 
     /// Makes a change that has passed [`Self::check`].
@@ -61,13 +63,26 @@ impl UserObjects {
         match change {
             Change::Apply(texts) => {
                 let kinds = self.kinds().await?;
-                let parsed = texts.iter().map(|text| kinds.parse(text, &self.namespace));
+                let parsed = texts.iter().map(|text| kinds.parse(text, &self.scope.namespace));
                 let objects = parsed.collect::<Result<Vec<_>, _>>()?.concat();
-                self.api.apply(&objects).await
+                if !self.scope.is_shared() {
+                    return self.api.apply(&objects).await;
+                }
+                for mut object in objects {
+                    env.lease_options().add_ownership(&mut object);
+                    self.api.claim(&object).await?;
+                }
+                Ok(())
             }
             Change::Patch { object, fields } => {
-                let object = self.kinds().await?.resolve(object)?;
-                self.api.patch_any(&self.namespace, object, fields).await
+                let (resource, name) = self.kinds().await?.resolve(object)?;
+                let Some(own) = self.api.resolve_name(&self.scope, (resource.clone(), name)).await? else {
+                    let message = format!("the run has no {object}, and does not change those of other workloads");
+                    return Err(InfraError::new(InfraCode::ObjectMissing, message));
+                };
+                self.api
+                    .patch_any(&self.scope.namespace, (resource, &own), fields)
+                    .await
             }
             Change::Release { name, chart, values } => run_helm(env, (name, chart), values, &[]).await.map(drop),
         }
@@ -78,8 +93,12 @@ impl UserObjects {
 #[async_trait]
 impl Objects for UserObjects {
     async fn read(&self, object: &str) -> Result<Option<Value>, InfraError> {
-        let object = self.kinds().await?.resolve(object)?;
-        self.api.get_any(&self.namespace, object).await
+        let (resource, name) = self.kinds().await?.resolve(object)?;
+        let own = self.api.resolve_name(&self.scope, (resource.clone(), name)).await?;
+        // An object that an operator has derived from an applied one lacks the run's label.
+        self.api
+            .get_any(&self.scope.namespace, (resource, own.as_deref().unwrap_or(name)))
+            .await
     }
 }
 
@@ -93,9 +112,9 @@ async fn run_helm(
     let (cluster, timeout) = (&env.cluster, env.options.start.duration());
     let kubeconfig = (cluster.kubeconfig.iter()).map(|path| format!("--kubeconfig={}", path.display()));
     let mut flags: Vec<String> = kubeconfig.collect();
+    flags.extend((cluster.context != IN_CLUSTER).then(|| format!("--kube-context={}", cluster.context)));
     flags.extend([
-        format!("--kube-context={}", cluster.context),
-        format!("--namespace={}", env.namespace),
+        format!("--namespace={}", env.scope.namespace),
         format!("--timeout={}s", timeout.as_secs()),
     ]);
     // CRDs are cluster-scoped, so they would outlive the run.

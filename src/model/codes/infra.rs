@@ -260,9 +260,9 @@ infra_codes! {
     ObjectRefused = "infra/object-refused", "an admission rule rejected an object",
         "An admission rule (a policy, a LimitRange, Pod Security) rejected the object. The finding includes its \
          message.";
-    NamespaceGone = "infra/namespace-gone", "the run's namespace was deleted externally",
-        "The run can create no more objects. The namespace was deleted manually, or by `trialnet gc` on a host with a \
-         different clock.";
+    NamespaceGone = "infra/namespace-gone", "the run's namespace or lease was deleted externally",
+        "The namespace or the Job that is the run's lease was deleted manually, or the lease expired because the host \
+         was suspended or could not reach the cluster. `TRIALNET_EXPIRY` sets the lease's duration in seconds.";
     ObjectInvalid = "infra/object-invalid", "the cluster rejected an object as invalid",
         "The API server rejects a field's value, or its version does not support the field. `trialnet render` shows \
          the objects.";

@@ -330,6 +330,33 @@ impl Read for Config {
     }
 }
 
+/// A patch for Kubernetes objects, as it is written.
+#[derive(Clone, Debug)]
+pub(crate) struct PatchFields {
+    /// A map, or YAML text.
+    pub(crate) written: Value,
+    /// The dotted keys of the map; empty for text.
+    pub(crate) keys: Vec<At<String>>,
+}
+
+impl Read for PatchFields {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        let keys = match from.value {
+            DeValue::Table(_) => Config::read(from, out)?.0.into_iter().map(|(key, _)| key).collect(),
+            DeValue::String(_) => Vec::new(),
+            _ => return from.wrong_type("a table or YAML text", "write a strategic merge patch", out),
+        };
+        Some(Self {
+            written: to_json(from.value),
+            keys,
+        })
+    }
+
+    fn schema(_: &mut Definitions) -> Value {
+        json!({ "anyOf": [{ "type": "object" }, { "type": "string" }] })
+    }
+}
+
 /// Converts a TOML value to JSON.
 pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
     match value {

@@ -29,6 +29,9 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
     if let Some(name) = &table.storage_class {
         check_object_name(name, 253, out);
     }
+    if let Some(name) = &table.namespace {
+        check_object_name(name, 63, out);
+    }
     let storage = table
         .storage
         .as_ref()
@@ -44,6 +47,10 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
         agent_image: table.agent_image.value(),
         pull_secrets: validate_pull_secrets(table.pull_secrets.as_ref().map_or(&[], |list| list.as_slice()), out),
         quota: validate_quota(table.quota.as_ref(), out),
+        namespace: table.namespace.value(),
+        cluster_file: raw.cluster.as_ref().and_then(|cluster| cluster.file.value()),
+        images: Named::to_map(table.images.as_ref()),
+        isolation: table.isolation.value().unwrap_or_default(),
         ..Kubernetes::default()
     };
     if let Some(method) = &table.link_faults {

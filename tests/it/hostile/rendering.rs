@@ -31,7 +31,7 @@ fn render_network(plan: &Plan) {
         program: Some("node".to_owned()),
         pull: PullPolicy::Never,
     };
-    let objects = objects_with_images(plan, None, |specs| {
+    let objects = objects_with_images(plan, "0badcafe", &[], None, |specs| {
         Ok(PodImages {
             own: image.clone(),
             components: (specs.iter())

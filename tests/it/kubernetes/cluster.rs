@@ -468,6 +468,7 @@ fn setup(ns: &RunNamespace, state: &tempfile::TempDir, owner: u32) -> Setup {
             namespace: ns.name.clone(),
             created: None,
             is_guest: false,
+            shared_namespace: None,
         },
         expiry: Ms::secs(600),
         renewal: Ms::secs(1),

@@ -41,6 +41,7 @@ const NODES: [&str; 2] = ["node-0", "node-1"];
 
 fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
+        related_runs: Vec::new(),
         kube_node_demand: KubeNodeDemand::default(),
         exe: exe(),
         run_dir: dir.path().to_path_buf(),
@@ -51,7 +52,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
         created_cluster: trialnet_kubernetes::CreatedCluster::default(),
         persistence: Persistence::Ephemeral,
         // Longer than the first half of the test. The second half waits for the lease to expire.
-        lease: Ms::secs(30),
+        fault_lease: Ms::secs(30),
         start: Ms::secs(120),
         voting: Vec::new(),
         min_available: None,

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, ListParams};
 use kube::discovery::{Discovery, Scope, verbs};
 use serde_json::{Value, json};
 use trialnet_kubernetes::api::{Api, Manifest};
-use trialnet_kubernetes::objects::{MANAGED_BY, MANAGER, RUN};
+use trialnet_kubernetes::objects::{MANAGED_BY, MANAGER, RUN, SCENARIO};
 use trialnet_model::verdict::Verdict;
 
 use super::opt_in::{tool, trialnet};
@@ -198,6 +198,12 @@ impl Run {
             let status = namespace.status.clone().unwrap_or_default();
             leftovers.push(format!("namespace {}: {status:?}", namespace.name_any()));
         }
+        // These may be in a shared namespace.
+        let own = format!("{SCENARIO}={}", self.name);
+        let pods = self.api.list::<Pod>(None, &own).await.unwrap();
+        leftovers.extend(pods.iter().map(|pod| format!("pod {}", pod.name_any())));
+        let claims = self.api.list::<PersistentVolumeClaim>(None, &own).await.unwrap();
+        leftovers.extend(claims.iter().map(|claim| format!("claim {}", claim.name_any())));
         let volumes = self.api.list::<PersistentVolume>(None, "").await.unwrap();
         leftovers.extend(volumes.iter().filter_map(|volume| {
             let claim = volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.as_ref()?;

@@ -2,15 +2,13 @@
 //! SIGHUP.
 
 use std::os::unix::process::ExitStatusExt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use trialnet_kubernetes::objects::EXPIRES;
 
-use super::harness::{ACTIVE_FAULT_STEPS, CLEANUP_TIMEOUT, ForeignObjects, RUN_TIMEOUT, Run, four_devnodes, gc};
+use super::harness::{ACTIVE_FAULT_STEPS, CLEANUP_TIMEOUT, ForeignObjects, Run, four_devnodes};
 use super::node_agent::wait_for_deregistration;
 use super::opt_in::cluster;
 use crate::killed::{kill_both, send_signal};
@@ -20,8 +18,8 @@ use crate::support::{repetitions, rng};
 const MAX_DELAY_MS: u64 = 15_000;
 /// The minimum duration of a teardown, in milliseconds.
 const TEARDOWN_MS: u64 = 500;
-/// Seconds without renewal by the reaper after which a namespace expires.
-const EXPIRY: &str = "4";
+/// Seconds without renewal by the reaper after which a run's lease expires.
+const EXPIRY: &str = "20";
 
 /// Each trial takes up to a minute.
 fn trials() -> u64 {
@@ -120,46 +118,26 @@ async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn gc_removes_an_expired_run_after_sigkill_of_trialnet_and_the_reaper() {
+async fn the_cluster_removes_a_run_whose_processes_were_all_killed() {
     let api = cluster().await;
-    let mut rng = rng();
     let others = ForeignObjects::create(&api).await;
-    for trial in 0..repetitions(1, 20) {
-        let mut run = Run::start_with(&api, &scenario(trial), |command, _| {
-            command.env("TRIALNET_EXPIRY", EXPIRY);
-        });
-        let started = std::time::Instant::now();
-        while run.namespaces().await.is_empty() {
-            assert!(started.elapsed() < RUN_TIMEOUT, "no namespace:\n{}", run.output());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        wait_random_delay(&mut run, 0, &mut rng).await;
-        let entry = run.registry_entry().unwrap();
-        let reaper = entry["supervisor"]["pid"].as_u64().unwrap();
+    let start = |trial, args: &[&str]| {
+        Run::start_with(&api, &scenario(trial), |command, _| {
+            command.args(args).env("TRIALNET_EXPIRY", EXPIRY);
+        })
+    };
+    let mut runs = [start(0, &["--namespace", "default"]), start(1, &[])];
+    for run in &mut runs {
+        run.wait_for_record("\"verified\"").await;
+        let reaper = run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
         kill_both(u64::from(run.child.id()), reaper);
         run.child.wait().unwrap();
-        // Use an empty registry, as on another host after the run's host is lost.
-        let elsewhere = tempfile::tempdir().unwrap();
-        let [namespace] = &run.namespaces().await[..] else {
-            panic!("the namespace was deleted although the reaper is dead")
-        };
-        let name = namespace.name_any();
-        let expires = humantime::parse_rfc3339(&namespace.annotations()[EXPIRES]).unwrap();
-        let ahead = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        let output = gc(elsewhere.path(), &["--dry-run"]);
-        // The namespace may have expired while `gc` was running.
-        if SystemTime::now() < expires {
-            assert!(!output.contains(&name), "{output}");
-        }
-        assert!(ahead < Duration::from_secs(6), "{ahead:?}");
-        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        tokio::time::sleep(left + Duration::from_millis(100)).await;
-        let output = gc(elsewhere.path(), &[]);
-        assert!(output.contains(&format!("removed the namespace {name}")), "{output}");
-        // Remove the remaining registry entry on the run's own host.
-        run.run_gc();
+        // The host is lost, with its registry.
+        std::fs::remove_dir_all(run.dir.path().join("state")).unwrap();
+    }
+    for run in &runs {
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_deregistration(&api, run).await;
         run.assert_judged_not_passed();
     }
     others.assert_unchanged().await;

@@ -28,7 +28,7 @@ const REQUIRED_WORKERS: usize = 3;
 /// Returns a client for the test cluster, which must have [`REQUIRED_WORKERS`] schedulable cluster nodes.
 async fn multi_node_cluster() -> Api {
     let api = cluster().await;
-    if let Err(error) = reserve_kube_nodes(&api, REQUIRED_WORKERS - 1, true).await {
+    if let Err(error) = reserve_kube_nodes(&api, REQUIRED_WORKERS - 1, true, &[]).await {
         panic!("this test needs a cluster with three workers: {error}");
     }
     api

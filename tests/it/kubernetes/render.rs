@@ -26,7 +26,10 @@ const FORBIDDEN_KEYS: [&str; 9] = [
     "livenessProbe",
 ];
 /// The kinds of object that a run may create.
-const ALLOWED_KINDS: [&str; 8] = [
+const ALLOWED_KINDS: &[&str] = &[
+    "Job",
+    "Pod",
+    "NetworkPolicy",
     "Namespace",
     "LimitRange",
     "PodDisruptionBudget",
@@ -130,7 +133,8 @@ fn policy_violations(objects: &[Value]) -> Vec<String> {
                 "namespace is not restricted",
             ),
             "Service" => ensure(object["spec"]["type"] == "ClusterIP", "Service is not ClusterIP"),
-            "StatefulSet" => check_pod_spec(&object["spec"]["template"]["spec"], &mut ensure),
+            "Pod" => check_pod_spec(&object["spec"], &mut ensure),
+            "StatefulSet" | "Job" => check_pod_spec(&object["spec"]["template"]["spec"], &mut ensure),
             _ => {}
         }
     }
@@ -151,8 +155,8 @@ fn check_pod_spec(pod: &Value, ensure: &mut impl FnMut(bool, &str)) {
         pod["automountServiceAccountToken"] == false,
         "mounts a service account token",
     );
-    for volume in pod["volumes"].as_array().unwrap() {
-        let kinds = ["configMap", "secret", "emptyDir"];
+    for volume in pod["volumes"].as_array().into_iter().flatten() {
+        let kinds = ["configMap", "secret", "emptyDir", "persistentVolumeClaim"];
         ensure(
             kinds.iter().any(|kind| !volume[kind].is_null()),
             "unexpected volume type",

@@ -59,6 +59,25 @@ async fn an_early_stressor_exit_is_an_infrastructure_error() {
     run.assert_cleaned_up().await;
 }
 
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn an_oom_kill_during_a_stress_names_the_limit_and_the_step() {
+    let api = cluster().await;
+    // On cgroup v2, the kernel also kills the node and its supervisor.
+    let steps = "[[steps]]\nid = 'full'\nstress = { nodes = ['validator-0'], memory = '63Mi' }\n[[steps]]\nwait = '2m'";
+    let scenario = four_devnodes(steps, &stress_limits().replace("256Mi", "64Mi"));
+    let mut run = Run::start(&api, &scenario.replace("count = 4", "count = 1"));
+    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(96), "{}", run.output());
+    let finding = &run.verdict()["findings"][0];
+    assert_eq!(finding["code"], "infra/out-of-memory", "{finding}");
+    assert!(
+        finding
+            .to_string()
+            .contains("`memory_limit` of 64Mi during stress `full`")
+    );
+    run.assert_cleaned_up().await;
+}
+
 /// Returns scenario settings with longer timeouts and a memory limit that the stressor fits into.
 pub(super) fn stress_limits() -> String {
     "resources = { memory_limit = \"256Mi\" }\n[timeouts]\nstart = \"3m\"\nrun = \"15m\"\n".to_owned()

@@ -1,7 +1,8 @@
 //! The `trialnet doctor` checks of a Kubernetes cluster.
 
+use futures::future::OptionFuture;
 use itertools::Itertools;
-use trialnet_kubernetes::access::{MissingPermission, Permission, RUN_PERMISSIONS, Scope};
+use trialnet_kubernetes::access::{MissingPermission, Permission, Scope};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
@@ -9,12 +10,13 @@ use trialnet_kubernetes::kube_nodes::check_outage_supported;
 use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, quantity};
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
 use trialnet_kubernetes::storage::{Pin, REMEDY};
-use trialnet_kubernetes::{Client, access, image, inspect, provider};
-use trialnet_model::error::InfraError;
-use trialnet_model::{Kubernetes, ObserveFrom, Persistence, Plan, Provider, Resources};
+use trialnet_kubernetes::{Client, access, dry_run, image, inspect, provider};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::{ObserveFrom, Persistence, Plan, Provider, Resources};
 use trialnet_report::describe::count;
 
 use super::Check;
+use crate::commands::render::{PodImages, objects_with_images};
 
 /// The minor version of the oldest Kubernetes 1.x release that trialnet supports.
 const MIN_MINOR_VERSION: u32 = 27;
@@ -22,12 +24,19 @@ const MIN_MINOR_VERSION: u32 = 27;
 /// Permissions, grouped by the namespace that they are needed in; `None` stands for the whole cluster.
 type Requirements<'a> = [(Option<&'a str>, &'static [Permission])];
 
-/// Checks the cluster that a run would use, including its capacity for `plan` if one is given. Returns the results and
-/// the cluster's type, such as kind; the type is `None` if no cluster could be selected.
-pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, Option<Provider>) {
-    let settings = plan.map_or_else(Kubernetes::default, |plan| plan.kubernetes.clone());
+/// Checks the cluster that the `networks` would use, which are an example unless the user `has_scenario`. Returns the
+/// results and the cluster's type, such as kind; the type is `None` if no cluster could be selected.
+pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool) -> (Vec<Check>, Option<Provider>) {
+    // If the largest network fits, the others do too.
+    let largest = networks
+        .iter()
+        .max_by_key(|plan| plan.network.nodes.len())
+        .expect("there is a network");
+    let plan = has_scenario.then_some(largest);
+    let settings = &largest.kubernetes;
+    let shared = flags.shared_namespace(settings);
     let connection = async {
-        let cluster = provider::choose_async(&settings, flags).await?;
+        let cluster = provider::choose_async(settings, flags).await?;
         Ok::<_, InfraError>((cluster.client().await?, cluster))
     };
     let (client, cluster) = match connection.await {
@@ -42,13 +51,13 @@ pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, O
             return (checks, Some(cluster.provider));
         }
     }
-    let required = plan.map_or_else(|| vec![(None, RUN_PERMISSIONS)], access::required_permissions);
+    let required = access::required_permissions(largest, shared);
     let (missing, kube_nodes, classes, security, loading, platform) = Box::pin(async {
         tokio::join!(
             missing_permissions(&client, &required),
-            inspect::kube_nodes(&client),
+            inspect::kube_nodes(&client, &settings.patches),
             inspect::storage_classes(&client),
-            inspect::check_pod_security(&client),
+            OptionFuture::from(shared.is_none().then(|| inspect::check_pod_security(&client))),
             image::check_loading(&cluster),
             Platform::read(cluster.provider, &client),
         )
@@ -57,9 +66,10 @@ pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, O
     checks.extend(check_permissions(missing, &required));
     let is_attached = plan.is_some_and(|plan| plan.network.attach.is_some());
     let persistence = plan.map_or(Persistence::Volume, |plan| plan.network.persistence);
+    let api = Api::new(client).in_context(&cluster.context);
     let pin = match is_attached {
         true => Ok(None),
-        false => Pin::find(&Api::new(client), persistence, settings.storage_class.as_deref()).await,
+        false => Pin::find(&api, persistence, settings.storage_class.as_deref()).await,
     };
     checks.extend(check_kube_nodes(
         kube_nodes,
@@ -73,7 +83,7 @@ pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, O
     {
         checks.push(Check::error("node failures", &error));
     }
-    checks.push(check_pod_security(security));
+    checks.extend(security.map(check_pod_security));
     checks.push(match loading {
         Ok(detail) => Check::pass("images", detail),
         Err(error) => Check::fail(
@@ -86,12 +96,43 @@ pub(super) async fn checks(flags: &Flags, plan: Option<&Plan>) -> (Vec<Check>, O
         !is_attached || plan.agent_requirements().any()
     }) {
         let exe = std::env::current_exe().unwrap_or_default();
-        checks.push(match image::Agent::choose(&settings, &platform, &exe) {
+        checks.push(match image::Agent::choose(settings, &platform, &exe) {
             Ok(agent) => Check::pass("agent", agent.to_string()),
             Err(error) => Check::error("agent", &error),
         });
     }
-    (checks, Some(cluster.provider))
+    let own_pods = networks.iter().filter(|network| network.network.attach.is_none());
+    for network in own_pods.unique_by(|network| network.network_name()) {
+        checks.extend(Box::pin(check_admission(&api, network, shared, platform.clone())).await);
+    }
+    (checks.into_iter().unique().collect(), Some(cluster.provider))
+}
+
+/// Submits a network's objects and pods as a dry run, and checks that the cluster would remove a killed run.
+async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> Vec<Check> {
+    let name = "admission";
+    let exe = std::env::current_exe().unwrap_or_default();
+    let images = |specs: &[_]| PodImages::choose(plan, specs, platform, &exe);
+    let (objects, options) = match objects_with_images(plan, &crate::run::run_id(), &[], shared, images) {
+        Ok(rendered) => rendered,
+        // Other checks report a missing binary or image.
+        Err(error) => return vec![Check::error(name, &error).required_if(error.code() == InfraCode::ClusterConfig)],
+    };
+    let admitted = match dry_run::submit(api, objects, options).await {
+        Ok(admitted) => admitted,
+        Err(error) => return vec![Check::error(name, &error)],
+    };
+    let cleanup = match admitted.cleanup_gap {
+        Some(gap) => Check::fail("cleanup", "incomplete after trialnet is killed", gap).optional(),
+        None => Check::pass("cleanup", "the cluster removes a killed run by itself"),
+    };
+    vec![
+        Check::pass(
+            name,
+            format!("{} admitted in a dry run", count(admitted.objects, "object")),
+        ),
+        cleanup,
+    ]
 }
 
 async fn check_version(client: &Client) -> Result<Check, InfraError> {
@@ -150,7 +191,7 @@ fn check_kube_nodes(
         let mut reasons = unusable.iter().map(|node| format!("{} is {}", node.name, state(node)));
         detail = format!("{detail} ({})", reasons.join(", "));
     }
-    let help = "run `kubectl describe nodes` to see why no cluster node is schedulable";
+    let help = "run `kubectl describe nodes` to see why no cluster node is schedulable; `patches` can add a toleration";
     let mut checks = vec![Check::new("cluster nodes", !usable.is_empty(), detail, help)];
     let host_architecture = Platform::assume(Provider::Existing).arch;
     if usable.iter().any(|node| node.architecture != host_architecture) {
@@ -263,6 +304,8 @@ fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> Check {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_kubernetes::access::RUN_PERMISSIONS;
+
     use super::*;
     use crate::commands::doctor;
 

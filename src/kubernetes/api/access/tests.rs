@@ -17,7 +17,7 @@ fn resources_are_unique_and_verbs_are_valid() {
     let mut visited = BTreeSet::new();
     for permission in RUN_PERMISSIONS {
         assert!(
-            visited.insert((permission.resource, permission.name)),
+            visited.insert((permission.resource, permission.name, permission.verbs)),
             "{} is listed twice",
             permission.resource
         );

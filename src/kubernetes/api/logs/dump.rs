@@ -10,30 +10,32 @@ use serde_json::{Value, json};
 use trialnet_model::error::BoxError;
 
 use crate::api::{Api, Kind};
+use crate::objects::RunScope;
 
 /// Saves the run's objects in a namespace, with Secret values redacted. Returns an error for each kind of object that
 /// could not be saved.
-pub async fn dump(api: &Api, namespace: &str, dir: &Path) -> Vec<BoxError> {
+pub async fn dump(api: &Api, scope: &RunScope, dir: &Path) -> Vec<BoxError> {
+    let namespace = &scope.namespace;
     let own = async {
         let found = api.get::<Namespace>(None, namespace).await?;
         Ok(found.iter().try_for_each(|found| write(found, namespace, dir))?)
     };
     let results: [_; 8] = tokio::join!(
         own,
-        dump_kind::<Pod>(api, namespace, dir),
-        dump_kind::<StatefulSet>(api, namespace, dir),
-        dump_kind::<PersistentVolumeClaim>(api, namespace, dir),
-        dump_kind::<Service>(api, namespace, dir),
-        dump_kind::<ConfigMap>(api, namespace, dir),
-        dump_kind::<Secret>(api, namespace, dir),
-        dump_kind::<ResourceQuota>(api, namespace, dir),
+        dump_kind::<Pod>(api, scope, dir),
+        dump_kind::<StatefulSet>(api, scope, dir),
+        dump_kind::<PersistentVolumeClaim>(api, scope, dir),
+        dump_kind::<Service>(api, scope, dir),
+        dump_kind::<ConfigMap>(api, scope, dir),
+        dump_kind::<Secret>(api, scope, dir),
+        dump_kind::<ResourceQuota>(api, scope, dir),
     )
     .into();
     results.into_iter().filter_map(Result::err).collect()
 }
 
-async fn dump_kind<K: Kind>(api: &Api, namespace: &str, dir: &Path) -> Result<(), BoxError> {
-    let objects = api.list::<K>(Some(namespace), "").await?;
+async fn dump_kind<K: Kind>(api: &Api, scope: &RunScope, dir: &Path) -> Result<(), BoxError> {
+    let objects = api.list::<K>(Some(&scope.namespace), &scope.selector()).await?;
     Ok((objects.iter()).try_for_each(|object| write(object, &object.name_any(), dir))?)
 }
 

@@ -9,10 +9,13 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::{Container, Event, NamespaceView, Pod, State};
+use crate::api::failure::{PATCH_HELP, is_denied_by_policy};
 use crate::api::{kubectl, on_node};
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an autoscaler may take to react to an unschedulable pod. Cluster Autoscaler checks every 10 s by default.
+const AUTOSCALER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a pod may be unschedulable because its PersistentVolumeClaim is still being created or provisioned.
 const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a warning about a pod's creation, volumes or sandbox may persist before it counts as an error.
@@ -72,11 +75,16 @@ impl NamespaceView {
     /// the node down, because its downtime would look like an error.
     #[must_use]
     pub fn diagnose_node(&self, node: &str, now: Instant) -> Option<PodError> {
+        let set = self.scope.name(node);
         let (found, kind, name) = match self.pod_of(node) {
-            Some(pod) => (diagnose_pod(pod, &self.events, now)?, "pod", pod.name.as_str()),
-            None => (creation_error(node, &self.events, now)?, "statefulset", node),
+            Some(pod) => (self.diagnose_pod(pod, now)?, "pod", pod.name.as_str()),
+            None => (
+                creation_error(node, &set, &self.events, now)?,
+                "statefulset",
+                set.as_str(),
+            ),
         };
-        let mut help = self.describe_hint(kind, name);
+        let mut help = self.advise(&found, kind, name);
         // This error ends the run and its namespace is deleted, so point to the saved copies.
         if !self.is_attached() {
             help = format!("{help}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
@@ -87,12 +95,29 @@ impl NamespaceView {
     /// Returns the error that keeps `pod` from running; `None` if the pod runs or may still start.
     pub(crate) fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
         let found = diagnose_pod(pod, &self.events, now)?;
-        let help = self.describe_hint("pod", &pod.name);
+        if found.code == InfraCode::Unschedulable && self.awaits_scale_up(pod, now) {
+            return None;
+        }
+        let help = self.advise(&found, "pod", &pod.name);
         Some(PodError { help, ..found })
     }
 
-    fn describe_hint(&self, kind: &str, name: &str) -> String {
-        let command = kubectl(self.context.as_deref(), Some(&self.namespace), "describe");
+    /// Returns whether Cluster Autoscaler or Karpenter is adding a cluster node for `pod`, or may yet decide to.
+    fn awaits_scale_up(&self, pod: &Pod, now: Instant) -> bool {
+        let is_recent = |(since, _): &(Instant, String)| now.saturating_duration_since(*since) < AUTOSCALER_TIMEOUT;
+        let is_scale_up =
+            |event: &Event| event.uid == pod.uid && matches!(event.reason.as_str(), "TriggeredScaleUp" | "Nominated");
+        self.may_scale_up && (pod.unschedulable.iter().any(is_recent) || self.events.iter().any(is_scale_up))
+    }
+
+    /// Returns the help for an `error` of the object with this kind and name.
+    fn advise(&self, error: &PodError, kind: &str, name: &str) -> String {
+        let has = |text: &str| error.message.contains(text);
+        let lacks_field = has("untolerated taint") && !has("Insufficient") || has("must specify");
+        if self.bindings.is_none() && (lacks_field || error.code == InfraCode::PodRefused) {
+            return PATCH_HELP.to_owned();
+        }
+        let command = kubectl(self.context.as_deref(), Some(&self.scope.namespace), "describe");
         format!("for details, run: {command} {kind} {name}")
     }
 
@@ -216,10 +241,15 @@ fn failure_threshold(reason: &str) -> Option<i32> {
     }
 }
 
-/// Returns an error if the cluster refuses to create a node's pod.
-fn creation_error<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
+/// Returns an error if the cluster refuses to create the pod of a node's StatefulSet `set`.
+fn creation_error<'a>(
+    node: &str,
+    set: &str,
+    events: impl IntoIterator<Item = &'a Event>,
+    now: Instant,
+) -> Option<PodError> {
     let mut refused = events.into_iter().filter(|event| {
-        let is_own = event.kind == "StatefulSet" && event.name == node;
+        let is_own = event.kind == "StatefulSet" && event.name == set;
         is_own && event.warning && !event.predates_run && event.reason == "FailedCreate"
     });
     refused.find_map(|event| {
@@ -228,6 +258,7 @@ fn creation_error<'a>(node: &str, events: impl IntoIterator<Item = &'a Event>, n
             InfraCode::Quota
         // A quota or service account that is not ready yet is transient: the StatefulSet retries.
         } else if message.contains("violates PodSecurity")
+            || is_denied_by_policy(message)
             || now.saturating_duration_since(event.received) >= STUCK_TIMEOUT
         {
             InfraCode::PodRefused

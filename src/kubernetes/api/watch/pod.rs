@@ -40,6 +40,8 @@ pub struct Pod {
     pub phase: String,
     /// The pod's IP address, once it has one.
     pub ip: Option<String>,
+    /// Whether the pod has both an IPv4 and an IPv6 address.
+    pub is_dual_stack: bool,
     /// Whether the pod uses the cluster node's network namespace (`hostNetwork`).
     pub host_network: bool,
     /// Whether the pod is terminating, that is, has a `deletionTimestamp`.
@@ -302,6 +304,7 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         host: spec.node_name,
         phase: status.phase.unwrap_or_default(),
         ip: status.pod_ip,
+        is_dual_stack: status.pod_ips.is_some_and(|ips| ips.len() > 1),
         host_network: spec.host_network.unwrap_or_default(),
         deleting: metadata.deletion_timestamp.is_some(),
         disruption,

@@ -224,6 +224,10 @@ pub(super) fn addresses(
     if pod.host_network {
         return Err(cannot("uses the host network".to_owned()));
     }
+    if pod.is_dual_stack {
+        let error = cannot("also has an IPv6 address, whose traffic would bypass them".to_owned());
+        return Err(error.with_help("use an IPv4 cluster, or only the link faults that the proxies inject"));
+    }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
         let not_v4 = |_| cannot(format!("has the non-IPv4 address {ip}"));
@@ -245,6 +249,15 @@ pub(super) fn addresses(
 mod tests {
     use super::*;
     use crate::api::watch::State;
+
+    #[test]
+    fn a_dual_stack_pod_is_rejected() {
+        let status = serde_json::json!({ "podIP": "10.0.0.1", "podIPs": [{ "ip": "10.0.0.1" }, { "ip": "fd00::1" }] });
+        let pod = serde_json::from_value(serde_json::json!({ "status": status })).unwrap();
+        let mut view = NamespaceView::default();
+        view.pods.insert("a-0".into(), watch::convert_pod(pod, None));
+        assert!(addresses(&view, &[], "a").unwrap_err().message().contains("IPv6"));
+    }
 
     #[test]
     fn stressors_apply_to_replacement_containers_unless_dropped() {

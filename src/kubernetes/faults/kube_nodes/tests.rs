@@ -149,12 +149,12 @@ async fn a_cordon_lasts_only_while_its_lease_is_renewed() {
 #[tokio::test(start_paused = true)]
 async fn reserving_requires_enough_schedulable_nodes() {
     let (api, _) = mock_cluster(json!({}), false);
-    assert_eq!(reserve_kube_nodes(&api, 1, false).await.unwrap(), ["m"]);
-    let few = reserve_kube_nodes(&api, 1, true).await.unwrap_err();
+    assert_eq!(reserve_kube_nodes(&api, 1, false, &[]).await.unwrap(), ["m"]);
+    let few = reserve_kube_nodes(&api, 1, true, &[]).await.unwrap_err();
     assert_eq!(few.code(), InfraCode::KubeNodesInsufficient);
     assert!(few.to_string().ends_with("1 of 1 are schedulable: m"), "{few}");
     let (api, _) = mock_cluster(json!({}), true);
-    let none = reserve_kube_nodes(&api, 1, false).await.unwrap_err();
+    let none = reserve_kube_nodes(&api, 1, false, &[]).await.unwrap_err();
     assert!(none.to_string().ends_with("0 of 1 are schedulable: "), "{none}");
 }
 

@@ -54,6 +54,9 @@ impl Cluster {
                         value => drop(annotations.insert(key.clone(), value.clone())),
                     }
                 }
+                if let Some(owners) = request.body["metadata"].get("ownerReferences") {
+                    system["metadata"]["ownerReferences"] = owners.clone();
+                }
                 ok(system)
             }
             "DELETE /api/v1/namespaces/trialnet-system" => {
@@ -97,8 +100,12 @@ impl Cluster {
                 mock::MockResponse::Json(200, json!({ "items": [pod("Running"), pod("Pending")] }))
             }
             "GET /api/v1/persistentvolumes" => ok(&json!({ "items": [] })),
-            "GET /api/v1/namespaces" => {
-                mock::MockResponse::Json(200, json!({ "items": [{ "metadata": { "name": "trialnet-a" } }] }))
+            "GET /api/v1/namespaces" => mock::MockResponse::Json(
+                200,
+                json!({ "items": [{ "metadata": { "name": "trialnet-kill-one-a" } }] }),
+            ),
+            route if route.starts_with("GET /api/v1/namespaces/trialnet-kill-one-") => {
+                ok(&json!({ "metadata": { "name": "own", "uid": route } }))
             }
             other => panic!("unexpected request: {other}"),
         }
@@ -119,7 +126,7 @@ fn runs(cluster: &MutexGuard<'_, Cluster>) -> Vec<String> {
 
 fn options(run: &str) -> Options {
     let mut options = crate::objects::tests::options(&[]);
-    (options.run, options.namespace) = (run.to_owned(), format!("trialnet-{run}"));
+    options.run = run.to_owned();
     options.settings.pull_secrets.clear();
     options
 }
@@ -133,6 +140,7 @@ async fn the_first_run_creates_the_agents_and_the_last_deletes_them() {
     let (api, cluster) = cluster(Cluster::default());
     let key = register_run(&api, "a").await;
     assert_eq!(register_run(&api, "b").await, key, "one key for all");
+    assert_eq!(own_namespace(&api).await.unwrap().unwrap().owner_references().len(), 2);
     assert_eq!(
         runs(&cluster.lock().unwrap()),
         ["run.trialnet.dev/a", "run.trialnet.dev/b"]

@@ -353,3 +353,21 @@ async fn the_deletion_is_left_to_the_cluster_only_if_it_will_finish() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn in_a_shared_namespace_only_the_lease_is_deleted() {
+    let (client, requests) = server(|request| match request.route().as_str() {
+        "GET /api/v1/persistentvolumes" => retained_volumes(&[("pvc-1", "n", true, "1")]),
+        _ => MockResponse::Json(200, json!({ "items": [] })),
+    });
+    let left = remove_from_shared(&Api::new(client), &RunScope::shared("n", "r"), DEFAULT_TIMEOUT).await;
+    assert_eq!(left, [""; 0]);
+    let mut writes = requests.lock().unwrap().clone();
+    writes.retain(|request| request.method != "GET");
+    let [write] = &writes[..] else { panic!("{writes:?}") };
+    assert_eq!(
+        write.route(),
+        "DELETE /apis/batch/v1/namespaces/n/jobs/tn-r-trialnet-lease"
+    );
+    assert_eq!(write.body["propagationPolicy"], "Background");
+}

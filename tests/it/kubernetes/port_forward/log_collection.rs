@@ -1,5 +1,7 @@
 //! Log collection across container restarts, new pods and broken streams.
 
+use trialnet_kubernetes::objects::RunScope;
+
 use super::*;
 
 /// Script that prints `<generation> <count>` lines. The first two containers of a pod exit after 150 lines; later ones
@@ -109,7 +111,12 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
             let reason = format!("\"reason\":\"{}\"", event.reason.unwrap_or_default());
             assert!(events.contains(&reason), "no {reason} in\n{events}");
         }
-        let failed = logs::dump(&api::Api::new(namespace.client.clone()), &namespace.name, dir.path()).await;
+        let failed = logs::dump(
+            &api::Api::new(namespace.client.clone()),
+            &RunScope::whole(&namespace.name),
+            dir.path(),
+        )
+        .await;
         assert!(failed.is_empty(), "{failed:?}");
         let objects = dir.path().join("objects");
         assert_objects_dumped(&objects);

@@ -102,7 +102,7 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
 /// Returns the error that keeps a node from running, as a run would report it.
 async fn diagnose(pods: &PodWatcher, client: &Client, node: &str) -> Option<trialnet_model::error::InfraError> {
     let now = tokio::time::Instant::now();
-    let (namespace, error) = pods.with_view(|view| (view.namespace.clone(), view.diagnose_node(node, now)));
+    let (namespace, error) = pods.with_view(|view| (view.scope.namespace.clone(), view.diagnose_node(node, now)));
     Some(logs::explain(client, &namespace, error?).await)
 }
 

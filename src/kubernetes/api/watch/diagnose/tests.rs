@@ -6,6 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::api::watch::pod::{convert_event, convert_pod};
 use crate::objects::NODE;
+use crate::objects::RunScope;
 
 /// Returns a pod with one container in this state and with this many restarts.
 fn pod(state: serde_json::Value, last: serde_json::Value, restarts: u32) -> Pod {
@@ -131,7 +132,7 @@ fn pod_errors_include_a_kubectl_hint() {
     let pod = pod(waiting("ErrImagePull"), json!({}), 0);
     let view = NamespaceView {
         context: Some("kind-x".to_owned()),
-        namespace: "space".to_owned(),
+        scope: RunScope::whole("space"),
         pods: BTreeMap::from([(pod.name.clone(), pod)]),
         events: VecDeque::from([quota]),
         ..NamespaceView::default()
@@ -345,7 +346,7 @@ fn pod_creation_failures_are_classified() {
     let known = Instant::now();
     let refused = |message: &str, node: &str, now: Instant| {
         let events = [warning("FailedCreate", message, "StatefulSet", "validator-0", known)];
-        creation_error(node, &events, now).map(|found| found.code.as_str())
+        creation_error(node, node, &events, now).map(|found| found.code.as_str())
     };
     let quota = "create Pod validator-0-0 failed error: pods is forbidden: exceeded quota: q, requested: pods=1";
     assert_eq!(refused(quota, "validator-0", known), Some("infra/quota"));
@@ -358,4 +359,34 @@ fn pod_creation_failures_are_classified() {
         refused(soon, "validator-0", known + STUCK_TIMEOUT),
         Some("infra/pod-refused")
     );
+}
+
+#[test]
+fn an_unschedulable_pod_waits_for_an_autoscaler() {
+    let since = Instant::now();
+    let pod = Pod {
+        unschedulable: Some((since, "Insufficient cpu".into())),
+        ..Pod::default()
+    };
+    let mut view = NamespaceView::default();
+    assert!(view.diagnose_pod(&pod, since + UNSCHEDULABLE_TIMEOUT).is_some());
+    view.may_scale_up = true;
+    assert_eq!(view.diagnose_pod(&pod, since + UNSCHEDULABLE_TIMEOUT), None);
+    assert!(view.diagnose_pod(&pod, since + AUTOSCALER_TIMEOUT).is_some());
+    view.push_event(event_about("", "TriggeredScaleUp"));
+    assert_eq!(view.diagnose_pod(&pod, since + AUTOSCALER_TIMEOUT), None);
+}
+
+#[test]
+fn the_eviction_of_another_workload_in_a_shared_namespace_is_ignored() {
+    let mut view = NamespaceView::of(RunScope::shared("team", "0badcafe"));
+    view.push_event(event_about("tn-11111111-validator-0-0", "Evicted"));
+    assert!(view.eviction().is_none());
+    view.push_event(event_about("tn-0badcafe-validator-0-0", "Evicted"));
+    assert!(view.eviction().is_some());
+}
+
+fn event_about(pod: &str, reason: &str) -> Event {
+    let event = json!({ "metadata": {}, "involvedObject": { "kind": "Pod", "name": pod }, "reason": reason });
+    crate::api::watch::pod::convert_event(serde_json::from_value(event).unwrap(), Default::default())
 }

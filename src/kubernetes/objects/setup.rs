@@ -1,0 +1,43 @@
+//! Builds the objects that a run creates before its pods.
+
+use k8s_openapi::api::core::v1::LimitRange;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde_json::json;
+
+use super::{DEFAULT_REQUESTS, Manifest, Options, VOTING, lease, meta, namespace, network_policy, pull_secrets};
+
+/// Builds the objects that must exist before any pod of the run: LimitRange, NetworkPolicy, PDB and pull Secrets.
+#[must_use]
+pub fn prerequisites(options: &Options) -> Vec<Manifest> {
+    // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
+    // they could be lower than a node's requests.
+    let requests = json!({ "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 });
+    let defaults = options.build::<LimitRange>(json!({
+        "metadata": meta("defaults", options),
+        "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
+    }));
+    // A LimitRange applies to all workloads of its namespace.
+    let mut objects = Vec::from_iter((!options.scope.is_shared()).then_some(defaults));
+    objects.extend(network_policy::isolate(options));
+    if let Some(min) = options.min_available {
+        let voting = options.select_pods(json!({ VOTING: "true" }));
+        objects.push(options.build::<PodDisruptionBudget>(json!({
+            "metadata": meta("voting", options),
+            "spec": { "minAvailable": min, "selector": { "matchLabels": voting } },
+        })));
+    }
+    objects.extend(pull_secrets(options));
+    objects
+}
+
+/// Builds the run's namespace, lease and [`prerequisites`], to show or check them.
+#[must_use]
+pub fn preview(options: &Options) -> Vec<Manifest> {
+    let lease = lease::job(options, lease::DEFAULT_EXPIRY);
+    let mut objects = match options.scope.is_shared() {
+        true => vec![lease],
+        false => vec![namespace(options), lease, lease::service(options)],
+    };
+    objects.extend(prerequisites(options));
+    objects
+}
