@@ -247,6 +247,12 @@ impl ApiProxy {
                 "PodDisruptionBudget",
                 "apis/policy/v1/namespaces/{}/poddisruptionbudgets",
             ),
+            ("batch/v1", "Job", "apis/batch/v1/namespaces/{}/jobs"),
+            (
+                "networking.k8s.io/v1",
+                "NetworkPolicy",
+                "apis/networking.k8s.io/v1/namespaces/{}/networkpolicies",
+            ),
             ("v1", "ConfigMap", "api/v1/namespaces/{}/configmaps"),
             ("v1", "Secret", "api/v1/namespaces/{}/secrets"),
             ("v1", "Service", "api/v1/namespaces/{}/services"),
@@ -303,6 +309,10 @@ fn to_manifest(version: &str, kind: &str, mut object: Value) -> Value {
     {
         spec.remove("clusterIP");
         spec.remove("clusterIPs");
+    }
+    if kind == "Job" {
+        // The captured Job already has a generated selector.
+        object["spec"]["manualSelector"] = true.into();
     }
     // The captured run's lease no longer exists, so Kubernetes would delete the claims that it owns.
     if let Some(Value::Array(claims)) = object.pointer_mut("/spec/volumeClaimTemplates") {

@@ -183,7 +183,8 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
             cleaning.await;
         }
         error = Box::pin(unreachable) => {
-            let (namespace, pid) = (cluster.shared_namespace.as_ref().unwrap_or(&cluster.namespace), std::process::id());
+            let namespace = cluster.shared_namespace.as_ref().unwrap_or(&cluster.namespace);
+            let pid = std::process::id();
             let left = vec![format!(
                 "namespace {namespace}: {error}; the reaper (process {pid}) keeps trying for {timeout}; after that, \
                  remove the run with `trialnet gc`"

@@ -1,7 +1,7 @@
 //! Applies the user's strategic merge patches, without a cluster.
 //!
-//! The rules are those of `kubectl patch`: maps are merged, null removes a field, the lists in [`MERGE_KEYS`] are merged
-//! item by item, and other lists are replaced. In addition, the container name `*` matches every container.
+//! The rules are those of `kubectl patch`: maps are merged, null removes a field, the lists in [`MERGE_KEYS`] are
+//! merged item by item, and other lists are replaced. In addition, the container name `*` matches every container.
 
 use itertools::Itertools as _;
 use serde_json::{Map, Value, json};

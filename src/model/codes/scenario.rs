@@ -263,8 +263,9 @@ codes! {
         "Quantities use Kubernetes notation (\"50m\" of CPU, \"128Mi\" of memory). A request must not exceed its \
          limit. Names must be valid Kubernetes names: lower-case letters, digits and dashes.";
     OBJECT_PATCH = "scenario/object-patch", "a patch for trialnet's Kubernetes objects is invalid",
-        "An entry of `patches` can set labels, annotations and the `spec` of pods. It cannot change the fields on which \
-         the supervisor, the faults or the cleanup depend, such as a container's command or an object's finalizers.";
+        "An entry of `patches` can set labels, annotations and the `spec` of pods. It cannot change the fields on \
+         which the supervisor, the faults or the cleanup depend, such as a container's command or an object's \
+         finalizers.";
     APP = "scenario/app", "the application definition is invalid",
         "`[network.app]` needs a `binary`, or an `image` and the `program` in it. Its `args` must contain \
          `{{ socket }}`, which is the path of its Unix socket. The application replaces CometBFT's built-in one; \

@@ -48,7 +48,7 @@ fn wait_until_empty(timeout: Duration, describe_pending: impl Fn() -> String) ->
         if pending.is_empty() {
             return start.elapsed();
         }
-        sleep(Duration::from_secs(3));
+        sleep(Duration::from_secs(5));
     }
 }
 
@@ -173,12 +173,12 @@ impl SharedCluster {
         ));
         let manifest = first_code_block(include_str!("../../../docs/in-cluster.md"), "yaml");
         self.apply(&manifest.replace("chain-test", name));
-        self.wait_for_state(name, "*.startedAt");
+        self.wait_for_status(name, "state.*.startedAt");
     }
 
-    /// Waits until the state of trialnet's container in a Job has this field, and returns its value.
-    fn wait_for_state(&self, job: &str, field: &str) -> String {
-        let path = format!("{{.items[*].status.containerStatuses[?(@.name=='trialnet')].state.{field}}}");
+    /// Waits until the status of trialnet's container in a Job has this field, and returns its value.
+    fn wait_for_status(&self, job: &str, field: &str) -> String {
+        let path = format!("{{.items[*].status.containerStatuses[?(@.name=='trialnet')].{field}}}");
         let start = Instant::now();
         loop {
             let value = self.kubectl(&format!("-n chain-team get pod -l job-name={job} -o jsonpath={path}"));
@@ -190,8 +190,18 @@ impl SharedCluster {
         }
     }
 
+    /// Sends SIGKILL to trialnet's container in a Job.
+    fn kill_container(&self, job: &str) {
+        let id = self.wait_for_status(job, "containerID").replace("containerd://", "");
+        let args = format!(
+            "exec {}-control-plane ctr -n k8s.io tasks kill --signal KILL {id}",
+            self.name
+        );
+        self.execute(&mut tool("docker"), &args, 0);
+    }
+
     fn assert_job_passes(&self, job: &str) {
-        let code = self.wait_for_state(job, "terminated.exitCode");
+        let code = self.wait_for_status(job, "state.terminated.exitCode");
         println!("{}", self.kubectl(&format!("-n chain-team logs job/{job} -c trialnet")));
         assert_eq!(code, "0");
     }
@@ -272,6 +282,10 @@ fn a_force_deleted_pod_leaves_nothing() {
                 let delay = Duration::from_millis(rng.random_range(0..15_000));
                 sleep(delay);
                 let objects = cluster.list_objects(&name).lines().count();
+                // Even a forced deletion sends SIGTERM first, which usually lets trialnet remove the run itself.
+                if trial > 0 {
+                    cluster.kill_container(&name);
+                }
                 cluster.kubectl(&format!("-n chain-team delete pod -l job-name={name} --force"));
                 cluster.kubectl(&format!("-n chain-team delete job,pvc {name} --wait=false"));
                 threads.spawn(move || {
