@@ -199,17 +199,27 @@ fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now:
         return None;
     }
     let claim = format!("-{}", pod.name);
-    let stuck = |event: &&Event| {
+    let is_failure = |event: &&Event| {
         let own = event.uid == pod.uid || event.kind == "PersistentVolumeClaim" && event.name.ends_with(&claim);
         // The API server does not know yet that the pod is on this cluster node. The kubelet retries.
         let early = event.message.contains("no relationship found between node") || is_transient(&event.message);
-        let stuck = match failure_threshold(&event.reason) {
-            Some(tries) => event.count >= tries,
-            None => now.saturating_duration_since(event.received) >= STUCK_TIMEOUT,
-        };
-        own && event.warning && !event.predates_run && !early && stuck
+        own && event.warning && !event.predates_run && !early
     };
-    events.into_iter().filter(stuck).find_map(|event| {
+    let failures = Vec::from_iter(events.into_iter().filter(is_failure));
+    let attempts = |event: &Event| match event.reason.as_str() {
+        // The message names the sandbox, so each attempt is an event of its own.
+        "FailedCreatePodSandBox" => failures
+            .iter()
+            .filter(|other| other.reason == event.reason)
+            .map(|other| other.count)
+            .sum(),
+        _ => event.count,
+    };
+    let is_stuck = |event: &&Event| match failure_threshold(&event.reason) {
+        Some(tries) => attempts(event) >= tries,
+        None => now.saturating_duration_since(event.received) >= STUCK_TIMEOUT,
+    };
+    failures.iter().copied().filter(is_stuck).find_map(|event| {
         let (code, missing) = match event.reason.as_str() {
             "FailedMount" | "FailedAttachVolume" | "ProvisioningFailed" | "VolumeFailedDelete" | "FailedBinding" => {
                 (InfraCode::Volume, "its volumes")

@@ -390,3 +390,15 @@ fn event_about(pod: &str, reason: &str) -> Event {
     let event = json!({ "metadata": {}, "involvedObject": { "kind": "Pod", "name": pod }, "reason": reason });
     crate::api::watch::pod::convert_event(serde_json::from_value(event).unwrap(), Default::default())
 }
+
+#[test]
+fn failures_of_different_sandboxes_add_up() {
+    let now = Instant::now();
+    let events = ["no network for sandbox a", "no network for sandbox b"].map(|message| Event {
+        count: 1,
+        ..warning("FailedCreatePodSandBox", message, "Pod", "validator-0-0", now)
+    });
+    let waits = pod(waiting("ContainerCreating"), json!({}), 0);
+    assert_eq!(diagnose_pod(&waits, &events[..1], now), None);
+    assert!(diagnose_pod(&waits, &events, now).is_some());
+}
