@@ -20,6 +20,7 @@ pub fn write<C: AsRef<[u8]>>(
 ) -> io::Result<()> {
     match policy {
         WritePolicy::Absent => remove_if_exists(to),
+        WritePolicy::Unpack => Err(io::Error::other("an archive must be a large file")),
         WritePolicy::Once | WritePolicy::Always => {
             to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
             // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.

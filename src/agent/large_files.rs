@@ -16,7 +16,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::format_size;
 use trialnet_model::progress::Progress;
-use trialnet_model::spec::Content;
+use trialnet_model::spec::{Content, WritePolicy};
 
 /// The directory for large files in a pod's first volume. Wipes and snapshots skip it.
 pub const DIRECTORY: &str = ".trialnet-files";
@@ -62,11 +62,39 @@ pub fn import(scratch: &Path, content: &Content) -> io::Result<PathBuf> {
     Ok(to)
 }
 
+/// Makes the `stored` file available to a node at the path `at`: as a link or, for an archive, unpacked next to it.
+///
+/// # Errors
+/// The OS error, with the path.
+pub fn install(stored: &Path, at: &Path, policy: WritePolicy) -> io::Result<()> {
+    match at.parent().filter(|_| policy == WritePolicy::Unpack) {
+        Some(volume) => unpack_once(stored, volume),
+        None => link(stored, at),
+    }
+}
+
+fn unpack_once(archive: &Path, volume: &Path) -> io::Result<()> {
+    let directory = volume.join(DIRECTORY);
+    fs_err::create_dir_all(&directory)?;
+    // The containers of a pod start concurrently. Some file systems cannot lock a directory.
+    let _lock = std::fs::File::open(&directory)
+        .ok()
+        .filter(|directory| directory.lock().is_ok());
+    let marker = directory.join("unpacked");
+    if marker.try_exists()? {
+        return Ok(());
+    }
+    let file = fs_err::File::open(archive)?;
+    let progress = Progress::start("unpacking the initial data", file.metadata()?.len());
+    tar::Archive::new(progress.track(file)).unpack(volume)?;
+    fs_err::write(marker, "")
+}
+
 /// Makes `at` a symbolic link to `target`, replacing any file there atomically.
 ///
 /// # Errors
 /// The OS error, with the path.
-pub fn link(target: &Path, at: &Path) -> io::Result<()> {
+fn link(target: &Path, at: &Path) -> io::Result<()> {
     if fs_err::read_link(at).is_ok_and(|current| current == target) {
         return Ok(());
     }

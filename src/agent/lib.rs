@@ -11,6 +11,7 @@ pub mod cpu_wait;
 #[cfg(target_os = "linux")]
 pub mod disk;
 pub mod files;
+pub mod gateway;
 pub mod host;
 pub mod large_files;
 pub mod launch;
@@ -27,6 +28,7 @@ pub mod proxy;
 pub mod registry;
 pub mod relay;
 pub mod runner;
+mod secrets;
 pub mod shim;
 pub mod snapshots;
 #[cfg(target_os = "linux")]

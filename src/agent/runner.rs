@@ -24,6 +24,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 pub use self::pod::{JobRequest, JobSpec};
 use crate::process_group::{self, Signals};
+use crate::secrets;
 use crate::wire::{Connection, Helper};
 use crate::{RUN_VARIABLE, launch, process_table};
 
@@ -188,7 +189,9 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         _ => name.into(),
     });
     launch::unset_inherited(command.as_std_mut(), &task.unset_env);
-    command.args(words.iter().skip(1)).envs(&task.env).process_group(0);
+    command.args(words.iter().skip(1)).process_group(0);
+    let mask = secrets::set_env(command.as_std_mut(), &task.env)
+        .context(InfraCode::Command, format!("cannot start `{name}`"))?;
     command.current_dir(&task.directory).stdin(Stdio::null());
     let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let failure = match task.aliases.first() {
@@ -197,8 +200,8 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     };
     let mut child = spawned.context(InfraCode::Command, failure)?;
     let group = Group(child.id().unwrap_or_default());
-    let stdout = tokio::spawn(read_end(child.stdout.take()));
-    let stderr = tokio::spawn(read_end(child.stderr.take()));
+    let stdout = tokio::spawn(read_end(child.stdout.take(), mask.clone()));
+    let stderr = tokio::spawn(read_end(child.stderr.take(), mask));
     let exit = match tokio::time::timeout_at(deadline, child.wait()).await {
         Ok(status) => (status.ok().and_then(|status| status.code())).map_or(Exit::Signal, Exit::Code),
         Err(_) => Exit::TimedOut,
@@ -213,12 +216,13 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
 }
 
 /// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
-async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
+async fn read_end(pipe: Option<impl AsyncRead + Unpin>, mut mask: secrets::Mask) -> String {
     let Some(mut pipe) = pipe else { return String::new() };
     let (mut kept, mut omitted) = (Vec::new(), 0);
     while let Ok(1..) = (&mut pipe).take(MAX_OUTPUT as u64).read_to_end(&mut kept).await {
         omitted += kept.drain(..kept.len().saturating_sub(MAX_OUTPUT)).len();
     }
+    kept = [mask.apply(&kept), mask.apply(&[])].concat();
     match (omitted, String::from_utf8_lossy(&kept)) {
         (0, text) => text.into_owned(),
         (_, text) => format!("[trialnet omitted the first {omitted} bytes]\n{text}"),
@@ -241,9 +245,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_end_of_a_long_output_is_kept() {
-        assert_eq!(read_end(Some(&b"short"[..])).await, "short");
+        assert_eq!(read_end(Some(&b"short"[..]), secrets::Mask::default()).await, "short");
         let long = "x".repeat(3 * MAX_OUTPUT) + "end";
-        let kept = read_end(Some(long.as_bytes())).await;
+        let kept = read_end(Some(long.as_bytes()), secrets::Mask::default()).await;
         let (note, text) = kept.split_once('\n').unwrap();
         assert_eq!(note, "[trialnet omitted the first 2097155 bytes]");
         assert!(text.len() == MAX_OUTPUT && text.ends_with("end"));

@@ -1,9 +1,11 @@
 //! The optional parts of a chain. Validation rejects a scenario that needs a capability which its chain lacks.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use trialnet_model::command::Exec;
+use trialnet_model::ibc::{ChannelEscrow, PacketState, Transfer};
 use trialnet_model::membership::PowerChange;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::upgrade::Proposal;
@@ -36,6 +38,8 @@ pub struct ChainCapabilities {
     pub accounts: Option<&'static dyn Accounts>,
     /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
+    /// Sends tokens to other networks, and follows the packets.
+    pub ibc: Option<&'static dyn Ibc>,
     /// Reads a node's configured and active genesis settings, so that trialnet can check that an upgrade applied them.
     pub genesis_reports: Option<&'static dyn GenesisReports>,
 }
@@ -85,6 +89,11 @@ pub trait Configuration: Send + Sync {
     /// a key.
     fn is_shared(&self, _key: &str) -> bool {
         false
+    }
+
+    /// Returns whether a key shapes the genesis, so that a network that starts from a saved state cannot change it.
+    fn is_in_genesis(&self, key: &str) -> bool {
+        self.is_shared(key)
     }
 
     /// Checks a scenario's `chain_id`.
@@ -147,6 +156,16 @@ pub trait Transactions: Send + Sync {
     /// sender, and `number / SENDERS` counts its earlier transactions (see [`SENDERS`](crate::SENDERS)).
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a>;
 
+    /// Returns `plan` with the fees that the node behind `rpc` requires now. Transactions are built from the result.
+    fn with_current_fees<'a>(&'a self, plan: &'a Plan, _rpc: &'a Rpc) -> RpcFuture<'a, Cow<'a, Plan>> {
+        Box::pin(async move { Ok(Cow::Borrowed(plan)) })
+    }
+
+    /// Returns how the scenario can avoid a failure for which [`Self::is_malformed`] is true, if it can.
+    fn advise_on(&self, _log: &str) -> Option<&'static str> {
+        None
+    }
+
     /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
     /// the transaction was built wrongly. Such a failure is an infrastructure error.
     fn is_malformed(&self, _log: &str) -> bool {
@@ -203,6 +222,12 @@ pub trait Jailing: Send + Sync {
     /// Returns whether this network jails an offline validator soon enough for a scenario to wait for the jailing.
     fn has_fast_jailing(&self, network: &Network) -> bool;
 
+    /// Returns the voting power that the jailed `node` regains if it is unjailed after the steps of `plan`.
+    fn power_after_jail(&self, plan: &Plan, node: &str) -> u64;
+
+    /// Queries the Unix time, in seconds, from which the step with the ID `step` can unjail `node`.
+    fn jailed_until<'a>(&'a self, plan: &'a Plan, step: &'a str, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64>;
+
     /// Queries whether the validator with the initial key of `node` is tombstoned (jailed forever). If so, returns how
     /// much stake it lost, such as `5 of 100 stake`.
     fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>>;
@@ -229,6 +254,31 @@ pub struct Balances {
     pub sum: u128,
     /// The total token supply that should exist, which `sum` must equal.
     pub supply: u128,
+}
+
+/// Two networks, each with the client of its most advanced node.
+#[derive(Clone, Copy, Debug)]
+pub struct Route<'a> {
+    /// The plan of the network that sends.
+    pub source: &'a Plan,
+    /// A node of the network that sends.
+    pub source_rpc: &'a Rpc,
+    /// The plan of the network that receives.
+    pub destination: &'a Plan,
+    /// A node of the network that receives.
+    pub destination_rpc: &'a Rpc,
+}
+
+/// Token transfers between networks (ICS-20).
+pub trait Ibc: Send + Sync {
+    /// Returns the signed transaction of a transfer over the first open channel of `route`; `None` if there is none.
+    fn transfer_tx<'a>(&'a self, route: Route<'a>, transfer: &'a Transfer) -> RpcFuture<'a, Option<Vec<u8>>>;
+
+    /// Queries the packet of the committed transfer with this `hash`. Returns its name for messages, and its state.
+    fn packet_state<'a>(&'a self, route: Route<'a>, hash: &'a str) -> RpcFuture<'a, (String, PacketState)>;
+
+    /// Queries what the source has escrowed, and the destination has minted, for each open channel of `route`.
+    fn escrows<'a>(&'a self, route: Route<'a>) -> RpcFuture<'a, Vec<ChannelEscrow>>;
 }
 
 /// Descriptions of the genesis settings that an upgrade can change.

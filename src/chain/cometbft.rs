@@ -136,7 +136,7 @@ impl Chain for Cometbft {
                 self.is_shared(key)
             })?);
         }
-        let (document, errors) = genesis_document(plan, &keys);
+        let (document, errors) = genesis_document(plan.genesis_plan(), &keys);
         if let Some(error) = errors.into_iter().next() {
             return Err(error.into());
         }
@@ -336,7 +336,10 @@ pub(super) fn core_variables(
     }
     settings.insert("p2p.seed_mode", is_seed.into());
     let has_own_key = has_own_key(plan, node);
-    Ok(json!({ "settings": settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key }))
+    Ok(json!({
+        "settings": settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key,
+        "key_file": "", "core_defaults": "",
+    }))
 }
 
 /// Builds CometBFT's `genesis.json` and applies the scenario's `genesis.*` keys. Returns the document and an error for

@@ -7,33 +7,43 @@
 //! One unit of voting power is a stake of a million tokens. Every node's operator has an account, as does every step
 //! that sends transactions.
 
+mod accounts;
 mod bank;
 mod config;
+mod consensus_key;
+mod defaults;
 mod detect;
 mod fee;
 mod genesis;
 mod governance;
+mod ibc;
 mod import;
 mod messages;
 mod proto;
+mod query;
 mod slashing;
 mod tx;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use config::{BECH32_PREFIX, BOND_DENOM, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use accounts::{account, account_number, configured_denom, denom, operator};
+use config::{
+    BECH32_PREFIX, BOND_DENOM, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, KEY_TYPE, MINIMUM_GAS_PRICES,
+};
 use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
+use trialnet_model::spec::NodeAddresses;
 use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
-use tx::{Account, Candidate, STAKE, SignerData, build_tx, restake, send, unjail};
+use tx::{Account, Candidate, SignerData, build_tx, restake, send, unjail};
 
 use super::accounts::key_name;
 use super::cometbft::{self, Cometbft, Family};
@@ -44,7 +54,7 @@ use super::membership::has_action_id;
 use super::path::{self, PathError};
 use super::render::{genesis_validators, json_file};
 use super::rpc::{CometClient, Connection, NodeClient, Rpc, RpcError};
-use super::tx::{funded_name, sender, senders};
+use super::tx::sender;
 use super::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
@@ -120,22 +130,36 @@ impl Chain for CosmosSdk {
         addresses: &Addresses,
         outputs: &JobOutputs,
     ) -> Result<ChainVariables, ChainError> {
-        let (network, document) = (&plan.network, genesis::document(plan, setup_output(outputs)?)?);
+        let network = &plan.network;
+        let job = setup_output(outputs)?;
+        let document = genesis::document(plan.genesis_plan(), job)?;
+        let core_defaults = defaults::read(job, "config.toml");
         let mut nodes = Vec::new();
         for (index, node) in network.nodes.iter().enumerate() {
-            let mut app = app_defaults(plan, addresses.nodes.get(&node.name).map(|reserved| reserved.ip));
+            let mut variables = cometbft::core_variables(plan, addresses, index, Family::V0_37, is_sdk_key)?;
+            let mut app = app_defaults(plan, addresses.nodes.get(&node.name));
             for (key, value) in network.config.iter().chain(&node.config) {
                 set_app_key(&mut app, key, value)?;
+                if let Some(key) = key.strip_prefix(CORE) {
+                    variables["settings"][key] = value.clone();
+                }
             }
             let app = toml::to_string(&app).map_err(|error| ChainError::of_config(node, error))?;
-            let mut variables = cometbft::core_variables(plan, addresses, index, Family::V0_37, is_sdk_key)?;
+            variables["core_defaults"] = core_defaults.as_str().into();
+            variables["key_file"] = consensus_key::key_file(plan, node.key_owner())
+                .unwrap_or_default()
+                .into();
             variables["app"] = app.into();
             nodes.push(variables);
         }
         Ok(ChainVariables {
-            network: json!({ "genesis": json_file(&document) }),
+            network: json!({ "genesis": json_file(&document), "app_defaults": defaults::read(job, "app.toml") }),
             nodes,
-            ..ChainVariables::default()
+            keys: network
+                .nodes
+                .iter()
+                .map(|node| (node.name.clone(), consensus_key::public_key(plan, &node.name)))
+                .collect(),
         })
     }
 
@@ -162,6 +186,7 @@ impl Chain for CosmosSdk {
             state_sync: Some(state_sync_settings),
             accounts: Some(&Self),
             balances: Some(&Self),
+            ibc: Some(&ibc::Ics20),
             ..ChainCapabilities::default()
         }
     }
@@ -182,6 +207,14 @@ impl Configuration for CosmosSdk {
             DENOM | BOND_DENOM => denom.check(key, value).map(drop),
             GOV_VERSION => ValueKind::OneOf(&["v1", "v1beta1"]).check(key, value).map(drop),
             GAS_PRICE | MINIMUM_GAS_PRICES => prices.check(key, value).map(drop),
+            FEE_MARKET => ValueKind::Flag.check(key, value).map(drop),
+            KEY_TYPE => ValueKind::OneOf(&[consensus_key::ED25519, consensus_key::SECP256K1])
+                .check(key, value)
+                .map(drop),
+            _ if key.strip_prefix(CORE).is_some_and(cometbft::config::is_known) => {
+                let problem = ConfigProblem::of_key(format!("`{CORE}` is only for keys that CometBFT itself lacks"));
+                Err(problem.with_help(format!("write `\"{}\"`", &key[CORE.len()..])))
+            }
             _ if is_sdk_key(key) => Ok(()),
             _ => cometbft::config::check(None, key, value).map(drop),
         }
@@ -201,6 +234,10 @@ impl Configuration for CosmosSdk {
 
     fn is_shared(&self, key: &str) -> bool {
         INFO.detected_keys.contains(&key) || key.starts_with(GENESIS)
+    }
+
+    fn is_in_genesis(&self, key: &str) -> bool {
+        [BECH32_PREFIX, DENOM, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
     }
 
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
@@ -225,8 +262,23 @@ impl Transactions for CosmosSdk {
     }
 
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        let build = transfer_builder(plan, sender(load, numbers[0]), "x".repeat(load.size));
-        Box::pin(send_in_sequence(rpc, numbers[0] / SENDERS, numbers.len(), build))
+        Box::pin(async move {
+            let plan = match fee::with_market_price(plan, rpc).await {
+                Ok(plan) => plan,
+                Err(error) => return vec![Err(error); numbers.len()],
+            };
+            let build = transfer_builder(&plan, sender(load, numbers[0]), "x".repeat(load.size));
+            send_in_sequence(rpc, numbers[0] / SENDERS, numbers.len(), build).await
+        })
+    }
+
+    fn with_current_fees<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc) -> RpcFuture<'a, Cow<'a, Plan>> {
+        Box::pin(fee::with_market_price(plan, rpc))
+    }
+
+    fn advise_on(&self, log: &str) -> Option<&'static str> {
+        log.contains("insufficient fee")
+            .then_some("raise `gas_price` in `[network.config]`, or remove it to let trialnet choose")
     }
 
     fn is_malformed(&self, log: &str) -> bool {
@@ -248,6 +300,17 @@ impl Jailing for CosmosSdk {
         network
             .config
             .contains_key(&format!("{GENESIS}{}", genesis::SIGNED_WINDOW))
+    }
+
+    fn power_after_jail(&self, plan: &Plan, node: &str) -> u64 {
+        let tokens = staked_tokens(plan, owner_of_key(plan, node, plan.steps.len()));
+        u64::try_from(tokens / tx::TOKENS_PER_POWER).unwrap_or(u64::MAX)
+    }
+
+    fn jailed_until<'a>(&'a self, plan: &'a Plan, step: &'a str, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64> {
+        let index = plan.steps.iter().position(|other| has_action_id(other, step));
+        let operator = account(plan, &operator(owner_of_key(plan, node, index.unwrap_or(0)))).operator();
+        Box::pin(async move { slashing::jailed_until(rpc, &operator).await })
     }
 
     fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>> {
@@ -284,26 +347,7 @@ fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
 
 /// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
 fn is_sdk_key(key: &str) -> bool {
-    CosmosSdk.is_shared(key) || key.starts_with(APP)
-}
-
-/// Derives an account from the key seed and a `name` that is used only within trialnet, such as a step ID.
-fn account(plan: &Plan, name: &str) -> Account {
-    let name = &funded_name(plan, name);
-    let prefix = plan.network.config.get(BECH32_PREFIX).and_then(Value::as_str);
-    Account::derive(plan.key_seed(), name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
-}
-
-/// Returns the denomination of the staking token. Until it has been detected, that is the SDK's default.
-fn denom(plan: &Plan) -> &str {
-    configured_denom(&plan.network).unwrap_or(STAKE)
-}
-
-/// Returns the staking token that the network's `config` names, either as `denom` or in the genesis.
-fn configured_denom(network: &Network) -> Option<&str> {
-    [DENOM, BOND_DENOM]
-        .into_iter()
-        .find_map(|key| network.config.get(key)?.as_str())
+    CosmosSdk.is_shared(key) || key.starts_with(APP) || key.starts_with(CORE) || key == KEY_TYPE
 }
 
 /// Returns the output of the definition's only job.
@@ -311,36 +355,18 @@ fn setup_output(outputs: &JobOutputs) -> Result<&JobOutput, ChainError> {
     (outputs.get("genesis")).ok_or_else(|| genesis::error("the `init` job that generates the genesis has not run"))
 }
 
-/// Returns the name from which a node's operator account, the account that holds the node's stake, is derived.
-fn operator(node: &str) -> String {
-    format!("operator of {node}")
-}
-
-/// Returns the names from which the genesis accounts are derived, in order of account number. The nodes' operator
-/// accounts come first, then the accounts from which steps send transactions and proposals, then the scenario's.
-fn accounts(plan: &Plan) -> Vec<String> {
-    let mut names: Vec<String> = plan.network.nodes.iter().map(|node| operator(&node.name)).collect();
-    names.extend(senders(plan));
-    let planned = plan.proposals().filter(|(step, ..)| !plan.is_sent(step.index));
-    names.extend(planned.map(|(_, id, _)| id.to_owned()));
-    names.extend(plan.network.overrides.accounts.keys().map(|name| key_name(name)));
-    names
-}
-
-/// Returns the number that the chain assigns to the genesis account derived from `name`.
-fn account_number(plan: &Plan, name: &str) -> u64 {
-    let name = &funded_name(plan, name);
-    let index = accounts(plan).iter().position(|other| other == name);
-    (plan.network.overrides.first_account_number.unwrap_or(0)).saturating_add(index.unwrap_or(0) as u64)
-}
-
-/// Returns the `app.toml` settings that trialnet needs for a node at `ip`. All other keys keep the binary's defaults.
-fn app_defaults(plan: &Plan, ip: Option<IpAddr>) -> Value {
-    let ip = ip.unwrap_or(Ipv4Addr::LOCALHOST.into());
+/// Returns the `app.toml` settings that trialnet needs for a node with these addresses.
+fn app_defaults(plan: &Plan, reserved: Option<&NodeAddresses>) -> Value {
+    let ip = reserved.map_or(IpAddr::from(Ipv4Addr::LOCALHOST), |node| node.ip);
+    let port = |name: &str, default| {
+        reserved
+            .and_then(|node| node.ports.get(name).copied())
+            .unwrap_or(default)
+    };
     let mut document = json!({
         "minimum-gas-prices": format!("0{}", denom(plan)),
-        "api": { "enable": false, "address": format!("tcp://{ip}:1317") },
-        "grpc": { "enable": false, "address": format!("{ip}:9090") },
+        "api": { "enable": true, "address": format!("tcp://{ip}:{}", port("rest", 1317)) },
+        "grpc": { "enable": true, "address": format!("{ip}:{}", port("grpc", 9090)) },
         "grpc-web": { "enable": false, "address": format!("{ip}:9091") },
     });
     if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
@@ -438,20 +464,55 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
         Some(before) => restake(&account, before, *power),
         None => Candidate {
             moniker: owner,
-            key: &ed25519(plan.key_seed(), owner).public,
+            key: &consensus_key::public_key(plan, owner).public,
             power: *power,
         }
         .message(&account),
     };
-    let has_voted = |step: &Step| step.index < step_index && has_stake(plan, owner, step.index);
-    let sequence = (earlier.len() + plan.proposals().filter(|(step, ..)| has_voted(step)).count()) as u64;
+    let sequence = (earlier.len() + count_votes(plan, owner, step_index)) as u64;
     sign(plan, &name, &account, sequence, &message, "")
+}
+
+/// Returns on how many proposals the operator of `owner` has voted before the step with index `before`.
+fn count_votes(plan: &Plan, owner: &str, before: usize) -> usize {
+    let has_voted = |step: &Step| step.index < before && has_stake(plan, owner, step.index);
+    let saved = plan
+        .saved_plan()
+        .map_or(0, |saved| count_votes(saved, owner, usize::MAX));
+    saved + plan.proposals().filter(|(step, ..)| has_voted(step)).count()
+}
+
+/// Returns the stake of the validator of `owner` after all steps of `plan`, with its slashes for downtime.
+fn staked_tokens(plan: &Plan, owner: &str) -> u128 {
+    let mut tokens = match plan.saved_plan() {
+        Some(saved) => staked_tokens(saved, owner),
+        None => staked_powers(plan, owner, 0)
+            .first()
+            .map_or(0, |power| u128::from(*power) * tx::TOKENS_PER_POWER),
+    };
+    for (step, node, power) in plan.power_changes() {
+        if owner_of_key(plan, node, step.index) != owner || matches!(step.action, Action::Upgrade(_)) {
+            continue;
+        }
+        tokens = match change_method(step) {
+            ChangeMethod::Jail => slashing::slash_for_downtime(&plan.network, tokens),
+            _ => u128::from(power) * tx::TOKENS_PER_POWER + tokens % tx::TOKENS_PER_POWER,
+        };
+    }
+    tokens
 }
 
 /// Returns the voting power after each staking transaction that the operator of `owner` has sent before the step with
 /// index `before`, starting with its genesis transaction.
 fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
-    let in_genesis = genesis_validators(plan).find(|node| node.name == owner);
+    let initial = match plan.saved_plan() {
+        Some(saved) => staked_powers(saved, owner, usize::MAX),
+        None => Vec::from_iter(
+            genesis_validators(plan)
+                .find(|node| node.name == owner)
+                .map(|node| node.power),
+        ),
+    };
     // Key moves and jailing keep the stake and involve no transaction.
     let sends_tx = |step: &Step| {
         !matches!(step.action, Action::Upgrade(_) | Action::Expect(_)) && change_method(step) != ChangeMethod::Jail
@@ -460,7 +521,7 @@ fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
         .filter(|(step, ..)| step.index < before && sends_tx(step))
         .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
         .map(|(.., power)| power);
-    in_genesis.map(|node| node.power).into_iter().chain(later).collect()
+    initial.into_iter().chain(later).collect()
 }
 
 /// Returns whether the operator of `owner` has a stake at the step with index `step`. Only such operators vote, because
@@ -563,7 +624,7 @@ mod tests {
     fn genesis_keys_may_have_list_indices() {
         let document = genesis_with(&[("app_state.gov.deposit_params.min_deposit.0.amount", json!(7))]).unwrap();
         let deposit = &document["app_state"]["gov"]["deposit_params"]["min_deposit"];
-        assert_eq!(*deposit, json!([{ "denom": STAKE, "amount": "7" }]));
+        assert_eq!(*deposit, json!([{ "denom": tx::STAKE, "amount": "7" }]));
         for key in [
             "app_state.gov.deposit_params.min_deposit.1.amount",
             "app_state.gov.deposit_params.max_deposit.0",
@@ -719,6 +780,8 @@ mod tests {
             }),
             halt: None,
             halt_messages: Vec::new(),
+            supervised: false,
+            replays: None,
             proposal: None,
             strategy: Strategy::AllAtOnce,
             batches: Vec::new(),

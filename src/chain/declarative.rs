@@ -36,6 +36,18 @@ pub(crate) static CITA_CLOUD_RAFT: Declarative = Declarative(LazyLock::new(|| {
     ChainInfo::from_definition_file(include_str!("declarative/cita-cloud-raft.toml"))
 }));
 
+pub(crate) static LITECOIN: Declarative = Declarative(LazyLock::new(|| {
+    ChainInfo::from_definition_file(include_str!("declarative/litecoin.toml"))
+}));
+
+pub(crate) static LITECOIN_ON_DEMAND: Declarative = Declarative(LazyLock::new(|| {
+    ChainInfo::from_definition_file(include_str!("declarative/litecoin-on-demand.toml"))
+}));
+
+pub(crate) static AVALANCHEGO: Declarative = Declarative(LazyLock::new(|| {
+    ChainInfo::from_definition_file(include_str!("declarative/avalanchego.toml"))
+}));
+
 impl Chain for Declarative {
     fn info(&self) -> &ChainInfo {
         &self.0

@@ -48,7 +48,10 @@ impl Transactions for Signer {
         Box::pin(async move {
             let sender = sender(load, numbers[0]);
             let address = account(plan, &sender).address();
-            let first = match EthClient::new(rpc.connection()).nonce(&address).await {
+            let first = match EthClient::new(rpc.connection().with_client_path(plan.network.queries()))
+                .nonce(&address)
+                .await
+            {
                 Ok(nonce) => nonce,
                 Err(error) => return vec![Err(error); numbers.len()],
             };
@@ -92,6 +95,7 @@ fn account(plan: &Plan, name: &str) -> Key {
 
 /// Returns the addresses that the `tx` and `load` steps send from.
 fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
+    let plan = plan.genesis_plan();
     senders(plan).into_iter().map(|name| account(plan, &name).address())
 }
 
@@ -125,7 +129,7 @@ fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]
 /// Returns the address and the balance in wei of each of the scenario's accounts.
 fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
     let accounts = plan.network.overrides.accounts.iter();
-    accounts.map(|(name, amount)| (account_key(plan, name).address(), wei(amount).unwrap_or_default()))
+    accounts.map(|(name, amount)| (account_key(plan, name).address(), wei(amount).unwrap_or(BALANCE)))
 }
 
 /// Parses an amount such as `100ether`.

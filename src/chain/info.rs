@@ -68,6 +68,8 @@ pub struct ChainInfo {
     pub can_misbehave: bool,
     /// Whether blocks hold evidence of double signs, which `NodeClient::double_signs` reads.
     pub commits_evidence: bool,
+    /// Whether a node answers queries and checks transactions correctly only after it has executed a block.
+    pub needs_warm_up: bool,
     /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
     /// nodes, as [`Network::discovery`] describes.
     pub peer_exchange_key: Option<&'static str>,
@@ -118,6 +120,7 @@ impl ChainInfo {
             can_generate_keys: false,
             can_misbehave: false,
             commits_evidence: false,
+            needs_warm_up: false,
             peer_exchange_key: None,
             detected_keys: &[],
         }
@@ -164,6 +167,7 @@ impl ChainInfo {
             can_generate_keys: adapter.can_generate_keys,
             can_misbehave: adapter.can_misbehave,
             commits_evidence: adapter.commits_evidence,
+            needs_warm_up: adapter.needs_warm_up,
             peer_exchange_key: adapter.peer_exchange_key.as_deref(),
             detected_keys: leak_list(&adapter.detected_keys),
             ..defaults
@@ -243,6 +247,7 @@ struct AdapterTable {
     can_generate_keys: bool,
     can_misbehave: bool,
     commits_evidence: bool,
+    needs_warm_up: bool,
     peer_exchange_key: Option<String>,
     detected_keys: Vec<String>,
 }

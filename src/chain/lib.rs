@@ -34,6 +34,7 @@ mod rlpx;
 pub mod rpc;
 #[cfg(any(test, feature = "test-support"))]
 pub mod sample;
+pub mod saved_state;
 pub mod service;
 pub mod template;
 mod topology;
@@ -42,9 +43,9 @@ mod tx;
 pub use accounts::{describe_accounts, render_config_templates};
 pub use adapter::{Chain, ChainVariables, JobOutputs};
 pub use capabilities::{
-    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance,
-    Jailing, MembershipMethod, Messages, PowerTransactions, ProposalStatus, StateSync, Transactions, TrustOptions,
-    ValidatorVotes,
+    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance, Ibc,
+    Jailing, MembershipMethod, Messages, PowerTransactions, ProposalStatus, Route, StateSync, Transactions,
+    TrustOptions, ValidatorVotes,
 };
 pub use config::ConfigProblem;
 pub use definition::{Rendered, next_jobs, render_network};

@@ -56,6 +56,9 @@ pub struct Config {
     /// How many of the newest blocks are not final yet. The observer skips their headers and application states.
     #[serde(default)]
     pub depth: u64,
+    /// Whether to record each node's newest blocks as [`Record::Branch`].
+    #[serde(default)]
+    pub records_branches: bool,
     /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.
     pub initial_height: Option<u64>,
     /// The queries that an expectation tests. Their results are recorded even if they have not changed.

@@ -13,6 +13,9 @@ static BUILTIN: &[&dyn Chain] = &[
     &crate::cosmos::CosmosSdk,
     &crate::declarative::CITA_CLOUD,
     &crate::declarative::CITA_CLOUD_RAFT,
+    &crate::declarative::LITECOIN,
+    &crate::declarative::LITECOIN_ON_DEMAND,
+    &crate::declarative::AVALANCHEGO,
     &crate::declarative::CUSTOM,
 ];
 

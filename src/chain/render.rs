@@ -100,5 +100,5 @@ pub(crate) fn json_file(value: &Value) -> String {
 /// Returns the validators in the genesis.
 pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
     let validator = |node: &&Node| node.role == Role::Validator && node.power > 0;
-    plan.network.nodes.iter().filter(validator)
+    plan.genesis_plan().network.nodes.iter().filter(validator)
 }

@@ -97,6 +97,8 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
     }

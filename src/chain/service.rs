@@ -8,6 +8,12 @@ use crate::definition::{render_component, render_files, to_program};
 use crate::template::{TemplateError, Variables};
 use crate::{ChainError, HOME, NodeLayout};
 
+/// The definitions that a service can name in `extends`, as (name, TOML text).
+pub const BUILTIN_SERVICES: [(&str, &str); 2] = [
+    ("hermes", include_str!("service/hermes.toml")),
+    ("tmkms", include_str!("service/tmkms.toml")),
+];
+
 /// Returns the ports, the volume and the component of a service.
 #[must_use]
 pub fn service_layout(service: &Service) -> NodeLayout {
@@ -17,6 +23,9 @@ pub fn service_layout(service: &Service) -> NodeLayout {
 /// Returns the binary or image that a service runs.
 #[must_use]
 pub fn service_program(service: &Service) -> Program {
+    if service.is_gateway {
+        return Program::Trialnet;
+    }
     to_program(&service.component.executable, format!("`[services.{}]`", service.name))
 }
 
@@ -32,7 +41,22 @@ pub fn render_service(service: &Service, variables: &Variables) -> Result<NodeSp
         &service.resources,
         &variables,
     )?;
-    component.files = render_files(&service.files, &variables)?;
+    for (path, template) in &service.files {
+        // A path that is a template stands for one file for each network that the service connects.
+        let is_repeated = path.contains("{{");
+        let networks = if is_repeated {
+            &service.connects[..]
+        } else {
+            &[String::new()]
+        };
+        for network in networks {
+            let variables = variables.clone().with("network", &network.as_str().into());
+            component.files.extend(render_files(
+                &[(variables.render(path)?, template.clone())].into(),
+                &variables,
+            )?);
+        }
+    }
     Ok(NodeSpec {
         name: service.name.clone(),
         components: vec![component],

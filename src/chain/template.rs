@@ -43,6 +43,8 @@ thread_local! {
     static UNKNOWN: RefCell<Option<(String, Vec<String>)>> = const { RefCell::new(None) };
     /// Whether the current rendering has read a [`PLACEHOLDER`].
     static READ_PLACEHOLDER: Cell<bool> = const { Cell::new(false) };
+    /// The message with which the current rendering has called `fail`.
+    static FAILURE: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 /// The reason why a template cannot be rendered.
@@ -182,8 +184,10 @@ impl Variables {
             Err(error) => error,
         };
         let depends_on_values = matches!(error.kind(), ErrorKind::UndefinedError | ErrorKind::InvalidOperation);
-        let unknown = UNKNOWN.take().filter(|_| depends_on_values);
+        let failure = FAILURE.take();
+        let unknown = UNKNOWN.take().filter(|_| depends_on_values && failure.is_none());
         let message = match (&unknown, error.detail()) {
+            _ if let Some(message) = failure => message,
             (Some((name, _)), _) => format!("unknown name `{name}`"),
             (None, _) if depends_on_values && READ_PLACEHOLDER.get() => return Ok(PLACEHOLDER.to_owned()),
             (None, Some(detail)) => format!("{}: {detail}", error.kind()),
@@ -228,6 +232,16 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
     environment.add_filter("set_toml", move |text: &str, settings: Value| {
         set_toml(text, &settings).map_err(|error| invalid(&error))
     });
+    environment.add_filter("default_toml", move |text: &str, defaults: &str| {
+        let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| invalid(&error));
+        let mut document = parse(text)?;
+        add_missing_keys(&mut document, parse(defaults)?);
+        toml::to_string(&document).map_err(|error| invalid(&error))
+    });
+    environment.add_function("fail", |message: String| -> Result<Value, Error> {
+        FAILURE.set(Some(message));
+        Err(ErrorKind::InvalidOperation.into())
+    });
     environment.add_global("omit", OMIT);
     environment
 }
@@ -248,6 +262,16 @@ fn set_toml(text: &str, settings: &Value) -> Result<String, Box<dyn std::error::
         table.insert(key.to_owned(), value);
     }
     Ok(toml::to_string(&document)?)
+}
+
+fn add_missing_keys(table: &mut toml::Table, defaults: toml::Table) {
+    for (key, default) in defaults {
+        match (table.get_mut(&key), default) {
+            (Some(toml::Value::Table(inner)), toml::Value::Table(defaults)) => add_missing_keys(inner, defaults),
+            (Some(_), _) => {}
+            (None, default) => drop(table.insert(key, default)),
+        }
+    }
 }
 
 fn replacements() -> impl Iterator<Item = (char, char)> {

@@ -33,7 +33,7 @@ pub fn tx_bytes(
             let transactions = capabilities.transactions.ok_or_else(|| unsupported("transactions"))?;
             Ok(transactions.text_tx(plan, &tx.id, text))
         }
-        TxBody::Messages(_) => Err(unsupported("encoding messages without a node")),
+        TxBody::Messages(_) | TxBody::Transfer(_) => Err(unsupported("encoding messages without a node")),
         TxBody::Code(code) => contract(None, code),
         TxBody::Call(Call { contract: of, input }) => contract(Some(of), input),
         TxBody::Power { validator, power } => {
@@ -92,9 +92,18 @@ pub(crate) fn sender(load: &Load, n: u64) -> String {
 /// Returns the names from which the funded accounts are derived: the senders of the `tx` and `load` steps in the
 /// scenario's file, and then the spare accounts for steps that are sent during the run.
 pub(crate) fn senders(plan: &Plan) -> Vec<String> {
+    let plan = plan.genesis_plan();
     let planned = plan.steps.iter().filter(|step| !plan.is_sent(step.index));
     let spare = (0..plan.network.preparation.senders).map(spare_name);
-    planned.flat_map(senders_of).chain(spare).collect()
+    let needs_txs = plan
+        .network
+        .definition
+        .as_ref()
+        .is_some_and(|chain| chain.blocks_need_txs);
+    let for_blocks = (0..SENDERS)
+        .filter(|_| needs_txs)
+        .map(|slot| sender(&Load::for_blocks(), slot));
+    planned.flat_map(senders_of).chain(for_blocks).chain(spare).collect()
 }
 
 fn senders_of(step: &Step) -> Vec<String> {
@@ -105,12 +114,18 @@ fn senders_of(step: &Step) -> Vec<String> {
     }
 }
 
-/// Returns the senders of the steps that were sent during the run, in the order in which they get spare accounts.
+/// Returns the senders of the steps that are newer than the genesis, in the order in which they get spare accounts.
 fn late_senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
-    for step in plan.steps.iter().filter(|step| plan.is_sent(step.index)) {
+    for step in plan
+        .steps
+        .iter()
+        .filter(|step| plan.is_sent(step.index) || plan.saved_plan().is_some())
+    {
         // An account of the scenario or of an operator sends such a transaction.
-        if !matches!(&step.action, Action::Tx(tx) if matches!(tx.body, TxBody::Messages(_) | TxBody::Power { .. })) {
+        if !matches!(&step.action, Action::Tx(tx)
+            if matches!(tx.body, TxBody::Messages(_) | TxBody::Transfer(_) | TxBody::Power { .. }))
+        {
             names.extend(senders_of(step));
         }
         let proposals = plan.proposals().filter(|(of, ..)| of.index == step.index);
@@ -128,7 +143,14 @@ fn spare_name(number: usize) -> String {
 /// spare accounts.
 pub(crate) fn funded_name(plan: &Plan, sender: &str) -> String {
     let spare = late_senders(plan).iter().position(|name| name == sender);
-    spare.map_or_else(|| sender.to_owned(), spare_name)
+    // The runs whose state this one continues have used the first ones.
+    let used = plan
+        .genesis_plan()
+        .network
+        .preparation
+        .senders
+        .saturating_sub(plan.network.preparation.senders);
+    spare.map_or_else(|| sender.to_owned(), |number| spare_name(used + number))
 }
 
 /// Returns how many spare accounts the sent steps of `plan` use; 0 if the chain's transactions need no accounts.

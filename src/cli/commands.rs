@@ -21,6 +21,7 @@ pub mod render;
 mod report;
 mod run;
 mod session;
+mod shard;
 mod shrink;
 mod status;
 mod validate;

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use trialnet_agent::{host, registry};
+use trialnet_chain::saved_state::Manifest;
 use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::CreatedCluster;
@@ -172,7 +173,14 @@ impl Launch {
         let mut plan = loaded.plan.clone();
         let key_secret = KeySecret(rand::random());
         for network in plan.networks_mut() {
-            network.key_secret = Some(key_secret);
+            // The engine reports a saved state that can no longer be read.
+            let saved = network
+                .network
+                .data
+                .from
+                .as_deref()
+                .and_then(|path| Manifest::read(path).ok());
+            network.set_key_secret(saved.map_or(key_secret, |manifest| KeySecret(manifest.key_secret)));
         }
         let run = run_id();
         let path = choose_run_dir(&options, &plan, &run)?;

@@ -135,6 +135,7 @@ impl Failure {
     fn plan_of(&self, case: &Case) -> ScenarioPlan {
         let mut scenario = self.scenario.clone();
         for network in scenario.networks_mut() {
+            network.network.data.save = None;
             if network.network_name == self.plan.network_name
                 && let Some(chaos) = &mut network.chaos
             {

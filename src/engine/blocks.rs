@@ -1,53 +1,176 @@
-//! Sends one transaction per block time to a chain that makes no empty blocks, so that its progress can be judged.
+//! Sends the requests without which a chain makes no blocks: transactions, or requests to mine.
 
 use std::sync::Arc;
 
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
-use trialnet_chain::load_tx;
+use trialnet_chain::SENDERS;
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_model::Ms;
+use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::query::Query;
 use trialnet_model::record::RpcFailure;
+use trialnet_model::{Load, Node, NodeName, Plan, Start};
 
 use crate::network::Network;
 
-/// The result of sending a transaction.
+/// The result of sending a request.
 type Sent = Result<(), RpcError>;
 
 /// How long trialnet may be unable to send to any node before that is an infrastructure error.
 const NOT_SENT_TIMEOUT: Ms = Ms::secs(10);
 
-/// Starts sending the transactions, if the chain needs them. The receiver holds `Ok` once a node has accepted one,
-/// and until then the last error.
-pub(crate) fn start_block_txs(network: &Arc<Network>) -> watch::Receiver<Sent> {
-    let (first, receiver) = watch::channel(Ok(()));
-    if network
+/// Sends the definition's `init` requests to each node that starts with the network and has no saved data.
+pub(crate) async fn initialize_nodes(network: &Network) -> Result<(), InfraError> {
+    let planned = &network.plan.network;
+    let requests = planned.queries().map_or(&[][..], |queries| &queries.init);
+    let is_new = |node: &&Node| node.start == Start::Auto && !planned.data.has_data_for(&node.name, &node.group);
+    let mut nodes = planned.nodes.iter().filter(is_new).peekable();
+    let mut height = 0;
+    while let Some(Node { name, .. }) = nodes.next().filter(|_| !requests.is_empty()) {
+        let node = name.clone();
+        network
+            .engine
+            .wait_for(move |judge| judge.view().height(&node).filter(|own| *own >= height))
+            .await;
+        let rpc = network.rpc[name].with_fresh_connections(network.plan.timeouts.start);
+        let connection = rpc.connection();
+        let variables = connection.node_variables().with("last", &nodes.peek().is_none().into());
+        for Query { request, .. } in requests {
+            let sent = Box::pin(connection.send(request, &variables)).await;
+            sent.context(
+                InfraCode::Rpc,
+                format!("the `init` request `{request}` to {name} failed"),
+            )?;
+        }
+        height = rpc
+            .status()
+            .await
+            .context(InfraCode::Rpc, format!("cannot read the height of {name}"))?
+            .height;
+    }
+    // The network is ready only when it has a block, and no step can mine one before that.
+    let is_on_demand = planned.definition.as_ref().is_some_and(|chain| chain.on_demand);
+    if is_on_demand && planned.queries().is_some_and(|queries| queries.mine.is_some()) {
+        let first = network.first_node().to_owned();
+        if network
+            .engine
+            .wait_for(move |judge| judge.view().height(&first))
+            .await
+            .max(height)
+            == 0
+        {
+            mine_block(network, network.first_node())
+                .await
+                .context(InfraCode::Rpc, "cannot mine the first block")?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the nodes have executed a block that is newer than their start. The judge reports a chain that stalls.
+pub(crate) async fn warm_up(network: &Network) {
+    let first = network.quorum_height().await;
+    let nodes = network
         .plan
         .network
-        .definition
-        .as_ref()
-        .is_some_and(|chain| chain.blocks_need_txs)
-    {
-        let cause = RpcFailure::Timeout;
-        let detail = "no response".to_owned();
-        first.send_modify(|first| *first = Err(RpcError::Failed { cause, detail }));
-        network.spawn(send_block_txs(Arc::clone(network), first));
+        .nodes
+        .iter()
+        .filter(|node| node.start == Start::Auto);
+    let waits = nodes.map(async |node| {
+        let rpc = &network.rpc[&node.name];
+        while !rpc
+            .latest_app_state()
+            .await
+            .is_ok_and(|state| state.is_none_or(|state| state.height > first))
+        {
+            tokio::time::sleep(network.plan.poll_interval().duration() / 4).await;
+        }
+    });
+    let _late = tokio::time::timeout(
+        network.plan.invariants.max_stall.duration(),
+        futures::future::join_all(waits),
+    )
+    .await;
+}
+
+/// Makes `node` mine blocks, and waits until the observer has them, so that the depth of a later reorg is exact.
+pub(crate) async fn mine_blocks(network: &Network, node: &str, blocks: u64) -> Sent {
+    for _ in 0..blocks {
+        mine_block(network, node).await?;
     }
+    let height = network.rpc[node].status().await?.height;
+    let node = node.to_owned();
+    network
+        .engine
+        .wait_until(crate::network::RPC_TIMEOUT, move |judge| {
+            judge.view().knows_branch(&node, height)
+        })
+        .await;
+    Ok(())
+}
+
+async fn mine_block(network: &Network, node: &str) -> Sent {
+    let query = network.plan.network.queries().and_then(|queries| queries.mine.as_ref());
+    let request = &query.ok_or_else(|| RpcError::unsupported("mine"))?.request;
+    let connection = network.connection(node);
+    Box::pin(connection.send(request, &connection.node_variables()))
+        .await
+        .map(drop)
+}
+
+/// Starts sending the requests, if the chain needs them. The receiver holds `Ok` once a node has accepted one, and
+/// until then the last error.
+pub(crate) fn start_block_requests(network: &Arc<Network>) -> watch::Receiver<Sent> {
+    let definition = network.plan.network.definition.as_ref();
+    let Some(definition) = definition.filter(|chain| chain.needs_block_requests()) else {
+        return watch::channel(Ok(())).1;
+    };
+    let (first, receiver) = watch::channel(Err(RpcError::Failed {
+        cause: RpcFailure::Timeout,
+        detail: "no response".to_owned(),
+    }));
+    network.spawn(send_block_requests(
+        Arc::clone(network),
+        definition.blocks_need_txs,
+        first,
+    ));
     receiver
 }
 
-async fn send_block_txs(network: Arc<Network>, first: watch::Sender<Sent>) {
+/// Returns the validators in rounds, each in a random order. A validator's turn is lost while it is down, like its
+/// share of the hash rate, but none waits for more than two rounds.
+fn choose_miners(plan: &Plan) -> impl Iterator<Item = NodeName> + use<> {
+    let validators = plan.network.nodes.iter().filter(|node| node.power > 0);
+    let mut miners = Vec::from_iter(validators.map(|node| node.name.clone()));
+    let mut random = ChaCha8Rng::seed_from_u64(plan.seed);
+    let rounds = std::iter::from_fn(move || {
+        miners.sort_by_cached_key(|_| random.next_u64());
+        (!miners.is_empty()).then(|| miners.clone())
+    });
+    rounds.flatten()
+}
+
+async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watch::Sender<Sent>) {
     let mut tick = tokio::time::interval(network.plan.network.block_time.duration());
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut sending = JoinSet::new();
     let mut reached = Instant::now();
     let nodes: Arc<[_]> = network.rpc.values().cloned().map(Mutex::new).collect();
+    let mut miners = choose_miners(&network.plan);
     for number in 0.. {
         tick.tick().await;
         // A node without a quorum may not respond, which must not delay the next transaction.
-        sending.spawn(send_block_tx(Arc::clone(&network), number, Arc::clone(&nodes)));
+        if needs_txs {
+            sending.spawn(send_block_tx(Arc::clone(&network), number, Arc::clone(&nodes)));
+        } else if let Some(miner) = miners.next() {
+            let network = Arc::clone(&network);
+            sending.spawn(async move { Some(mine_block(&network, &miner).await) });
+        }
         while let Some(Ok(sent)) = sending.try_join_next() {
             let Some(sent) = sent else { continue };
             if first.borrow().is_err() {
@@ -68,14 +191,22 @@ async fn send_block_txs(network: Arc<Network>, first: watch::Sender<Sent>) {
 /// Offers a transaction to the nodes in turn until one accepts it. Each transaction starts at the next node.
 /// Returns `None` if every node is still busy with an earlier one.
 async fn send_block_tx(network: Arc<Network>, number: usize, nodes: Arc<[Mutex<Rpc>]>) -> Option<Sent> {
-    let bytes = load_tx(network.plan.seed, "blocks", number as u64, 0);
+    let transactions = network.chain.capabilities().transactions?;
+    let load = Load::for_blocks();
     let mut errors = Vec::new();
     for offset in 0..nodes.len() {
+        let index = (number + offset) % nodes.len();
         // One request per node keeps a halted network from being flooded with connections.
-        let Ok(rpc) = nodes[(number + offset) % nodes.len()].try_lock() else {
+        let Ok(rpc) = nodes[index].try_lock() else {
             continue;
         };
-        match rpc.send_tx(&bytes).await {
+        // Each node has its own sender, whose next nonce it therefore knows.
+        let numbers = [number as u64 * SENDERS + index as u64 % SENDERS];
+        match transactions
+            .send_load(&network.plan, &load, &rpc, &numbers)
+            .await
+            .pop()?
+        {
             Ok(_) => return Some(Ok(())),
             Err(error) => errors.push(error),
         }
@@ -90,8 +221,8 @@ async fn send_block_tx(network: Arc<Network>, number: usize, nodes: Arc<[Mutex<R
     errors.into_iter().min_by_key(rank).map(Err)
 }
 
-/// Returns the error for a chain that makes no blocks because trialnet's transactions do not reach it.
+/// Returns the error for a chain that makes no blocks because trialnet's requests do not reach it.
 pub(crate) fn no_blocks(cause: RpcError) -> InfraError {
-    let message = "the chain has `empty_blocks = false`, but no node accepts the transactions of its `send_tx` query";
+    let message = "the chain makes blocks only on request, but no node accepts the transactions or `mine` requests";
     InfraError::new(InfraCode::Rpc, message).caused_by(cause)
 }

@@ -36,6 +36,8 @@ struct Member {
     /// The last stage in which the network has work of its own.
     last_work: Stage,
     has_failed: bool,
+    /// Whether the network had not failed when its judge stopped evaluating observations.
+    is_clean: bool,
     /// Whether the network has failed and stays up for inspection.
     is_held: bool,
     /// The network, once its nodes have been started.
@@ -69,11 +71,18 @@ impl Coordinator {
             false => Stage::Step(step.index),
         });
         let until_end = (plan.chaos.is_some() || is_open_ended).then_some(Stage::Finishing);
+        // The audit of the escrows reads the other networks.
+        let until_audit = (!plan.counterparties().is_empty()).then_some(Stage::Finished);
         let member = Member {
             name: plan.network_name().unwrap_or_default().to_owned(),
             stage: Stage::Starting,
-            last_work: stages.chain(until_end).max().unwrap_or(Stage::Running),
+            last_work: stages
+                .chain(until_end)
+                .chain(until_audit)
+                .max()
+                .unwrap_or(Stage::Running),
             has_failed: false,
+            is_clean: false,
             is_held: false,
             network: Weak::new(),
             outputs: Arc::default(),
@@ -100,6 +109,15 @@ impl Coordinator {
     /// Tells the other networks that this one has ended early.
     pub(crate) fn fail(&self) {
         self.update(|own| own.has_failed = true);
+    }
+
+    /// Tells the other networks that this one has been judged to its end without a failure.
+    pub(crate) fn mark_clean(&self) {
+        self.update(|own| own.is_clean = true);
+    }
+
+    pub(crate) fn are_all_clean(&self) -> bool {
+        self.members.borrow().iter().all(|member| member.is_clean)
     }
 
     /// Tells the other networks that this one stays up, so that they do too.

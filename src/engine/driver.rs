@@ -15,14 +15,14 @@ use trialnet_chain::observe::stream;
 use trialnet_chain::{Chain, observe};
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::service::ServiceStart;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
-use crate::blocks::{no_blocks, start_block_txs};
+use crate::blocks::{initialize_nodes, no_blocks, start_block_requests, warm_up};
 use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::coordinator::{Coordinator, Stage};
@@ -31,7 +31,8 @@ use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
-use crate::prepare::{Prepared, observer, observer_config, prepare};
+use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
+use crate::saved_state;
 use crate::signers::start_following_signers;
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
 use crate::{Cancel, Control, Inspector, Keep, diagnostics};
@@ -221,7 +222,7 @@ impl RunDriver {
 
         engine.record(Record::Phase(Phase::Running));
         start_scraping(&network);
-        Box::pin(self.run_all_steps(&network, environment, inbox)).await?;
+        Box::pin(self.run_all_steps(&network, Arc::clone(&environment), inbox)).await?;
         self.coordinator.synchronize(Stage::Finished).await;
 
         engine.record(Record::Phase(Phase::Settling));
@@ -242,6 +243,7 @@ impl RunDriver {
         // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
         let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
         engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
+        Box::pin(crate::ibc::audit_escrows(&network, &environment)).await;
         let _late = timeout(
             (timeouts.settle + timeouts.run).duration(),
             Box::pin(ClosingAudit::new(&network, &self.loads).run(self.clock)),
@@ -325,13 +327,22 @@ impl RunDriver {
         let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
         let prepared = prepared.map_err(|_| late("preparation did not finish"))??;
 
+        let scratch = prepared
+            .inputs
+            .as_ref()
+            .and_then(|inputs| inputs.addresses().scratch)
+            .unwrap_or_default();
+        let specs =
+            run_blocking(|| saved_state::add_initial_data(&self.plan, self.chain, &prepared.rendered.nodes, &scratch));
+        let specs = specs.context(InfraCode::SavedState, "cannot read the nodes' initial data")?;
+
         engine.record(Record::Phase(Phase::Starting));
         let begun = self.clock.now();
         let in_cluster = observer(&self.plan, self.chain, &prepared.rendered);
         let dialer = in_cluster
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
-        let applied = timeout(limit.duration(), deployer.apply(&prepared.rendered.nodes)).await;
+        let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| match deployer.pending_reason().as_str() {
             "" => late("not every process could be started"),
             reason => late(&format!("not every process could be started: {reason}")),
@@ -342,10 +353,16 @@ impl RunDriver {
             network: Arc::clone(&network),
             environment: Arc::clone(environment),
         }));
-        let mut first_tx = start_block_txs(&network);
         let services = Services::new(Arc::clone(environment));
         // These come first, because the chain may be waiting for one of them.
         Box::pin(services.start_services(&network, ServiceStart::WithNodes)).await?;
+        let remaining = limit.since(self.clock.now().since(begun));
+        let Ok(initialized) = timeout(remaining.duration(), Box::pin(initialize_nodes(&network))).await else {
+            let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;
+            return Err(late(&format!("not every node got its `init` requests: {nodes}")));
+        };
+        initialized?;
+        let mut first_tx = start_block_requests(&network);
         if !engine
             .wait_until(limit.since(self.clock.now().since(begun)), |judge| {
                 judge.view().is_ready()
@@ -364,6 +381,9 @@ impl RunDriver {
         engine
             .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())
             .await;
+        if self.chain.info().needs_warm_up {
+            warm_up(&network).await;
+        }
         Box::pin(network.faults.check_peer_ports()).await?;
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
@@ -426,6 +446,9 @@ impl RunDriver {
         if should_hold {
             self.coordinator.hold();
         }
+        if is_complete && self.engine.verdict().await > Verdict::Infrastructure {
+            self.coordinator.mark_clean();
+        }
         // The services of another network may use this one for as long as that network is judged.
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
             .await;
@@ -448,6 +471,9 @@ impl RunDriver {
             if is_complete {
                 kill.run_until_cancelled(Box::pin(shut_down(network))).await;
                 kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
+                if let Some(Err(error)) = kill.run_until_cancelled(Box::pin(self.save_state(network))).await {
+                    self.engine.record(error);
+                }
             }
             network.logs.stop();
         }
@@ -465,6 +491,19 @@ impl RunDriver {
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,
+        }
+    }
+
+    /// Saves the state of the stopped network for later runs, if that is requested and the run has passed.
+    async fn save_state(&self, network: &Network) -> Result<(), InfraError> {
+        if let Some(run_dir) = self.deployer.run_dir().filter(|_| self.keep == Keep::Always) {
+            saved_state::save_manifest(network, run_dir).await?;
+        }
+        match &self.plan.network.data.save {
+            Some(path) if self.coordinator.are_all_clean() && self.engine.verdict().await == Verdict::Passed => {
+                saved_state::save_archive(network, path).await
+            }
+            _ => Ok(()),
         }
     }
 

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use trialnet_chain::prometheus::METRICS;
+use trialnet_chain::chain_id;
 use trialnet_chain::template::Variables;
-use trialnet_chain::{PPROF, RPC, chain_id};
 use trialnet_model::command::{ExecOutput, Place, Run};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::spec::Addresses;
@@ -38,6 +37,12 @@ impl Environment {
         self.coordinator.publish(network, &self.outputs);
     }
 
+    /// Returns the network with this name, while its nodes exist.
+    pub(crate) fn find_network(&self, name: &str) -> Option<Arc<Network>> {
+        let found = self.coordinator.networks().into_iter().find(|other| other.name == name);
+        found.map(|other| other.network)
+    }
+
     /// Makes the output of the `run` step `id` available to later templates.
     pub(crate) fn save_output(&self, id: &str, output: &ExecOutput) {
         self.outputs.insert(id, output);
@@ -47,6 +52,12 @@ impl Environment {
     /// steps as `steps`.
     pub(crate) fn variables(&self, network: &Network) -> Variables {
         self.add_networks(network.variables_at(&network.addresses(), None), false)
+    }
+
+    /// Returns [`Self::variables`] for each of these nodes and services. Those of a node include `node`.
+    pub(crate) fn variables_of_each(&self, network: &Network, names: &[String]) -> Vec<Variables> {
+        let shared = self.variables(network);
+        names.iter().map(|name| shared.clone().with_node(name)).collect()
     }
 
     /// Returns `variables` with `networks`, and with the output of all networks' `run` steps as `steps`.
@@ -132,8 +143,12 @@ fn export_network(
         }
     }
     for (name, node) in &addresses.nodes {
-        for port in [RPC, METRICS, PPROF] {
-            let Some(number) = node.ports.get(port) else { continue };
+        let peer_ports = network.plan.network.peer_port_names();
+        for (port, number) in node
+            .ports
+            .iter()
+            .filter(|(port, _)| !peer_ports.contains(&port.as_str()))
+        {
             let url = format!("http://{}:{number}", node.host);
             if name == rpc_node {
                 set(port, url.clone());

@@ -15,6 +15,7 @@ mod dispatcher;
 mod driver;
 mod environment;
 mod faults;
+mod ibc;
 mod inspect;
 mod logs;
 mod network;
@@ -22,6 +23,7 @@ mod objects;
 mod outputs;
 mod prepare;
 mod probe;
+mod saved_state;
 mod signers;
 mod steps;
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures::future::try_join_all;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
+use trialnet_chain::saved_state::Manifest;
 use trialnet_chain::service::service_layout;
 use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{
@@ -119,7 +120,12 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     }
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let outputs = run_jobs(plan, chain, deployer, &addresses).await?;
+    let mut outputs = BTreeMap::new();
+    if let Some(path) = &plan.network.data.from {
+        let manifest = Manifest::read(path).context(InfraCode::SavedState, "cannot read the saved state")?;
+        (addresses.time, outputs) = (manifest.time, manifest.outputs);
+    }
+    let outputs = run_jobs(plan, chain, deployer, &addresses, outputs).await?;
     let mut inputs = RenderInputs {
         addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
@@ -150,21 +156,21 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
 }
 
 /// Runs `work`, which may write a large genesis for minutes, without delaying other tasks such as signal handling.
-fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),
     }
 }
 
-/// Runs the chain's setup jobs round by round, and those of one round concurrently. Returns the outputs by job name.
+/// Runs the setup jobs that `outputs` lacks, those of one round concurrently. Returns all outputs by job name.
 async fn run_jobs(
     plan: &Plan,
     chain: &dyn Chain,
     deployer: &dyn Deployer,
     addresses: &Addresses,
+    mut outputs: BTreeMap<String, JobOutput>,
 ) -> Result<BTreeMap<String, JobOutput>, InfraError> {
-    let mut outputs = BTreeMap::new();
     loop {
         let jobs =
             next_jobs(chain, plan, addresses, &outputs).context(InfraCode::Render, "cannot generate a setup job")?;
@@ -363,6 +369,7 @@ pub(crate) fn observer_config(
         timeout: Ms::secs(2),
         validators: validators(plan, chain, keys),
         depth: effects::finality_depth(plan),
+        records_branches: plan.network.records_branches(),
         initial_height: plan.network.initial_height,
         tested: plan.steps.iter().filter_map(tested_query).collect(),
     }

@@ -63,6 +63,7 @@ use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::bug;
 use crate::environment::Environment;
 use crate::faults::FaultError;
+use crate::ibc::follow_packet;
 use crate::network::Network;
 
 /// How long to wait, after a node did not respond to a `tx` step, for the observer to decide whether the node is
@@ -288,7 +289,13 @@ impl StepRunner {
                 let specs = try_join(node_specs, service_specs).await;
                 let (node_specs, service_specs) = specs.map_err(|error| failed(FaultError::from(error)))?;
                 let specs = [node_specs, service_specs].concat();
+                let present = network.faults.started_nodes();
                 network.faults.start(nodes.clone(), specs).await.map_err(failed)?;
+                for name in nodes.iter().filter(|name| !present.contains(*name)) {
+                    Box::pin(self.services.run_setup(network, name))
+                        .await
+                        .map_err(|error| failed(error.into()))?;
+                }
             }
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));
@@ -296,6 +303,12 @@ impl StepRunner {
                 self.repeated_faults.heal(network, faults).await.map_err(failed)?;
             }
             Action::Remote(remote) => self.coordinator.wait_for_step(&remote.network, step.index).await,
+            Action::Mine { node, blocks } => {
+                let failed = |error| StepFailure::infra(InfraCode::Rpc, format!("{node} mines a block"), error);
+                Box::pin(crate::blocks::mine_blocks(network, node, *blocks))
+                    .await
+                    .map_err(failed)?;
+            }
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.loads.run(network, load).await,
             Action::Run(run) => Box::pin(self.commands.run_command(network, step, run)).await?,
@@ -330,6 +343,7 @@ impl StepRunner {
         tokio::select! {
             result = self.network.wait_for_judgment(step) => result,
             never = self.network.logs.read_at_deadline(step, expect) => match never {},
+            never = Box::pin(follow_packet(&self.network, &self.environment, step, expect)) => match never {},
             never = poll_for_expectation(&self.network, step, expect) => match never {},
         }
     }

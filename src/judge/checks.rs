@@ -1,6 +1,7 @@
 //! The checks of a run. Each module holds one check, or a few that read the same records.
 
 pub(crate) mod agreement;
+mod escrow;
 mod faults;
 mod lag;
 mod load;
@@ -43,6 +44,7 @@ impl Checks {
                 Box::new(responses::Responses::default()),
                 Box::new(validators::ValidatorSet::default()),
                 Box::new(transactions::Transactions::default()),
+                Box::new(escrow::Escrow::default()),
                 Box::new(load::Loads::default()),
                 Box::new(rollouts::Rollouts),
                 Box::new(faults::Faults),

@@ -37,6 +37,8 @@ pub(crate) enum Cause {
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
     UnreadSigners,
+    /// Trialnet could not read which branch a node is on, or no branch has won.
+    UndecidedBranch,
 }
 
 /// A condition outside the chain that accounts for some failures.
@@ -55,7 +57,7 @@ impl Excuse {
     /// Returns the class of a finding with this excuse.
     pub(crate) const fn class(&self) -> Class {
         match self.cause {
-            Cause::Starvation | Cause::UnreadSigners => Class::Inconclusive,
+            Cause::Starvation | Cause::UnreadSigners | Cause::UndecidedBranch => Class::Inconclusive,
             Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
                 Class::Infrastructure
             }
@@ -91,6 +93,10 @@ impl Excuse {
     fn covers(&self, view: &View, draft: &DraftFinding) -> bool {
         let is_deadline = matches!(draft.symptom, Symptom::MissedDeadline { .. } | Symptom::SlowLoad { .. });
         let blames_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
+        let is_recovery = matches!(
+            draft.code,
+            FindingCode::ExpectRecovery | FindingCode::LivenessNotRecovered | FindingCode::UpgradeGate
+        );
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
             Cause::Starvation => blames_chain && is_deadline,
@@ -118,11 +124,8 @@ impl Excuse {
                 );
                 may_use_service && draft.symptom != Symptom::WrongValue && is_concurrent
             }
+            Cause::UndecidedBranch => is_recovery,
             Cause::UnreadSigners => {
-                let is_recovery = matches!(
-                    draft.code,
-                    FindingCode::ExpectRecovery | FindingCode::LivenessNotRecovered | FindingCode::UpgradeGate
-                );
                 is_recovery
                     && draft
                         .node
@@ -209,7 +212,16 @@ impl Excuses {
                 from: draft.since,
                 until: None,
             });
-        let mut current = [self.starvation.find(view, draft), unread_signers]
+        let undecided_branch = draft.node.and_then(|i| {
+            Some(Excuse {
+                cause: Cause::UndecidedBranch,
+                description: view.recovery().explain_undecided_branch(i)?,
+                nodes: vec![i],
+                from: draft.since,
+                until: None,
+            })
+        });
+        let mut current = [self.starvation.find(view, draft), unread_signers, undecided_branch]
             .into_iter()
             .flatten();
         self.find_listed(view, draft)

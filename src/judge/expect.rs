@@ -55,6 +55,12 @@ fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
             (Condition::Halt { of }, window) => Box::new(HaltRule::new(view, of, began, window)),
             (Condition::Recovery { of }, window) => Box::new(RecoveryRule::new(of, began, window)),
             (Condition::Load { of, goal }, Window::For(time)) => Box::new(LoadRule::new(of, *goal, began, time)),
+            (Condition::Packet { state, .. }, window) => Box::new(Evaluator::new(
+                Attempts::of_packet(step, expect, *state),
+                step,
+                began,
+                window,
+            )),
             (_, window) => Box::new(Evaluator::new(NodeCondition::new(step, expect), step, began, window)),
         },
         Action::Run(run) => Box::new(Evaluator::new(Attempts::of_command(step, run), step, began, run.window)),

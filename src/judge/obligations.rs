@@ -67,6 +67,7 @@ pub(crate) const fn violations_of(invariant: Invariant) -> &'static [FindingCode
         Invariant::ParentLink => &[FindingCode::SafetyParentLink],
         Invariant::Minority => &[FindingCode::SafetyMinorityGrowth, FindingCode::SafetyGrewWithoutQuorum],
         Invariant::DoubleSign => &[FindingCode::SafetyDoubleSign],
+        Invariant::Escrow => &[FindingCode::SafetyEscrow, FindingCode::LivenessPacket],
         Invariant::MaxStall => &[FindingCode::LivenessStall],
         Invariant::MaxFinalityStall => &[FindingCode::LivenessFinality],
         Invariant::MaxLag => &[FindingCode::LivenessLag],
@@ -146,6 +147,7 @@ impl Proof {
     pub(crate) fn conclude(mut self, view: &View, entries: &[FindingEntry]) -> Self {
         if let Some(invariant) = self.invariant.filter(|invariant| view.run.is_disabled(*invariant)) {
             return match view.run.plan.network.uncheckable_invariants().contains(&invariant) {
+                true if invariant == Invariant::MaxStall => Self::waived(invariant, "only steps make blocks"),
                 true => Self::waived(invariant, "the chain's definition does not provide the data"),
                 false => Self::waived(invariant, "by `invariants.disabled`"),
             };

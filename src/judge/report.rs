@@ -48,7 +48,7 @@ impl Judge {
             seed: view.run.plan.seed,
             backend: view.run.plan.backend,
             coverage: self.checks.agreement.coverage(view),
-            finality: view.chain.finality_report(),
+            finality: view.chain.finality_report(&view.run, &view.nodes),
             findings,
             checks,
             steps: steps.map(|step| self.step_report(step)).collect(),

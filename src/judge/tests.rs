@@ -9,6 +9,7 @@ mod cuts;
 mod deadlines;
 mod decisions;
 mod disks;
+mod escrow;
 mod evidence;
 mod excuse_scope;
 mod exhaustion;
@@ -23,6 +24,7 @@ mod load_goals;
 mod load_outcomes;
 mod load_rates;
 mod logs;
+mod longest_chain;
 mod obligations;
 mod overrules;
 mod process_events;
@@ -154,6 +156,8 @@ fn plan(nodes: usize) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
     }
@@ -396,6 +400,9 @@ impl Sim {
                     self.sample(i, shown);
                 }
                 if self.height[i] > before {
+                    if self.plan.network.records_branches() {
+                        self.branch(i);
+                    }
                     self.headers(i, before + 1, self.height[i]);
                     if self.states {
                         self.state(i, self.height[i], &format!("S{}", self.height[i]));

@@ -11,6 +11,7 @@
 //! The chain may halt from the start of a fault's injection until its revert is verified. It must halt only from the
 //! fault's verification until the revert begins.
 
+mod branches;
 mod calculator;
 mod chain;
 pub(crate) mod change;
@@ -38,6 +39,7 @@ pub(crate) mod upgrade_halts;
 use trialnet_model::record::Sample;
 use trialnet_model::{Ms, Plan};
 
+use self::branches::Branches;
 use crate::view::calculator::Calculator;
 use crate::view::chain::Chain;
 use crate::view::change::Change;
@@ -65,6 +67,7 @@ pub struct View {
     pub(crate) nodes: Nodes,
     pub(crate) quorum: Quorum,
     pub(crate) chain: Chain,
+    pub(crate) branches: Branches,
     pub(crate) faults: Faults,
     pub(crate) steps: Steps,
     pub(crate) memberships: Memberships,
@@ -86,6 +89,7 @@ impl View {
             nodes: Nodes::new(plan),
             quorum: Quorum::default(),
             chain: Chain::new(plan),
+            branches: Branches::default(),
             faults: Faults::new(plan),
             steps: Steps::new(plan),
             memberships: Memberships::default(),
@@ -150,6 +154,7 @@ impl View {
             quorum: &self.quorum,
             chain: &self.chain,
             faults: &self.faults,
+            branches: &self.branches,
             signatures: &self.signatures,
             settle: &self.settle,
             calculator: self.calculator(),

@@ -19,7 +19,7 @@ pub use agent::{Agent, Platform, find_agent};
 use archive::{Content, Files};
 use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
-pub use load::{check_loading, load};
+pub use load::{check_loading, copy_from_docker, load};
 use sha2::{Digest as _, Sha256};
 use trialnet_agent::binary::{AGENT_PATH, find_binary};
 use trialnet_model::error::{BoxError, InfraCode, InfraError};

@@ -116,6 +116,8 @@ pub struct Options {
     pub dedicated: BTreeSet<NodeName>,
     /// The nodes whose processes start only after the node agent has mounted its FUSE file system on their home.
     pub fuse_nodes: BTreeSet<NodeName>,
+    /// Whether the objects hold the values of secret parameters, because they are created rather than shown.
+    pub reveals_secrets: bool,
     /// The cluster nodes that are reserved for faults; empty if not chosen yet.
     pub reserved_kube_nodes: ReservedKubeNodes,
     /// The number of pods that connect the cluster to the network's other clusters.

@@ -6,7 +6,7 @@ mod requests;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-pub use created::{delete_created, is_abandoned, list_created};
+pub use created::{delete_created, ensure_kept, is_abandoned, list_created};
 use kube::Client;
 use kube::config::Kubeconfig;
 pub(crate) use requests::with_retries;

@@ -363,6 +363,7 @@ impl Environment {
             min_available: own.min_available,
             dedicated: own.dedicated,
             fuse_nodes: own.fuse_nodes,
+            reveals_secrets: true,
             reserved_kube_nodes: objects::ReservedKubeNodes::default(),
             relay_pods: 0,
             pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),

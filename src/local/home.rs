@@ -77,7 +77,7 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
             Content::Bytes(bytes) => files::write(&to, file.write, file.secret, || Ok(bytes)),
             Content::Path { .. } => {
                 let stored = large_files::import(&home.with_file_name(SCRATCH), &file.content)?;
-                large_files::link(&stored, &to)
+                large_files::install(&stored, &to, file.write)
             }
         };
         files::join_inside(home, &path)

@@ -50,6 +50,12 @@ pub struct Definition {
     pub diagnostics: BTreeMap<String, Query>,
     /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
     pub blocks_need_txs: bool,
+    /// Whether only steps make blocks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_demand: bool,
+    /// Whether a node may lose blocks in a crash, provided that it gets the same blocks again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_lose_blocks: bool,
     /// Templates of the values that other templates read as `node.vars.NAME`, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub vars: BTreeMap<String, String>,
@@ -72,6 +78,12 @@ impl Definition {
     pub fn version(&self) -> &str {
         let main = (self.components.iter()).find(|component| component.ports.contains_key("rpc"));
         main.map_or("", |component| &component.version)
+    }
+
+    /// Returns whether trialnet must send requests throughout a run for the chain to make blocks.
+    #[must_use]
+    pub const fn needs_block_requests(&self) -> bool {
+        self.blocks_need_txs || self.queries.mine.is_some() && !self.on_demand
     }
 
     /// Returns whether any template of the definition mentions the variable `name`.

@@ -42,6 +42,7 @@ impl Expect {
                 Condition::Halt { .. }
                 | Condition::Recovery { .. }
                 | Condition::Evidence { .. }
+                | Condition::Packet { .. }
                 | Condition::Load { .. },
                 _,
             )
@@ -134,10 +135,19 @@ pub enum Condition {
     Value(ValueSource, Box<Predicate>),
     /// Restarts of the node's process that no step caused.
     Restarts(Bounds),
+    /// The number of blocks that the node has abandoned in its deepest reorganization so far.
+    Reorg(Bounds),
     /// The transaction of a `tx` step is committed, once, and on every node.
     Tx {
         /// The ID of the `tx` step that sent the transaction.
         of: String,
+    },
+    /// The packet of a transfer is in this state.
+    Packet {
+        /// The ID of the `tx` step that sent the transfer.
+        of: String,
+        /// The required state.
+        state: crate::ibc::PacketState,
     },
     /// The throughput or latency of a load, over the whole window.
     Load {
@@ -232,6 +242,8 @@ crate::keywords! {
         Minority = "minority",
         /// Safety: the chain commits evidence of a double sign only if a step allows that validator to double-sign.
         DoubleSign = "double-sign",
+        /// Safety: at the end, no IBC packet is pending, and each channel's escrow equals its vouchers.
+        Escrow = "escrow",
         /// Liveness: the chain never stalls for longer than `max_stall`.
         MaxStall = "max-stall",
         /// Liveness: the finalized height never stands still for longer than `max_finality_stall`.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{Keys, Plan};
 
-/// 256 random bits that are generated when a run starts. They are never serialized or displayed.
+/// 256 random bits that are generated when a run starts. They are never displayed, and only a saved state stores them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct KeySecret(pub [u8; 32]);
 
@@ -41,9 +41,18 @@ impl Plan {
     /// A run therefore has other keys than validation sees, and must not use a value that validation derived from one.
     #[must_use]
     pub fn key_seed(&self) -> KeySeed {
+        let first = self.genesis_plan();
         match self.key_secret {
-            Some(secret) if self.network.keys != Keys::Seed => KeySeed::Secret(secret),
-            _ => KeySeed::Public(self.seed),
+            Some(secret) if first.network.keys != Keys::Seed => KeySeed::Secret(secret),
+            _ => KeySeed::Public(first.seed),
+        }
+    }
+
+    /// Sets the secret behind [`Self::key_seed`], also in the plans of the runs whose state this one continues.
+    pub fn set_key_secret(&mut self, secret: KeySecret) {
+        self.key_secret = Some(secret);
+        if let Some(saved) = &mut self.saved_from {
+            saved.set_key_secret(secret);
         }
     }
 }

@@ -30,6 +30,9 @@ pub struct Kubernetes {
     pub agent_image: Option<String>,
     /// Secrets whose registry credentials the pods may use; they are copied into the run's namespace.
     pub pull_secrets: Vec<PullSecret>,
+    /// The environment variables of trialnet that hold secret parameters. Pods get them from a Secret.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub secret_variables: std::collections::BTreeSet<String>,
     /// Hard limits that override those computed for the namespace's ResourceQuota, for example `requests.cpu`.
     pub quota: BTreeMap<String, String>,
     /// Where the observer, which polls the nodes over RPC, runs.

@@ -76,6 +76,12 @@ pub struct Network {
     /// The out-of-process application; `None` if it is built into the chain's binary.
     #[serde(default)]
     pub app: Option<App>,
+    /// The other networks that support IBC, like this one, and that a service connects to it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub connected: BTreeSet<String>,
+    /// The data that the nodes start with, and where it is saved at the end.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub data: crate::data::Data,
     /// The source of the private keys.
     #[serde(default)]
     pub keys: Keys,
@@ -133,8 +139,8 @@ impl Network {
         })
     }
 
-    /// Returns the invariants that cannot be judged, because nodes do not expose the data or the consensus model is
-    /// unknown.
+    /// Returns the invariants that cannot be judged, because nodes do not expose the data, the consensus model is
+    /// unknown, or only steps make blocks.
     #[must_use]
     pub fn uncheckable_invariants(&self) -> BTreeSet<Invariant> {
         let unexposed = [
@@ -146,13 +152,34 @@ impl Network {
         ];
         let unexposed = unexposed.into_iter().filter(|(data, _)| !self.exposes(*data));
         let uncounted = (self.consensus == ConsensusModel::Unknown).then_some(Invariant::Minority);
-        unexposed.map(|(_, invariant)| invariant).chain(uncounted).collect()
+        let idle = self
+            .definition
+            .iter()
+            .filter(|chain| chain.on_demand)
+            .map(|_| Invariant::MaxStall);
+        unexposed
+            .map(|(_, invariant)| invariant)
+            .chain(uncounted)
+            .chain(idle)
+            .collect()
     }
 
     /// Whether the chain's definition has a query for the finalized height.
     #[must_use]
     pub fn reports_finalized(&self) -> bool {
         self.queries().is_some_and(|queries| queries.finalized.is_some())
+    }
+
+    /// Whether the observer records each node's current branch, because the nodes may diverge.
+    #[must_use]
+    pub fn records_branches(&self) -> bool {
+        self.consensus.can_diverge() && self.exposes(RpcData::Blocks)
+    }
+
+    /// Whether a node may lose blocks in a crash, provided that it gets the same blocks again.
+    #[must_use]
+    pub fn may_lose_blocks(&self) -> bool {
+        self.definition.as_ref().is_some_and(|chain| chain.may_lose_blocks)
     }
 
     /// Returns the duration of an epoch; `None` unless the chain finalizes its blocks by epoch.

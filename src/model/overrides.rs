@@ -32,7 +32,8 @@ pub struct Overrides {
     /// has only examples of their values, because the accounts' addresses are not known before the run.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config_templates: BTreeMap<String, Value>,
-    /// The initial balance of each funded account, in the chain's own notation, by account name.
+    /// The initial balance of each funded account, in the chain's own notation, by account name. It is empty for the
+    /// account of a service, which gets the same balance as trialnet's own.
     pub accounts: IndexMap<String, String>,
     /// The settings of all nodes.
     pub network: ProcessSettings,

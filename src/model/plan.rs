@@ -34,7 +34,7 @@ pub struct Plan {
     /// The seed of all random choices; the same seed gives the same targets. It is not secret.
     pub seed: u64,
     /// The secret behind [`Self::key_seed`], which is set when the run is launched; `None` before that, and in a plan
-    /// that was read from a file. All networks of a run have the same one.
+    /// that was read from a file. All networks of a run have the same one, unless they start from a saved state.
     #[serde(skip)]
     pub key_secret: Option<crate::KeySecret>,
     /// Where the network runs.
@@ -44,6 +44,9 @@ pub struct Plan {
     pub kubernetes: Kubernetes,
     /// The network before the first step.
     pub network: Network,
+    /// The plan of the run whose saved state the nodes start from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_from: Option<Box<Self>>,
     /// The processes that run next to the network, in start order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<crate::service::Service>,
@@ -71,6 +74,9 @@ pub struct Plan {
     /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub matrix: IndexMap<String, serde_json::Value>,
+    /// The values of the scenario's parameters by name, without the secret ones.
+    #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
+    pub params: IndexMap<String, serde_json::Value>,
 }
 
 /// The backend that runs the network.
@@ -226,6 +232,39 @@ impl Plan {
             Some((_, last)) => Some(&last.to),
             None => Some(&first()?.version),
         }
+    }
+
+    /// Returns the transfers to other networks, each with the ID of its step.
+    pub fn transfers(&self) -> impl Iterator<Item = (&str, &crate::ibc::Transfer)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Tx(Tx {
+                id,
+                body: TxBody::Transfer(transfer),
+                ..
+            }) => Some((id.as_str(), transfer)),
+            _ => None,
+        })
+    }
+
+    /// Returns the names of the networks against which this one's escrow is checked.
+    #[must_use]
+    pub fn counterparties(&self) -> BTreeSet<&String> {
+        self.transfers()
+            .map(|(_, transfer)| &transfer.network)
+            .chain(&self.network.connected)
+            .collect()
+    }
+
+    /// Returns the plan of the run whose saved state the nodes start from, if any.
+    #[must_use]
+    pub fn saved_plan(&self) -> Option<&Self> {
+        self.saved_from.as_deref()
+    }
+
+    /// Returns the plan from which the chain's genesis was generated: this one, unless it starts from a saved state.
+    #[must_use]
+    pub fn genesis_plan(&self) -> &Self {
+        self.saved_plan().map_or(self, Self::genesis_plan)
     }
 
     /// Returns the steps that change the validator set.

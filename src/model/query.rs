@@ -171,6 +171,15 @@ pub struct Queries {
     /// `validator.power`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub set_validator: Option<SendTxQuery>,
+    /// The request that makes a node mine one block.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mine: Option<Query>,
+    /// The requests that each initial node gets once, before the network is ready, given the template variable `last`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub init: Vec<Query>,
+    /// The HTTP path to which the built-in Ethereum client posts its calls; `None` for `/`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_path: Option<String>,
 }
 
 /// The query for a block. The pointers are relative to the queried value; `null` means that there is no such block.

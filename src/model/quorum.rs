@@ -65,6 +65,12 @@ impl ConsensusModel {
         matches!(self, Self::Gasper { .. })
     }
 
+    /// Returns whether separated nodes may build different branches of any length, as with proof of work.
+    #[must_use]
+    pub const fn can_diverge(self) -> bool {
+        matches!(self, Self::LongestChain { depth: 1.. })
+    }
+
     /// Returns the model whose quorum is enough to build blocks, whether or not they are finalized.
     #[must_use]
     pub const fn for_blocks(self) -> Self {

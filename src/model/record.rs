@@ -142,6 +142,22 @@ pub enum Record {
         /// How many blocks the node abandoned.
         depth: u64,
     },
+    /// The tokens that the network has sent to another one, as the closing audit has read them.
+    Escrow {
+        /// The name of the other network.
+        counterparty: String,
+        /// The totals of each open channel, or the reason why they could not be read.
+        channels: Result<Vec<crate::ibc::ChannelEscrow>, String>,
+    },
+    /// The newest blocks of a node's current branch, on a chain whose nodes may diverge. They need not be final.
+    Branch {
+        /// The node that has these blocks.
+        node: NodeName,
+        /// The height of the first of the blocks.
+        height: u64,
+        /// The hashes of consecutive blocks. They replace all earlier ones from `height` on.
+        hashes: Vec<String>,
+    },
     /// The application state that a node reported for a height.
     AppState {
         /// The node that reported the state.
@@ -489,6 +505,8 @@ impl Record {
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }
+            | Self::Branch { .. }
+            | Self::Escrow { .. }
             | Self::DoubleSign { .. }
             | Self::Tombstoned { .. }
             | Self::SignersFollowed

@@ -27,6 +27,15 @@ pub struct Service {
     pub start: ServiceStart,
     /// The nodes that cannot take part in consensus while the service is down.
     pub required_by: Vec<NodeName>,
+    /// The names of the networks that the service reaches through a gateway each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub connects: Vec<String>,
+    /// Whether this is a gateway: trialnet's own process, which forwards another service's connections to a network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_gateway: bool,
+    /// The template of the commands that run in the service when it is first ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup: Option<crate::command::CommandLine>,
     /// The requests and limits of the service's pod; ignored on the local backend.
     pub resources: Resources,
 }
@@ -34,6 +43,12 @@ pub struct Service {
 impl Service {
     /// The name of a service's only component.
     pub const COMPONENT: &str = "service";
+
+    /// Returns the name of the gateway through which this service reaches `network`.
+    #[must_use]
+    pub fn gateway_to(&self, network: &str) -> NodeName {
+        format!("{}-{network}", self.name)
+    }
 }
 
 /// The check that tells whether a running service is ready.

@@ -164,6 +164,9 @@ pub enum WritePolicy {
     Always,
     /// The file is never written, but deleted before each start: for example, a socket that a killed process left.
     Absent,
+    /// The content, a [`Content::Path`], is a tar archive. It is unpacked into the volume before the first start,
+    /// and not again after a wipe.
+    Unpack,
 }
 
 /// Setup commands of the chain that run to completion before the nodes start.

@@ -129,6 +129,13 @@ pub enum Action {
     Membership(membership::Membership),
     /// Waits until another network of the scenario has run this step.
     Remote(crate::networks::RemoteStep),
+    /// Makes a node mine blocks.
+    Mine {
+        /// The node that mines.
+        node: NodeName,
+        /// The number of blocks.
+        blocks: u64,
+    },
     /// Waits for a duration.
     Wait(Ms),
     /// Sends transactions at a rate.
@@ -181,6 +188,19 @@ pub struct Load {
 impl Load {
     /// The ID of the load that lasts for the whole run. It cannot collide with a step ID.
     pub const WHOLE_RUN_ID: &str = "[load]";
+
+    /// Returns the load that trialnet sends to a chain that makes no empty blocks. No step runs it.
+    #[must_use]
+    pub fn for_blocks() -> Self {
+        Self {
+            id: "[blocks]".to_owned(),
+            rate: 0.0,
+            duration: None,
+            size: 0,
+            call: None,
+            nodes: Vec::new(),
+        }
+    }
 }
 
 /// A step that sends one transaction to a node.
@@ -213,6 +233,8 @@ pub enum TxBody {
     Call(Call),
     /// Sends messages of the chain's own modules.
     Messages(Messages),
+    /// Sends tokens to another network.
+    Transfer(crate::ibc::Transfer),
 }
 
 /// The messages of one transaction, in the chain's JSON format.

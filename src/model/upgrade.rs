@@ -34,6 +34,12 @@ pub struct Upgrade {
     /// until they are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposal: Option<Proposal>,
+    /// Whether each node's own supervisor, such as Cosmovisor, replaces its binary, so that trialnet restarts nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supervised: bool,
+    /// For nodes that replay the chain, the ID of the earlier step at whose upgrade height they must halt first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replays: Option<String>,
     /// How the nodes are divided into batches.
     pub strategy: Strategy,
     /// The groups of nodes that are upgraded together, in upgrade order.

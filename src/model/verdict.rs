@@ -185,7 +185,7 @@ pub struct Coverage {
 }
 
 /// The heights of a chain whose head can be replaced until it is finalized, and how often that happened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalityReport {
     /// The highest height that any node reported.
     pub head: u64,
@@ -195,6 +195,9 @@ pub struct FinalityReport {
     pub reorgs: u64,
     /// The most blocks that a node abandoned in one reorganization.
     pub max_reorg_depth: u64,
+    /// The depth of the deepest reorganization of each node that had one.
+    #[serde(default)]
+    pub reorg_depths: std::collections::BTreeMap<String, u64>,
 }
 
 /// The result of a step.

@@ -62,7 +62,8 @@ pub enum SnapshotOp {
     /// Packs files into an archive for another node. The node may be running; it is then paused meanwhile, so that the
     /// archive is as consistent as the volume after a crash.
     Pack {
-        /// The files and directories to pack, relative to the volume. Those that do not exist are skipped.
+        /// The files and directories to pack, relative to the volume. Those that do not exist are skipped. An empty
+        /// path stands for all data.
         paths: Vec<String>,
     },
     /// Replaces files with those in an archive that was written to this volume, and deletes the archive.
@@ -82,6 +83,8 @@ pub enum SnapshotOp {
 impl SnapshotOp {
     /// The directory, relative to the volume, of the archive of [`Self::Pack`].
     pub const ARCHIVE: &str = ".trialnet-snapshots/archive";
+    /// The file that holds the size of that archive in bytes, in decimal.
+    pub const ARCHIVE_SIZE: &str = ".trialnet-snapshots/archive/size";
 
     /// Returns the path of a part of the archive. The parts are text files that each fit into one request. They are
     /// numbered from 0, and the last one is empty.

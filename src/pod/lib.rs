@@ -7,7 +7,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_agent::{large_files, monitor, node_agent, relay, run_until_terminated, runner, shim, stress, supervise};
+use trialnet_agent::{
+    gateway, large_files, monitor, node_agent, relay, run_until_terminated, runner, shim, stress, supervise,
+};
 use trialnet_chain::{Registry, observe};
 
 /// A subcommand that runs in a pod.
@@ -36,6 +38,8 @@ pub enum Command {
     ObservePod(observe::pod::ObservePodArgs),
     /// Forward the ports of a node that runs in another cluster.
     Relay(relay::RelayArgs),
+    /// Forward a service's connections to the nodes of a network.
+    Gateway(gateway::GatewayArgs),
     /// Test the connections to a network's other clusters.
     MonitorClusters(monitor::MonitorArgs),
     /// Run a node of the built-in test chain.
@@ -61,6 +65,7 @@ impl Command {
             Self::RunTask(args) => runner::run(&args),
             Self::Agent(args) => node_agent::run(&args),
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),
+            Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
             Self::ObservePod(args) => observe::pod::run(&args, |name| Registry::current().get(name)),
             #[cfg(feature = "test-support")]

@@ -1,6 +1,7 @@
 //! Summarizes what a run has checked, and what was waived or left unchecked.
 
 use itertools::Itertools;
+use trialnet_model::Invariant;
 use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState, Report};
 
 use crate::describe::{format_node_names, prefixed};
@@ -17,7 +18,10 @@ pub(crate) fn held_lines(report: &Report) -> Vec<String> {
             .count();
         let extent = prefixed(", ", Some(&check.extent).filter(|extent| !extent.is_empty()));
         // The summary has rows of its own for the steps and the faults.
-        (all > 0).then(|| format!("{} of {all} nodes{extent}", held.nodes.len()))
+        match all {
+            0 => (check.name == Invariant::Escrow.as_str()).then(|| check.extent.clone()),
+            _ => Some(format!("{} of {all} nodes{extent}", held.nodes.len())),
+        }
     })
 }
 

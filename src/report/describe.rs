@@ -267,6 +267,10 @@ pub fn describe_action(action: &Action) -> String {
                 "give {validator} voting power {power} with a transaction to {}",
                 tx.node
             ),
+            TxBody::Transfer(transfer) => format!(
+                "transfer {}{} from {} to {}/{}",
+                transfer.amount, transfer.denom, transfer.from, transfer.network, transfer.to
+            ),
             TxBody::Messages(messages) => format!("send a message from {} to {}", messages.from, tx.node),
             TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
             TxBody::Call(Call { contract, input: _ }) => {
@@ -290,6 +294,7 @@ pub fn describe_action(action: &Action) -> String {
             true => format!("restore the data of {} from {id}", format_node_names(nodes)),
             false => format!("snapshot the data of {}", format_node_names(nodes)),
         },
+        Action::Mine { node, blocks } => format!("mine {} on {node}", trialnet_model::count(*blocks, "block")),
         Action::ApiOutage(time) => format!("API server outage for {time}"),
         Action::Upgrade(upgrade) => describe_upgrade(upgrade),
         Action::Membership(membership) => {
@@ -437,6 +442,8 @@ fn describe_expectation(expect: &Expect) -> String {
         }
         Condition::Log(pattern) => format!("log line with `{}`", ellipsize(&pattern.to_string(), 40)),
         Condition::Value(source, predicate) => format!("{source} {}", ellipsize(&predicate.to_string(), 60)),
+        Condition::Packet { of, state } => format!("the packet of {of} {}", state.as_str()),
+        Condition::Reorg(bounds) => format!("reorg depth {bounds}"),
         Condition::Restarts(bounds) => format!("restarts {bounds}"),
         Condition::Tx { of } => format!("transaction {of} committed on every node"),
         Condition::Evidence { against } => format!("evidence against {}", format_node_names(against)),

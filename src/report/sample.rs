@@ -93,6 +93,8 @@ pub fn plan() -> Plan {
         services: Vec::new(),
         quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
         steps,

@@ -146,8 +146,18 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
     let backend = if in_cluster { " --backend kubernetes" } else { "" };
     let settings = prefixed(" --cluster-file ", plan.kubernetes.cluster_file.as_deref().map(quote));
     let namespace = prefixed(" --namespace ", plan.kubernetes.namespace.as_ref());
+    let mut params = Vec::new();
+    for (name, value) in &plan.params {
+        if !plan.matrix.contains_key(&format!("params.{name}")) {
+            params.push(format!(
+                " --set {name}={}",
+                quote(&trialnet_model::reading::text_of(value))
+            ));
+        }
+    }
+    let params = params.concat();
     format!(
-        "trialnet run {}{only}{seed}{backend}{settings}{namespace}",
+        "trialnet run {}{params}{only}{seed}{backend}{settings}{namespace}",
         quote(&file.to_string_lossy())
     )
 }
@@ -231,7 +241,7 @@ impl Summary<'_> {
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
         self.push_list("checked", checks::held_lines(report).into_iter());
         self.push_reasons("waived", ObligationState::Waived);
-        self.push_list("finality", report.finality.map(format_finality).into_iter());
+        self.push_list("finality", report.finality.as_ref().map(format_finality).into_iter());
         let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
         self.push_row("steps", &format!("{succeeded} of {} passed", report.steps.len()), 1);
         self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_LIST_LINES));
@@ -287,7 +297,7 @@ impl Summary<'_> {
         if report.verdict == Verdict::Inconclusive {
             self.push_reasons("unchecked", ObligationState::Unchecked);
         }
-        self.push_list("finality", report.finality.map(format_finality).into_iter());
+        self.push_list("finality", report.finality.as_ref().map(format_finality).into_iter());
         self.push_upgrades();
         self.push_other_findings();
         self.lines.push(String::new());
@@ -401,13 +411,20 @@ fn format_coverage(report: &Report) -> String {
     }
 }
 
-/// Formats the final heights and the reorganizations: `finalized 96, head 118; 2 reorgs, at most 14 blocks deep`.
-fn format_finality(finality: FinalityReport) -> String {
+/// Formats the heights and the reorganizations: `finalized 96, head 118; 1 reorg, at most 3 blocks deep (a-0: 3)`.
+fn format_finality(finality: &FinalityReport) -> String {
     let reorgs = match finality.reorgs {
         0 => "no reorgs".to_owned(),
         reorgs => {
             let depth = count(finality.max_reorg_depth, "block");
-            format!("{}, at most {depth} deep", count(reorgs, "reorg"))
+            let mut nodes = Vec::from_iter(&finality.reorg_depths);
+            nodes.sort_by_key(|(_, depth)| std::cmp::Reverse(**depth));
+            let nodes = Vec::from_iter(nodes.iter().map(|(node, depth)| format!("{node}: {depth}")));
+            format!(
+                "{}, at most {depth} deep ({})",
+                count(reorgs, "reorg"),
+                trialnet_model::list(&nodes, 4)
+            )
         }
     };
     format!("finalized {}, head {}; {reorgs}", finality.finalized, finality.head)

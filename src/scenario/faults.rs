@@ -24,6 +24,7 @@ pub(crate) mod partition;
 mod pause;
 mod power_loss;
 mod restart;
+mod service_links;
 pub(crate) mod stop;
 mod stress;
 pub(crate) mod twin;

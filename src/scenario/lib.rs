@@ -9,6 +9,7 @@ pub mod quorum_analysis;
 pub mod script;
 
 mod chaos;
+mod compose;
 mod diag;
 mod extension;
 mod fault_type;
@@ -20,8 +21,10 @@ mod raw;
 mod source;
 mod validate;
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
+pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 
 pub use options::Options;
@@ -30,6 +33,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Plan, ScenarioPlan};
 
+use crate::compose::bases::Paths;
 use crate::diag::{label_problems, merge_problems};
 use crate::raw::OptionalKey as _;
 use crate::source::{Source, read_source};
@@ -60,6 +64,18 @@ pub fn load(path: &Path, options: &Options) -> Result<LoadedScenario, Diagnostic
 /// # Errors
 /// All problems in all runs.
 pub fn load_all(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    load_with_params(path, &Assignments::new(), options)
+}
+
+/// Like [`load_all`], with values for the scenario's parameters. Names that it does not declare are ignored.
+///
+/// # Errors
+/// All problems in all runs.
+pub fn load_with_params(
+    path: &Path,
+    assignments: &Assignments,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
     let text = read_source(path).map_err(|reason| {
         let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
@@ -68,15 +84,33 @@ pub fn load_all(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, D
         Diagnostics::new(&name, "", vec![problem])
     })?;
     // Diagnostics quote the file as it was written.
-    let runs = load_all_text(&name, &text, options)?;
-    // A pipe has no directory of its own.
-    let directory = path.parent().filter(|_| path.is_file()).unwrap_or(Path::new("."));
-    let Some(resolved) = paths::resolve(&text, directory) else {
-        return Ok(runs);
+    let written = compile(&name, &text, assignments, options)?;
+    let Some(standalone) = to_standalone_text(&name, &text, assignments) else {
+        return Ok(written);
     };
-    let keep_warnings = |(run, LoadedScenario { warnings, .. })| LoadedScenario { warnings, ..run };
-    let resolved = load_all_text(&name, &resolved, options)?;
-    Ok(resolved.into_iter().zip(runs).map(keep_warnings).collect())
+    let mut runs = load_all_text(&name, &standalone, options)?;
+    for (run, written) in runs.iter_mut().zip(written) {
+        run.warnings = written.warnings;
+        let steps = run.plan.networks_mut().iter_mut().flat_map(|plan| &mut plan.steps);
+        for (step, original) in steps.zip(written.plan.networks().iter().flat_map(|plan| &plan.steps)) {
+            step.line = original.line;
+        }
+    }
+    Ok(runs)
+}
+
+/// Returns a text that means the same as the scenario in the file `name`, but does not depend on its directory, its
+/// base files or the command line. Returns `None` if `text` already is such a text, or is invalid.
+fn to_standalone_text(name: &str, text: &str, assignments: &Assignments) -> Option<String> {
+    let source = Source::new(name, text);
+    if !compose::is_composed(text) {
+        return paths::resolve(text, &source.resolve(".", &(0..0)));
+    }
+    let root = compose::read_document(name, &source, assignments, Paths::Absolute, &mut Vec::new())?;
+    let merged = DocumentMut::from(to_ordered_table(&root)?).to_string();
+    // Commands run in the directory of the file that has the steps.
+    let steps = root.get("steps").map_or(0..0, toml::Spanned::span);
+    Some(paths::resolve(&merged, &source.resolve(".", &steps)).unwrap_or(merged))
 }
 
 /// Validates the text of a scenario that has a single run, and returns the plan of its first network. `name` is the
@@ -100,17 +134,22 @@ pub fn load_text(name: &str, text: &str, options: &Options) -> Result<Plan, Diag
 /// # Errors
 /// All problems in all runs.
 pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    let mut problems = Vec::new();
-    let Some(root) = raw::parse_document(text, &mut problems) else {
-        return Err(Diagnostics::new(name, text, problems));
-    };
+    compile(name, text, &Assignments::new(), options)
+}
+
+fn compile(
+    name: &str,
+    text: &str,
+    assignments: &Assignments,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
     if text.trim().is_empty() {
         let empty = Problem::new(code::MISSING_KEY, &(0..0), "the file is empty")
             .label("empty file")
             .help("create a scenario with `trialnet init FILE`");
         return Err(Diagnostics::new(name, text, vec![empty]));
     }
-    if is_definition(text) {
+    if is_definition(Path::new(name), text) {
         let problem = Problem::new(
             code::DEFINITION,
             &(0..0),
@@ -122,14 +161,18 @@ pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<Lo
         ));
         return Err(Diagnostics::new(name, text, vec![problem]));
     }
-    let cases = raw::cases(root, text, options.seed, &mut problems);
+    let mut problems = Vec::new();
+    let source = Source::new(name, text);
+    let Some(root) = compose::read_document(name, &source, assignments, Paths::AsWritten, &mut problems) else {
+        return Err(Diagnostics::new(name, text, source.locate(problems)));
+    };
+    let cases = raw::cases(root, options.seed, &mut problems);
     let run_count = cases.len();
     // 32 bits distinguish runs and are short enough to retype. All runs of a matrix share the seed, so they differ only
     // in the matrix values.
     let random_seed = u64::from(rand::random::<u32>());
     let mut plans = Vec::new();
     let mut merged = Vec::new();
-    let source = Source::new(name, text);
     for case in cases {
         let run = case.suffix.clone();
         let found = match build_plan(case, &source, random_seed, options) {
@@ -142,6 +185,7 @@ pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<Lo
         merge_problems(&mut merged, &run, found);
     }
     problems.extend(label_problems(merged, run_count));
+    problems.extend(find_shared_archive(&plans, text));
     let has_errors = problems.iter().any(|problem| problem.severity == Severity::Error);
     let diagnostics = Diagnostics::new(name, text, source.locate(problems));
     if has_errors {
@@ -153,6 +197,27 @@ pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<Lo
         warnings: diagnostics.clone(),
     };
     Ok(plans.into_iter().map(run).collect())
+}
+
+/// Reports a `data.save` that several runs or networks would write. Only the last one's state would remain.
+fn find_shared_archive(plans: &[ScenarioPlan], text: &str) -> Option<Problem> {
+    let networks = plans.iter().flat_map(ScenarioPlan::networks);
+    let mut seen = BTreeSet::new();
+    let path = networks
+        .filter_map(|plan| plan.network.data.save.as_ref())
+        .find(|path| !seen.insert(*path))?;
+    let name = path.file_name()?.to_string_lossy();
+    let at = text.find(&*name).map_or(0..0, |start| start..start + name.len());
+    let problem = Problem::new(
+        code::DATA,
+        &at,
+        format!("several runs or networks save their state to {name}"),
+    );
+    Some(
+        problem
+            .label("would be overwritten")
+            .help("give each its own path; in a matrix, put a parameter into the path"),
+    )
 }
 
 /// Validates the `runs` of the scenario `name` again, with the Kubernetes settings in `file`. The path becomes part of
@@ -179,38 +244,71 @@ pub fn is_cluster_file(text: &str) -> bool {
     !root.is_empty() && root.keys().all(|key| known.contains(&key.get_ref().as_ref()))
 }
 
-/// Returns whether `text` is a chain definition rather than a scenario.
+/// Returns whether `text`, the content of `file`, is a chain definition rather than a scenario.
 #[must_use]
-pub fn is_definition(text: &str) -> bool {
-    let root = raw::parse_document(text, &mut Vec::new());
-    root.is_some_and(|root| {
-        (root.contains_key("components") || root.contains_key("extends")) && !root.contains_key("steps")
-    })
+pub fn is_definition(file: &Path, text: &str) -> bool {
+    let shared = raw::keys_of::<raw::Definition>();
+    let is_scenario = |text: &str| {
+        let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+        raw::keys_of::<raw::Scenario>()
+            .iter()
+            .any(|key| root.contains_key(*key) && !shared.contains(key))
+    };
+    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+    let name = file.display().to_string();
+    let bases = compose::bases::read_lineage(&name, &Source::new(&name, text), &mut Vec::new()).unwrap_or_default();
+    // A definition has its own `format`, whereas a scenario can inherit it.
+    (root.contains_key("components") || root.contains_key("extends") && root.contains_key("format"))
+        && !is_scenario(text)
+        && !bases.iter().any(|(_, text)| is_scenario(text))
 }
 
-/// Returns the names of a file's runs if it has a readable `[matrix]`. Does no other validation.
+/// Returns the files that the scenario in `file` or its services extend, and that have no `name`. They cannot run.
 #[must_use]
-pub fn run_names(text: &str) -> Vec<String> {
+pub fn unnamed_bases(file: &Path) -> Vec<PathBuf> {
+    let read = |file: &Path| read_source(file).ok()?.parse::<toml::Table>().ok();
+    let root = read(file).unwrap_or_default();
+    let services = root.get("services").and_then(toml::Value::as_table);
+    let of_services = services
+        .iter()
+        .flat_map(|services| services.values())
+        .filter_map(|service| service.get("extends"));
+    let names = of_services.chain(root.get("extends"));
+    let paths = names.filter_map(|name| file.with_file_name(name.as_str()?).canonicalize().ok());
+    paths
+        .filter(|base| read(base).is_some_and(|keys| !keys.contains_key("name")))
+        .collect()
+}
+
+/// Returns the names of the runs of `file`, whose content is `text`, if it has a readable `[matrix]`. Does no other
+/// validation.
+#[must_use]
+pub fn run_names(file: &Path, text: &str) -> Vec<String> {
     let mut problems = Vec::new();
-    let Some(root) = raw::parse_document(text, &mut problems).filter(|root| root.contains_key("matrix")) else {
+    let file = file.display().to_string();
+    let source = Source::new(&file, text);
+    let Some(root) = compose::read_document(&file, &source, &Assignments::new(), Paths::AsWritten, &mut problems)
+    else {
         return Vec::new();
     };
     let name = root.get("name").and_then(|name| name.get_ref().as_str());
     let name = name.unwrap_or_default().to_owned();
-    let cases = raw::cases(root, text, None, &mut problems);
+    let cases = raw::cases(root, None, &mut problems);
     let named = cases.iter().filter(|case| !case.suffix.is_empty());
     named.map(|case| format!("{name}-{}", case.suffix)).collect()
 }
 
 /// Returns the text of a standalone scenario file, without comments, for the `[matrix]` combination that `run` was
-/// built from. Returns `None` if `text` has no matrix or no such combination.
+/// built from. Returns `None` if `text` has neither a matrix nor parameters, or no such combination.
 #[must_use]
 pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let mut problems = Vec::new();
-    let root = raw::parse_document(text, &mut problems).filter(|root| root.contains_key("matrix"))?;
+    let root = raw::parse_document(text, &mut problems)
+        .filter(|root| root.contains_key("matrix") || root.contains_key("params"))?;
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
-    let cases = raw::cases(root, text, seed, &mut problems);
-    let case = cases.into_iter().find(|case| case.values == run.matrix)?;
+    let cases = raw::cases(root, seed, &mut problems);
+    let mut case = cases.into_iter().find(|case| case.values == run.matrix)?;
+    compose::complete_case(&mut case).ok()?;
     Some(DocumentMut::from(to_ordered_table(&case.root)?).to_string())
 }
 
@@ -244,15 +342,18 @@ fn to_ordered_table(parsed: &DeTable<'_>) -> Option<Table> {
 /// Parses and validates one run of a file. Returns its plan and warnings. `random_seed` is used if neither the file nor
 /// the options set a seed.
 fn build_plan<'a>(
-    case: raw::Case<'a>,
+    mut case: raw::Case<'a>,
     source: &'a Source,
     random_seed: u64,
     options: &Options,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
+    compose::bases::extend_services(&mut case.root, source)?;
+    compose::complete_case(&mut case)?;
     let raw::Case {
         suffix,
         values,
         mut root,
+        ..
     } = case;
     validate::cluster::merge_cluster_file(&mut root, source, options)?;
     let settings = validate::cluster::read_settings(&root);
@@ -293,7 +394,37 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
     Err(Diagnostics::new(name, text, vec![problem.help("remove `[matrix]`")]))
 }
 
-/// Returns the JSON Schema that editors use to validate scenario files.
+/// Returns the JSON Schema that editors use to validate scenario files: [`schema`], but for files that may have
+/// parameters in their values, several outcomes, and required keys in another file.
+#[must_use]
+pub fn editor_schema() -> serde_json::Value {
+    let mut schema = schema();
+    if let Some(root) = schema.as_object_mut() {
+        root.retain(|key, _| key != "required" && key != "oneOf");
+    }
+    relax_table(&mut schema);
+    for (name, table) in schema["$defs"].as_object_mut().into_iter().flatten() {
+        relax_table(table);
+        if let ("Network" | "NamedNetwork" | "Group", Some(keys)) = (name.as_str(), table.as_object_mut()) {
+            keys.remove("required");
+        }
+    }
+    schema
+}
+
+fn relax_table(table: &mut serde_json::Value) {
+    let properties = table.get_mut("properties").and_then(serde_json::Value::as_object_mut);
+    for (key, strict) in properties.into_iter().flatten() {
+        let description = strict.as_object_mut().and_then(|keys| keys.remove("description"));
+        let alternative = match key.as_str() {
+            "outcome" => serde_json::json!({ "type": "array", "items": strict }),
+            _ => serde_json::json!({ "type": "string", "pattern": r"params\." }),
+        };
+        *strict = serde_json::json!({ "anyOf": [strict, alternative], "description": description });
+    }
+}
+
+/// Returns the JSON Schema of a scenario after its base files and its parameters have been applied.
 #[must_use]
 pub fn schema() -> serde_json::Value {
     let mut schema = schema_of::<raw::Scenario>("Trialnet scenario");

@@ -45,6 +45,11 @@ pub(super) fn resolve_values(text: &str, directory: &Path) -> Option<String> {
     Some(resolved)
 }
 
+/// Returns whether a value that need not be a path is a relative one.
+pub(super) fn is_explicitly_relative(value: &str) -> bool {
+    value.starts_with("./") || value.starts_with("../")
+}
+
 /// Returns whether `value` is the path of a file on the host, given its dotted scenario `key`.
 fn is_path(key: &str, value: &str) -> bool {
     let parts: Vec<&str> = key.split('.').collect();
@@ -52,6 +57,12 @@ fn is_path(key: &str, value: &str) -> bool {
     match parts[..] {
         [.., "deploy" | "apply", "manifests"] => !value.contains('\n'),
         [.., "deploy", "chart"] => value.starts_with('.'),
+        ["params", _] | ["params", _, "default"] | ["matrix", "params", _] | [.., "outcome", "when", "params", _] => {
+            is_explicitly_relative(value)
+        }
+        ["params", ..] => false,
+        [.., "outcome", "when", "chain"] | [.., "outcome", "when", _, "chain"] => raw::Chain::is_path(value),
+        ["services", _, "extends"] => raw::Chain::is_path(value),
         ["steps", "patch", ..] | ["backend", ..] => false,
         _ if parts.windows(2).any(|pair| pair == ["deploy", "values"]) => false,
         ["network" | "matrix", "chain"] | ["networks" | "matrix", _, "chain"] => raw::Chain::is_path(value),
@@ -60,12 +71,12 @@ fn is_path(key: &str, value: &str) -> bool {
                 .iter()
                 .any(|part| ["chain", "app", "run", "services"].contains(part)) =>
         {
-            value.starts_with("./") || value.starts_with("../")
+            is_explicitly_relative(value)
         }
         _ if is_user_data => false,
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),
-        [.., "tls", "ca", "from"] => true,
+        [.., "tls", "ca", "from"] | [.., "data", "from" | "save"] => true,
         [.., "from"] => parts.contains(&"files") || parts.contains(&"genesis"),
         [.., "proto" | "descriptor_set"] => !parts.contains(&"files") && !parts.contains(&"labels"),
         ["commands", "directory"] | ["cluster", "file"] => true,
@@ -82,7 +93,7 @@ fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Rang
             }
         }
         DeValue::Array(values) => values.iter().for_each(|value| collect(key, value, paths)),
-        DeValue::String(path) if is_path(key, path) && !path.starts_with('/') => {
+        DeValue::String(path) if is_path(key, path) && !path.starts_with(['/', '{']) => {
             paths.push((value.span(), path));
         }
         _ => {}

@@ -189,6 +189,7 @@ impl<'a> Analyzer<'a> {
             | Action::Evict { .. }
             | Action::CorruptFiles(_)
             | Action::Snapshot(_)
+            | Action::Mine { .. }
             | Action::ApiOutage(_) => {}
         }
     }
@@ -405,11 +406,8 @@ impl<'a> Analyzer<'a> {
     /// Returns advice on how to restore the quorum. `then` continues the advice to add a `heal` step.
     fn heal_help(&self, outlook: &Outlook, then: &str) -> String {
         let faults = self.sums.faults(&outlook.outages());
-        if let Some(upgrade) = faults.iter().find(|fault| fault.proposal().is_some()) {
-            return format!(
-                "set `to` in upgrade `{}`, so that its nodes get a new version",
-                upgrade.id
-            );
+        if let Some(help) = upgrade_help(&faults) {
+            return help;
         }
         let healable = faults.iter().filter(|fault| fault.duration != FaultDuration::Immediate);
         let ids: Vec<&str> = healable.map(|fault| fault.id.as_str()).collect();
@@ -461,6 +459,15 @@ const fn doubt_about_progress(outlook: &Outlook) -> Option<(&'static str, &'stat
         MustHalt => Some((code::CONTRADICTION, "cannot")),
         Undetermined => Some((code::UNDETERMINED, "may or may not")),
     }
+}
+
+/// Returns advice if one of the faults is the halt of an upgrade plan, which no `heal` can end.
+fn upgrade_help(faults: &[&trialnet_model::Fault]) -> Option<String> {
+    let id = &faults.iter().find(|fault| fault.proposal().is_some())?.id;
+    Some(format!(
+        "set `to` in upgrade `{id}`, so that its nodes get a new version; if they switch by themselves, set \
+         `supervised = true` and `expect_version`"
+    ))
 }
 
 /// Formats the `heal` step that ends these faults.

@@ -12,6 +12,7 @@ mod network;
 mod networks;
 mod objects;
 mod overrides;
+mod params;
 mod query;
 pub(crate) mod read;
 mod run;
@@ -30,6 +31,7 @@ pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
 pub(crate) use self::objects::*;
 pub(crate) use self::overrides::*;
+pub(crate) use self::params::*;
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
@@ -53,6 +55,11 @@ tables! {
         steps: Vec<At<Step>> = required,
         /// One-sentence description of the scenario.
         description: String,
+        /// Path of a base scenario. Tables are merged key by key, and any other value, including `steps`, replaces the
+        /// inherited one.
+        extends: String,
+        /// The scenario's parameters by name, each as a table or as its default value.
+        params: Named<ParameterEntry>,
         /// Seed for all random choices. Default: a random seed, which is printed. `--seed` overrides it.
         seed: u64,
         /// Version definitions by name. Only needed for versions that trialnet does not have built in for the chain.
@@ -83,8 +90,9 @@ tables! {
         cluster: Cluster,
         /// Settings for the observer, which polls the nodes.
         observe: Observe,
-        /// Runs the scenario once for each combination of values. Takes lists for `seed` and for dotted keys of
-        /// `network`, for example version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
+        /// Runs the scenario once for each combination of values. Takes lists for `seed`, for `params.NAME` and for
+        /// dotted keys of `network`, for example
+        /// version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
         matrix: Matrix,
     }
 
@@ -207,6 +215,9 @@ tables! {
     Outcome "`outcome`" {
         /// The verdict with which the run must end.
         verdict: Verdict = required,
+        /// The values of `[matrix]` keys or of `params.NAME` for which this outcome applies. Of several `[[outcome]]`
+        /// tables, the first that applies is used. If none applies, the run must pass.
+        when: Config,
         /// Code of a finding (a problem detected during the run) that the run must report.
         code: String,
         /// The node that the finding in `code` must refer to.

@@ -20,7 +20,7 @@ use self::document::{Settings, StepText};
 use crate::diag::{Diagnostics, Problem, Severity};
 use crate::fault_type::FaultType;
 use crate::source::read_source;
-use crate::{LoadedScenario, Options, load_all, load_all_text, paths, raw};
+use crate::{LoadedScenario, Options, load_all_text, load_with_params, raw};
 
 /// The source names that diagnostics show for a sent step, and for a scenario that this module has changed.
 const STEP_NAME: &str = "the step";
@@ -30,17 +30,21 @@ const DELAY_PRECISION: Ms = Ms(100);
 /// The largest valid `timeouts.run`.
 const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
 
-/// Like [`load_all`], but also accepts a file that has no steps, or nodes that no step starts.
+/// Like [`load_with_params`], but also accepts a file that has no steps, or nodes that no step starts.
 ///
 /// # Errors
 /// All problems in the file, if it has any others.
-pub fn load_without_steps(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    let diagnostics = match load_all(path, options) {
+pub fn load_without_steps(
+    path: &Path,
+    assignments: &crate::Assignments,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    let diagnostics = match load_with_params(path, assignments, options) {
         Ok(runs) => return Ok(runs),
         Err(diagnostics) => diagnostics,
     };
     let text = read_source(path).unwrap_or_default();
-    let text = paths::resolve(&text, path.parent().unwrap_or(Path::new("."))).unwrap_or(text);
+    let text = crate::to_standalone_text(&path.display().to_string(), &text, assignments).unwrap_or(text);
     let (mut settings, steps) = Settings::split(&text);
     settings.allow_more_steps();
     load_all_text(SCENARIO_NAME, &settings.join(&steps), options).map_err(|_| diagnostics)

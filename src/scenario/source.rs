@@ -86,7 +86,7 @@ impl Source {
         }
     }
 
-    /// Appends `text`, the definition of the built-in `chain`, unless it is already included.
+    /// Appends `text`, the definition of the built-in chain or service `chain`, unless it is already included.
     pub(crate) fn include_builtin(&self, chain: &str, text: &str) -> &Self {
         let name = format!("<built-in {chain}>");
         self.find(&name).unwrap_or_else(|| {
@@ -95,6 +95,17 @@ impl Source {
                 ..Self::new(&name, text)
             })
         })
+    }
+
+    /// Appends a file, even if it is already included.
+    pub(crate) fn include_text(&self, name: &str, text: &str) -> &Self {
+        self.append(Self::new(name, text))
+    }
+
+    /// Returns the 1-based line at which the span `at` starts in its file.
+    pub(crate) fn line(&self, at: &Span) -> usize {
+        let file = self.file_at(at);
+        crate::diag::line_column(file.text(), at.start - file.start).0
     }
 
     fn find(&self, name: &str) -> Option<&Self> {

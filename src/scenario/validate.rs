@@ -17,10 +17,14 @@ mod extends;
 pub(crate) mod fault;
 mod finality;
 mod format;
+mod gateways;
+mod ibc;
+mod initial_data;
 mod jail;
 pub(crate) mod kubernetes;
 mod load_goals;
 mod membership;
+mod mining;
 mod move_key;
 mod network;
 pub(crate) mod networks;
@@ -164,6 +168,7 @@ fn assemble_plan(
         check_deploy_templates(&steps.net, groups, out);
         check_shared_keys_stay(&steps.net, groups, out);
     }
+    initial_data::check_steps(&steps.net, raw, out);
     steps.net.plan
 }
 

@@ -684,6 +684,10 @@ fn peak_memory(mut child: Child) -> u64 {
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("liveness/shutdown", "src/judge/tests/obligations.rs", "an_error_code_in_a_stop_step_is_a_failure"),
     ("liveness/fatal-error", "src/judge/tests/obligations.rs", "a_stall_is_timed_from_the_revert_and_says_why"),
+    ("safety/escrow", "src/judge/tests/escrow.rs", "escrowed_and_minted_amounts_must_be_equal"),
+    ("liveness/packet", "src/judge/tests/escrow.rs", "a_pending_packet_is_named_and_explains_only_missing_vouchers"),
+    ("expect/packet", "src/judge/tests/escrow.rs", "a_packet_must_be_seen_in_its_state"),
+    ("expect/reorg", "src/judge/tests/longest_chain.rs", "the_depth_of_a_reorg_can_be_expected_and_bounded"),
     ("expect/balances", "tests/it/detection.rs", "balances_above_the_total_supply_are_detected"),
     ("expect/command", "tests/it/engine/commands.rs", "a_failure_shows_the_rendered_command_and_its_cause"),
     ("expect/evidence", "src/judge/tests/twins.rs", "expected_evidence_needs_a_tombstone_on_a_chain_that_jails"),

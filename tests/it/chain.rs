@@ -252,6 +252,8 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
     }
@@ -430,6 +432,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         (key.unwrap().address, name.clone())
     };
     let config = Config {
+        records_branches: false,
         targets: names.iter().zip(&net.addresses).map(target).collect(),
         interval: Ms(50),
         timeout: Ms::secs(2),

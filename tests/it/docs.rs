@@ -177,7 +177,7 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
     let (code, text) = trialnet(&["schema"]);
     assert_eq!(code, Some(0));
     let printed: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert!(printed == serde_json::to_value(trialnet_scenario::schema()).unwrap());
+    assert!(printed == serde_json::to_value(trialnet_scenario::editor_schema()).unwrap());
     for file in find_files("scenarios", "toml") {
         let text = std::fs::read_to_string(root().join(&file)).unwrap();
         let named = text
@@ -187,7 +187,7 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
             .strip_prefix("#:schema ")
             .unwrap_or_default();
         let schema_path = root().join(&file).parent().unwrap().join(named);
-        let kind = if trialnet_scenario::is_definition(&text) {
+        let kind = if trialnet_scenario::is_definition(&root().join(&file), &text) {
             "definition"
         } else {
             "scenario"

@@ -117,6 +117,8 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
     }
@@ -210,9 +212,13 @@ impl EndedRun {
 }
 
 /// Runs a plan and calls `during` on every event.
-async fn run_with(plan: Plan, tamper: Tamper, during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync) -> EndedRun {
+fn run_with(
+    plan: Plan,
+    tamper: Tamper,
+    during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
+) -> impl Future<Output = EndedRun> {
     let chain = trialnet_chain::chain_by_name(&plan.network.chain);
-    Box::pin(run_with_chain(chain, plan, tamper, during)).await
+    Box::pin(run_with_chain(chain, plan, tamper, during))
 }
 
 async fn run_with_chain(

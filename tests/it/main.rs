@@ -30,6 +30,7 @@ mod regions;
 mod scenario;
 mod session;
 mod smoke;
+mod suites;
 mod supervise;
 mod support;
 mod terminal;

@@ -62,6 +62,7 @@ const ALLOWED: &[&str] = &[
     "ElfError::Machine",
     "Machine(u16)",
     "e_machine",
+    "key_store_folder",
     "(\"machine\", ",
     "(\"knock\", ",
 ];

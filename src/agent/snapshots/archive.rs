@@ -20,12 +20,19 @@ pub(super) fn pack(volume: &Path, paths: &[String]) -> io::Result<()> {
     fs_err::create_dir_all(&directory)?;
     let mut builder = tar::Builder::new(tempfile::tempfile_in(&directory)?);
     for path in paths {
-        let from = resolve_path(volume, path)?;
-        if from.try_exists()? {
+        if path.is_empty() {
+            for entry in super::data_entries(volume)? {
+                append(&mut builder, volume, entry.file_name().as_ref())?;
+            }
+        } else if resolve_path(volume, path)?.try_exists()? {
             append(&mut builder, volume, path.as_ref())?;
         }
     }
     let mut archive = builder.into_inner()?;
+    fs_err::write(
+        volume.join(SnapshotOp::ARCHIVE_SIZE),
+        archive.metadata()?.len().to_string(),
+    )?;
     archive.rewind()?;
     for number in 0.. {
         let mut part = Vec::new();

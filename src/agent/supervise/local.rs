@@ -6,6 +6,7 @@ pub mod protocol;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -68,6 +69,7 @@ impl LocalSupervisor {
         let host = Host {
             setup,
             log_starts: BTreeMap::new(),
+            masked_logs: BTreeMap::new(),
             children: Children::adopt().context(InfraCode::SupervisorSetup, "cannot watch child processes")?,
             clients: vec![parent],
         };
@@ -184,6 +186,8 @@ struct Host {
     setup: Setup,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
+    /// The logs that a thread writes in order to mask secrets, each with the signal that the thread has finished.
+    masked_logs: BTreeMap<PathBuf, tokio::sync::oneshot::Receiver<()>>,
     children: Children,
     /// The connections that receive events.
     clients: Vec<Outbox>,
@@ -194,13 +198,20 @@ impl Platform for Host {
         let path = files::log_path(&self.setup.run_dir, &node.name, &component.name);
         let spawn = || {
             let (log, start) = open_log(&path, &marker)?;
-            self.log_starts.insert(path, start);
-            shim::command(&[&self.setup.exe], &component.binary, &component.args)
-                .env_clear()
-                .envs(&component.env)
+            self.log_starts.insert(path.clone(), start);
+            let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
+            let mask = crate::secrets::set_env(command.env_clear(), &component.env)?;
+            let output: OwnedFd = if mask.is_empty() {
+                log.into()
+            } else {
+                let (pipe, copied) = mask.pipe_to(log)?;
+                self.masked_logs.insert(path, copied);
+                pipe.into()
+            };
+            command
                 .current_dir(&node.home)
-                .stdout(log.try_clone()?)
-                .stderr(log)
+                .stdout(output.try_clone()?)
+                .stderr(output)
                 .spawn()
         };
         let failure = format!("cannot start {}", component.binary.display());
@@ -219,6 +230,10 @@ impl Platform for Host {
 
     async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
         let path = files::log_path(&self.setup.run_dir, node, component);
+        if let Some(copied) = self.masked_logs.remove(&path) {
+            // A child of the process may keep the pipe open.
+            drop(tokio::time::timeout(std::time::Duration::from_millis(500), copied).await);
+        }
         // Report the exit even if the log is unreadable.
         ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
     }

@@ -196,6 +196,11 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
     }
 }
 
+/// Returns whether any release of CometBFT has this key.
+pub(crate) fn is_known(key: &str) -> bool {
+    KEYS.iter().any(|(known, ..)| *known == key)
+}
+
 /// Validates the key that turns pprof on or off. The default address, written as a template, means `true`.
 fn check_pprof(value: &Value) -> Result<toml::Value, ConfigProblem> {
     if *value == "{{ node.ip }}:6060" {

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
 
-use super::config::{BECH32_PREFIX, DENOM, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use super::config::{BECH32_PREFIX, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use super::fee::GasPrices;
 use super::{APP, GENESIS, genesis};
 use crate::{ChainError, ConfigProblem, PathError, path};
 
 /// The keys that [`detect`] always returns. The definition file lists them as `detected_keys`.
-const KEYS: [&str; 4] = [BECH32_PREFIX, DENOM, GOV_VERSION, GAS_PRICE];
+const KEYS: [&str; 5] = [BECH32_PREFIX, DENOM, GOV_VERSION, GAS_PRICE, FEE_MARKET];
 
 /// Returns the value of each of [`KEYS`].
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
@@ -29,9 +29,15 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     // The module has one table of parameters since SDK 0.47.
     let is_v1 = defaults["app_state"]["gov"]["params"].is_object();
     let gov_version = given(GOV_VERSION).unwrap_or_else(|| if is_v1 { "v1" } else { "v1beta1" }.to_owned());
-    let gas_price = given(GAS_PRICE).unwrap_or_else(|| required_gas_price(plan, &defaults, &denom));
+    let (required, has_market) = required_gas_price(plan, &defaults, &denom);
+    let follows_market = network.config.get(FEE_MARKET).cloned();
+    let follows_market = follows_market.unwrap_or_else(|| (has_market && given(GAS_PRICE).is_none()).into());
+    let gas_price = given(GAS_PRICE).unwrap_or(required);
 
-    let values = [prefix, denom, gov_version, gas_price].map(Value::from);
+    let values = [prefix, denom, gov_version, gas_price]
+        .map(Value::from)
+        .into_iter()
+        .chain([follows_market]);
     Ok(KEYS.map(str::to_owned).into_iter().zip(values).collect())
 }
 
@@ -46,7 +52,8 @@ fn printed_prefix(job: &JobOutput) -> Option<String> {
 }
 
 /// Returns a gas price that every node accepts at any step, and that satisfies the `feemarket` module if there is one.
-fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> String {
+/// Also returns whether there is.
+fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> (String, bool) {
     let (network, mut prices) = (&plan.network, GasPrices::default());
     let configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
     let configs = configs.chain(plan.upgrades().map(|(_, upgrade)| &upgrade.settings.config));
@@ -67,7 +74,8 @@ fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> String {
             .map(|value| value.to_string().replace('"', ""))
             .unwrap_or_default()
     };
-    if market("params.enabled") == "true" {
+    let has_market = market("params.enabled") == "true";
+    if has_market {
         for field in ["params.min_base_gas_price", "state.base_gas_price"] {
             let base = GasPrices::parse(&format!("{}{}", market(field), market("params.fee_denom")));
             // The base price rises while blocks are full.
@@ -75,9 +83,9 @@ fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> String {
         }
     }
     if prices == GasPrices::default() {
-        return format!("0{denom}");
+        return (format!("0{denom}"), has_market);
     }
-    prices.to_string()
+    (prices.to_string(), has_market)
 }
 
 /// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.
@@ -104,6 +112,8 @@ fn check_keys(plan: &Plan, defaults: &Value, job: &JobOutput) -> Result<(), Path
         "app_state": defaults["app_state"], "consensus": { "params": params }, "consensus_params": params,
     } });
     known["app"] = toml::from_str(&app).unwrap_or_default();
+    let core = job.files.get("genesis/config/config.toml");
+    known["core"] = core.and_then(|bytes| toml::from_slice(bytes).ok()).unwrap_or_default();
 
     // The binaries of other versions may have other keys.
     let network = &plan.network;
@@ -115,7 +125,7 @@ fn check_keys(plan: &Plan, defaults: &Value, job: &JobOutput) -> Result<(), Path
         // `app.toml` lists a key without a default as a comment.
         let is_app_key = key.starts_with(APP) && !app.contains(&format!("# {name} ="));
         let is_genesis_key = key.starts_with("genesis.app_state.") || key.starts_with("genesis.consensus");
-        if (is_app_key || is_genesis_key) && is_unknown(&known, key) {
+        if (is_app_key || is_genesis_key || key.starts_with(CORE)) && is_unknown(&known, key) {
             let problem = format!(
                 "it would have no effect, as `init` of version {} writes no such key",
                 network.version

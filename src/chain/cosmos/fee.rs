@@ -1,5 +1,6 @@
 //! Gas prices, and the fees that follow from them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -7,6 +8,9 @@ use serde_json::Value;
 use trialnet_model::Plan;
 
 use super::config::GAS_PRICE;
+use super::proto;
+use super::query::{is_unknown_method, query};
+use crate::rpc::{Rpc, RpcError};
 
 /// A price of 1. The SDK's decimals have 18 digits after the point.
 const ONE: u128 = 1_000_000_000_000_000_000;
@@ -50,6 +54,36 @@ impl GasPrices {
         let fee = self.0.iter().map(move |(denom, price)| (denom.clone(), amount(price)));
         fee.filter(|(_, amount)| *amount > 0)
     }
+}
+
+/// Returns `plan` with a gas price that the chain's fee market accepts now, if the plan follows one.
+pub(super) async fn with_market_price<'a>(plan: &'a Plan, rpc: &Rpc) -> Result<Cow<'a, Plan>, RpcError> {
+    /// The price may rise while the transaction waits for its block.
+    const MARGIN: u128 = 3;
+    if plan.network.config.get(super::config::FEE_MARKET) != Some(&Value::Bool(true)) {
+        return Ok(Cow::Borrowed(plan));
+    }
+    let current = match query(rpc, "/feemarket.feemarket.v1.Query/GasPrices", &()).await {
+        Ok(proto::Coins { coins }) => coins,
+        // An upgrade may have removed the module.
+        Err(error) if is_unknown_method(&error) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let mut prices = GasPrices::of(plan);
+    for proto::Coin { denom, amount } in current {
+        if let Some(own) = prices.0.get_mut(&denom) {
+            *own = amount
+                .parse::<u128>()
+                .map_err(RpcError::invalid_response)?
+                .saturating_mul(MARGIN)
+                .max(*own);
+        }
+    }
+    let mut plan = plan.clone();
+    plan.network
+        .config
+        .insert(GAS_PRICE.to_owned(), prices.to_string().into());
+    Ok(Cow::Owned(plan))
 }
 
 impl fmt::Display for GasPrices {

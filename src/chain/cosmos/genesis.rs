@@ -4,19 +4,24 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use trialnet_model::Plan;
 use trialnet_model::spec::JobOutput;
+use trialnet_model::{Ms, Plan};
 
+use super::accounts::{account, account_number, accounts, denom, operator};
 use super::config::BOND_DENOM;
+use super::consensus_key;
 use super::fee::{GasPrices, is_denom};
-use super::governance::{EXPEDITED_VOTING_PERIOD, VOTING_PERIOD};
+use super::import;
 use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
-use super::{account, account_number, accounts, denom, import, operator};
 use crate::accounts::key_name;
-use crate::keys::ed25519;
 use crate::render::{GENESIS_TIME, genesis_validators};
 use crate::template::PLACEHOLDER;
 use crate::{ChainError, PathError, chain_id, genesis, path};
+
+/// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
+pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
+/// The same for an expedited proposal. The SDK requires it to be shorter.
+pub(super) const EXPEDITED_VOTING_PERIOD: Ms = Ms::secs(5);
 
 /// The genesis path of the number of recent blocks over which missed signatures count toward jailing.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
@@ -78,6 +83,12 @@ pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
 /// set. `placeholder` means that `state` is an incomplete stand-in, so missing modules and lists are not errors.
 fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
     let mut errors = Vec::new();
+    let key_types = plan
+        .network
+        .nodes
+        .iter()
+        .map(|node| consensus_key::type_of(plan, &node.name));
+    let key_types = std::collections::BTreeSet::from_iter(key_types.chain([consensus_key::ED25519]));
     let mut document = json!({
         "genesis_time": GENESIS_TIME,
         "chain_id": chain_id(plan),
@@ -86,7 +97,7 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
             // The minimum increment of block time. With the default, a fast chain's time would run ahead of the clock.
             "block": { "max_bytes": "4194304", "max_gas": "-1", "time_iota_ms": "1" },
             "evidence": { "max_age_num_blocks": "100000", "max_age_duration": "172800000000000", "max_bytes": "1048576" },
-            "validator": { "pub_key_types": ["ed25519"] },
+            "validator": { "pub_key_types": key_types },
             "version": {},
         },
         "app_hash": "",
@@ -193,7 +204,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
     let gen_txs = genesis_validators(plan).map(|node| {
-        let key = ed25519(plan.key_seed(), &node.name);
+        let key = consensus_key::public_key(plan, &node.name);
         let candidate = Candidate {
             moniker: &node.name,
             key: &key.public,

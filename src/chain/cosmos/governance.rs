@@ -8,16 +8,13 @@ use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Ms, Network, Plan};
 
 use super::config::GOV_VERSION;
+use super::genesis::{EXPEDITED_VOTING_PERIOD, VOTING_PERIOD};
 use super::proto::{self, Any, any};
 use super::tx::{Account, module_address};
 use super::{GENESIS, account, has_stake, operator, send_with_sequence, sign};
 use crate::rpc::{CometClient, Rpc, RpcError};
 use crate::{Governance, ProposalStatus, RpcFuture};
 
-/// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
-pub(super) const VOTING_PERIOD: Ms = Ms::secs(10);
-/// The same for an expedited proposal. The SDK requires it to be shorter.
-pub(super) const EXPEDITED_VOTING_PERIOD: Ms = Ms::secs(5);
 /// The two versions of the `gov` module's messages and queries, as they appear in type URLs.
 const V1: &str = "v1";
 const V1BETA1: &str = "v1beta1";
@@ -51,6 +48,7 @@ impl Governance for Gov {
     ) -> RpcFuture<'a, String> {
         Box::pin(async move {
             let (version, params) = query_params(plan, step, rpc).await?;
+            let plan = &*super::fee::with_market_price(plan, rpc).await?;
             let account = account(plan, step);
             let message = build_submission(version, params, &account, proposal)?;
             send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await
@@ -64,6 +62,7 @@ impl Governance for Gov {
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, Vec<String>> {
         Box::pin(async move {
             let (version, _) = query_params(plan, step, rpc).await?;
+            let plan = &*super::fee::with_market_price(plan, rpc).await?;
             let mut hashes = Vec::new();
             for name in voters(plan, step) {
                 let account = account(plan, &name);
@@ -84,12 +83,12 @@ impl Governance for Gov {
     }
 }
 
-/// Sends a query to the `gov` module: as v1, or as v1beta1 if the node refuses that.
+/// Sends a query to the `gov` module: as v1, or as v1beta1 if the node does not have that.
 async fn query(rpc: &Rpc, method: &str, request: &impl Message) -> Result<Vec<u8>, RpcError> {
     let (client, request) = (CometClient::new(rpc.connection()), request.encode_to_vec());
     let path = |version| format!("/cosmos.gov.{version}.Query/{method}");
     match client.query(&path(V1), &request, None).await {
-        Err(RpcError::Refused { .. }) => client.query(&path(V1BETA1), &request, None).await,
+        Err(error) if super::query::is_unknown_method(&error) => client.query(&path(V1BETA1), &request, None).await,
         response => response,
     }
 }
@@ -105,7 +104,7 @@ async fn query_params(
     let response: proto::QueryGovParamsResponse = decode(&response)?;
     // `gov_version` describes the version that the network starts with.
     let mut earlier = plan.upgrades().filter(|(at, _)| at.index < step_index(plan, step));
-    let is_initial = earlier.all(|(_, upgrade)| upgrade.to == plan.network.version);
+    let is_initial = plan.saved_plan().is_none() && earlier.all(|(_, upgrade)| upgrade.to == plan.network.version);
     let is_v1 = match plan.network.config.get(GOV_VERSION) {
         Some(version) if is_initial => version == V1,
         // `params` exists since SDK 0.47, the last version that accepts an upgrade in a v1beta1 proposal.

@@ -42,24 +42,30 @@ impl Messages for CosmosSdk {
                 unsigned.filter(|unsigned| !unsigned.body.is_empty())
             });
             let unsigned = unsigned.ok_or_else(|| RpcError::invalid_response("`tx encode` printed no transaction"))?;
-            let (name, client) = (key_name(from), CometClient::new(rpc.connection()));
-            let signer = account(plan, &name);
-            let build = |sequence, gas| sign_body(plan, &name, &signer, sequence, unsigned.body.clone(), gas);
-
-            // Unlike a query of the account, a simulation also counts the transactions in the node's mempool.
-            let mut used = client.simulate(&build(0, 0)).await;
-            let sequence = used.as_ref().err().and_then(expected_sequence);
-            if let Some(sequence) = sequence {
-                used = client.simulate(&build(sequence, 0)).await;
-            }
-            let gas = match used {
-                Ok(used) => (used.saturating_mul(3) / 2).saturating_add(FEE_GAS),
-                Err(RpcError::Refused { .. }) => FALLBACK_GAS,
-                Err(error) => return Err(error),
-            };
-            Ok(build(sequence.unwrap_or(0), gas))
+            sign_with_estimate(plan, from, &unsigned.body, rpc).await
         })
     }
+}
+
+/// Signs an encoded `TxBody` as the scenario's account `from`, with the sequence and the gas that a simulation shows.
+pub(super) async fn sign_with_estimate(plan: &Plan, from: &str, body: &[u8], rpc: &Rpc) -> Result<Vec<u8>, RpcError> {
+    let plan = &*super::fee::with_market_price(plan, rpc).await?;
+    let (name, client) = (key_name(from), CometClient::new(rpc.connection()));
+    let signer = account(plan, &name);
+    let build = |sequence, gas| sign_body(plan, &name, &signer, sequence, body.to_vec(), gas);
+
+    // Unlike a query of the account, a simulation also counts the transactions in the node's mempool.
+    let mut used = client.simulate(&build(0, 0)).await;
+    let sequence = used.as_ref().err().and_then(expected_sequence);
+    if let Some(sequence) = sequence {
+        used = client.simulate(&build(sequence, 0)).await;
+    }
+    let gas = match used {
+        Ok(used) => (used.saturating_mul(3) / 2).saturating_add(FEE_GAS),
+        Err(RpcError::Refused { .. }) => FALLBACK_GAS,
+        Err(error) => return Err(error),
+    };
+    Ok(build(sequence.unwrap_or(0), gas))
 }
 
 #[cfg(test)]

@@ -15,9 +15,12 @@ macro_rules! messages {
 messages! {
     // google.protobuf
     Any { type_url: String = (string, 1), value: Vec<u8> = (bytes, 2) }
+    Timestamp { seconds: u64 = (uint64, 1) }
 
     // cosmos.base and cosmos.crypto
     Coin { denom: String = (string, 1), amount: String = (string, 2) }
+    // `QueryAllBalancesResponse`, and the fee market's `GasPricesResponse`.
+    Coins { coins: Vec<Coin> = (message repeated, 1) }
     PageRequest { key: Vec<u8> = (bytes, 1), limit: u64 = (uint64, 3) }
     PageResponse { next_key: Vec<u8> = (bytes, 1) }
     PubKey { key: Vec<u8> = (bytes, 1) }
@@ -83,7 +86,7 @@ messages! {
         delegator_shares: String = (string, 6),
     }
     QuerySigningInfoResponse { info: SigningInfo = (message required, 1) }
-    SigningInfo { tombstoned: bool = (bool, 5) }
+    SigningInfo { jailed_until: Timestamp = (message required, 4), tombstoned: bool = (bool, 5) }
 
     // cosmos.upgrade.v1beta1
     Plan { name: String = (string, 1), height: u64 = (uint64, 3) }
@@ -118,6 +121,45 @@ messages! {
         min_deposit: Vec<Coin> = (message repeated, 1),
         expedited_min_deposit: Vec<Coin> = (message repeated, 12),
     }
+
+    // ibc.core.channel.v1
+    QueryChannelsRequest { pagination: PageRequest = (message required, 1) }
+    QueryChannelsResponse { channels: Vec<Channel> = (message repeated, 1) }
+    Channel {
+        state: i32 = (int32, 1),
+        counterparty: PacketId = (message required, 3),
+        port: String = (string, 6),
+        id: String = (string, 7),
+    }
+    // `PacketState`, and the requests about one packet. Without `sequence`: `Counterparty`, and those about a channel.
+    PacketId { port: String = (string, 1), channel: String = (string, 2), sequence: u64 = (uint64, 3) }
+    QueryChannelClientStateResponse { client: IdentifiedClientState = (message required, 1) }
+    IdentifiedClientState { state: Any = (message required, 2) }
+    TendermintClientState { chain_id: String = (string, 1) }
+    QueryPacketCommitmentsRequest {
+        port: String = (string, 1),
+        channel: String = (string, 2),
+        pagination: PageRequest = (message required, 3),
+    }
+    QueryPacketCommitmentsResponse { commitments: Vec<PacketId> = (message repeated, 1) }
+    QueryPacketReceiptResponse { received: bool = (bool, 2) }
+    QueryPacketAcknowledgementResponse { hash: Vec<u8> = (bytes, 1) }
+
+    // ibc.applications.transfer.v1. `Denom` replaced `DenomTrace` in ibc-go 10.
+    MsgTransfer {
+        port: String = (string, 1),
+        channel: String = (string, 2),
+        token: Coin = (message required, 3),
+        sender: String = (string, 4),
+        receiver: String = (string, 5),
+        timeout_timestamp: u64 = (uint64, 7),
+    }
+    MsgTransferResponse { sequence: u64 = (uint64, 1) }
+    QueryDenomRequest { hash: String = (string, 1) }
+    QueryDenomResponse { denom: Denom = (message required, 1) }
+    Denom { base: String = (string, 1), trace: Vec<PacketId> = (message repeated, 3) }
+    QueryDenomTraceResponse { trace: DenomTrace = (message required, 1) }
+    DenomTrace { path: String = (string, 1), base: String = (string, 2) }
 
     // cosmos.base.abci.v1beta1. SDK 0.45 fills `data`, whose elements have the fields of `Any`.
     TxMsgData { data: Vec<Any> = (message repeated, 1), msg_responses: Vec<Any> = (message repeated, 2) }

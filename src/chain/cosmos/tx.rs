@@ -142,7 +142,7 @@ pub(super) fn send(from: &Account, to: &Account) -> Any {
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
 
-/// A validator to create: its moniker, its consensus key (ed25519, in base64) and its voting power.
+/// A validator to create: its moniker, its consensus key (in Base64) and its voting power.
 pub(super) struct Candidate<'a> {
     pub(super) moniker: &'a str,
     pub(super) key: &'a str,
@@ -152,6 +152,13 @@ pub(super) struct Candidate<'a> {
 impl Candidate<'_> {
     /// The arbitrary commission settings of every validator: the rate, the maximum rate and the maximum daily change.
     const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
+
+    fn key_type_url(&self) -> String {
+        format!(
+            "/cosmos.crypto.{}.PubKey",
+            super::consensus_key::type_of_public(self.key)
+        )
+    }
 
     /// Builds the message that creates this validator, with `account` as its operator.
     pub(super) fn message(&self, account: &Account) -> Any {
@@ -169,7 +176,7 @@ impl Candidate<'_> {
             min_self_delegation: "1".to_owned(),
             delegator: account.address(),
             validator: account.operator(),
-            pubkey: any("/cosmos.crypto.ed25519.PubKey", &proto::PubKey { key }),
+            pubkey: any(&self.key_type_url(), &proto::PubKey { key }),
             value: account.coins(stake_of(self.power)),
         };
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
@@ -198,7 +205,7 @@ impl Candidate<'_> {
                     "min_self_delegation": "1",
                     "delegator_address": account.address(),
                     "validator_address": account.operator(),
-                    "pubkey": { "@type": "/cosmos.crypto.ed25519.PubKey", "key": self.key },
+                    "pubkey": { "@type": self.key_type_url(), "key": self.key },
                     "value": { "denom": account.denom, "amount": stake_of(self.power).to_string() },
                 }],
                 "memo": "",

@@ -114,15 +114,7 @@ impl Details {
     }
 
     async fn poll(&mut self, mut view: NodeView, slow_due: bool, reread_interval: Duration) -> Result<(), Closed> {
-        if let Some(head) = view.head
-            && let Some((height, depth)) = self.branch.follow(&self.rpc, view.height, head).await
-        {
-            let node = self.recorder.node.clone();
-            self.recorder
-                .output
-                .write(Record::Reorg { node, height, depth })
-                .await?;
-        }
+        self.follow_head(view).await?;
         view.height = view.height.saturating_sub(self.config.depth);
         if view.epoch != self.epoch {
             self.epoch = view.epoch;
@@ -146,6 +138,42 @@ impl Details {
         self.poll_latest_state(view).await?;
         if slow_due {
             self.poll_states(view).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the node's reorganizations and, if the nodes may diverge, its current branch.
+    async fn follow_head(&mut self, view: NodeView) -> Result<(), Closed> {
+        let (finalized, head) = match view.head {
+            head if self.config.records_branches => (0, head.unwrap_or(view.height)),
+            Some(head) => (view.height, head),
+            None => return Ok(()),
+        };
+        let QueryRecorder { node, output, .. } = &self.recorder;
+        for _ in 0..MAX_HEADER_REQUESTS {
+            if let Some((height, depth)) = self.branch.follow(&self.rpc, finalized, head).await {
+                // The replaced blocks may have been read as final ones.
+                self.next = self.next.min(height);
+                self.state = self.state.min(height - 1);
+                self.hashes.forget_above(height - 1);
+                output
+                    .write(Record::Reorg {
+                        node: node.clone(),
+                        height,
+                        depth,
+                    })
+                    .await?;
+            }
+            let Some((height, hashes)) = self.branch.take_update().filter(|_| self.config.records_branches) else {
+                break;
+            };
+            output
+                .write(Record::Branch {
+                    node: node.clone(),
+                    height,
+                    hashes,
+                })
+                .await?;
         }
         Ok(())
     }

@@ -17,6 +17,8 @@ pub(super) struct HeadBranch {
     hashes: BTreeMap<u64, String>,
     /// The height of the last header that was fetched.
     fetched: u64,
+    /// The lowest height that may have changed since [`Self::take_update`] was last called.
+    changed_from: Option<u64>,
 }
 
 impl HeadBranch {
@@ -24,6 +26,8 @@ impl HeadBranch {
     /// and the number of abandoned blocks. A failed request is repeated by the next call.
     pub(super) async fn follow(&mut self, rpc: &Rpc, finalized: u64, head: u64) -> Option<(u64, u64)> {
         let lowest = self.hashes.keys().next().copied().unwrap_or(head).max(1);
+        // A node that has lost its blocks may be below all known ones.
+        let lowest = lowest.min(head.max(1));
         // The first header is a known one. If it is unchanged, so are its ancestors.
         let mut from = self.fetched.min(head).max(lowest);
         while from <= head {
@@ -40,7 +44,11 @@ impl HeadBranch {
                 from = from.saturating_sub(MAX_HEADERS - 1).max(lowest);
                 continue;
             }
-            self.fetched = headers.last()?.height;
+            let last = headers.last()?.height;
+            if replaced.is_some() || last != self.fetched {
+                self.changed_from = Some(self.changed_from.unwrap_or(from).min(from));
+            }
+            self.fetched = last;
             let reorg = replaced.map(|height| (height, self.hashes.split_off(&height).len() as u64));
             (self.hashes).extend(headers.into_iter().map(|header| (header.height, header.hash)));
             let oldest = finalized.clamp(self.fetched.saturating_sub(MAX_DEPTH), self.fetched);
@@ -48,5 +56,14 @@ impl HeadBranch {
             return reorg;
         }
         None
+    }
+
+    /// Returns the hashes that have changed since the last call, with the height of the first.
+    pub(super) fn take_update(&mut self) -> Option<(u64, Vec<String>)> {
+        let changed = self.hashes.range(self.changed_from.take()?..=self.fetched);
+        Some((
+            *changed.clone().next()?.0,
+            changed.map(|(_, hash)| hash.clone()).collect(),
+        ))
     }
 }

@@ -373,6 +373,7 @@ mod tests {
     impl RemoteObserver {
         fn start(dir: &std::path::Path) -> Arc<Self> {
             let config = Config {
+                records_branches: false,
                 targets: vec![crate::observe::Target {
                     node: "n-0".into(),
                     // This port is closed, so each poll is refused immediately.

@@ -211,6 +211,7 @@ impl Net {
         // Only a node that hangs from the start is meant to run into the RPC timeout.
         let hangs = nodes.iter().any(|node| node.change(|fake| fake.mode == Mode::Hang));
         let config = Config {
+            records_branches: false,
             targets,
             interval,
             timeout: if hangs { Ms(500) } else { HANG_GUARD },

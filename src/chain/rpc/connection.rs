@@ -76,6 +76,7 @@ impl Client {
             client: self.clone(),
             address: endpoint.address,
             base: base_url(endpoint.address),
+            call_path: String::new(),
             http: self.pooled.clone(),
             is_pooled: true,
             tls: None,
@@ -155,6 +156,8 @@ pub struct Connection {
     pub(super) client: Client,
     address: SocketAddr,
     pub(super) base: Url,
+    /// The HTTP path to which a built-in client posts its JSON-RPC calls.
+    call_path: String,
     http: reqwest::Client,
     /// Whether `http` keeps connections open for reuse.
     is_pooled: bool,
@@ -175,6 +178,20 @@ impl Connection {
         self.address
     }
 
+    /// Returns the template variables of the node, which the requests of its definition use.
+    #[must_use]
+    pub fn node_variables(&self) -> crate::template::Variables {
+        self.node.as_ref().map(|node| node.variables()).unwrap_or_default()
+    }
+
+    /// Returns this connection with the HTTP path for JSON-RPC calls that `queries` give to the built-in client.
+    pub(crate) fn with_client_path(self, queries: Option<&crate::Queries>) -> Self {
+        let call_path = queries
+            .and_then(|queries| queries.client_path.clone())
+            .unwrap_or_default();
+        Self { call_path, ..self }
+    }
+
     /// Sends a GET request for a path and parses the response as JSON.
     ///
     /// # Errors
@@ -184,9 +201,12 @@ impl Connection {
         received.decode(from_json)
     }
 
-    /// Sends a JSON-RPC call, or a batch of calls, to the root path.
+    /// Sends a JSON-RPC call, or a batch of calls.
     pub(super) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
-        Ok(self.fetch(self.http().post(self.url("")).json(body), MAX_BODY).await?.2)
+        Ok(self
+            .fetch(self.http().post(self.url(&self.call_path)).json(body), MAX_BODY)
+            .await?
+            .2)
     }
 
     /// Calls a JSON-RPC method once with each of `params`, in one request. Returns the result of each call.

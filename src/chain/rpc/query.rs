@@ -46,13 +46,14 @@ impl QueryClient {
         let builtin = queries.client.map(|client| -> Box<dyn NodeClient> {
             match client {
                 BuiltinClient::Cometbft => Box::new(CometClient::new(connection.clone())),
-                BuiltinClient::Ethereum => Box::new(EthClient::new(connection.clone())),
+                BuiltinClient::Ethereum => {
+                    Box::new(EthClient::new(connection.clone().with_client_path(Some(&queries))))
+                }
                 BuiltinClient::EthereumPos => Box::new(BeaconClient::new(connection.clone())),
             }
         });
-        let variables = connection.node.as_ref().map(|node| node.variables());
         Self {
-            variables: variables.unwrap_or_default(),
+            variables: connection.node_variables(),
             connection,
             queries,
             builtin,

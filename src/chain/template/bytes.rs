@@ -20,6 +20,13 @@ pub(super) fn add_filters(environment: &mut Environment<'_>) {
         as_bytes(data).map(|data| BASE64.encode(data))
     });
     environment.add_filter("b64decode", decode_base64);
+    environment.add_filter("base58", |data: &Value| {
+        as_bytes(data).map(|data| bs58::encode(data).into_string())
+    });
+    environment.add_filter("self_signed", |private: &Value| {
+        let key = p256::ecdsa::SigningKey::from_slice(&as_private_key(private)?).map_err(invalid)?;
+        Ok::<_, Error>(Value::from(BTreeMap::from(super::tls::describe_self_signed(&key))))
+    });
     environment.add_filter("hex", encode_hex);
     environment.add_filter("fromhex", decode_hex);
     environment.add_filter("protobuf", |fields: &Value| {
@@ -97,8 +104,9 @@ fn compute_digest(data: &Value, algorithm: &str) -> Result<Value, Error> {
     Ok(Value::from_bytes(match algorithm {
         "sha256" => sha2::Sha256::digest(as_bytes(data)?).to_vec(),
         "keccak256" => sha3::Keccak256::digest(as_bytes(data)?).to_vec(),
+        "ripemd160" => ripemd::Ripemd160::digest(as_bytes(data)?).to_vec(),
         "sm3" => sm3::Sm3::digest(as_bytes(data)?).to_vec(),
-        _ => return Err(unknown_algorithm(algorithm, "sha256, keccak256 or sm3")),
+        _ => return Err(unknown_algorithm(algorithm, "sha256, keccak256, ripemd160 or sm3")),
     }))
 }
 
@@ -193,7 +201,7 @@ mod tests {
     #[test]
     fn invalid_input_is_explained() {
         for (expression, reason) in [
-            ("'a' | digest('md5')", "use sha256, keccak256 or sm3"),
+            ("'a' | digest('md5')", "use sha256, keccak256"),
             ("'01' | public_key('sm2')", "must be 32 bytes"),
             ("('ff' * 32) | fromhex | public_key('bls12-381')", "out of range"),
             ("{'a': 1} | protobuf", "field numbers"),

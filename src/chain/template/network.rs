@@ -60,8 +60,9 @@ impl<'a> NetworkVariables<'a> {
         }
         let definition = chain.definition(&plan.network);
         let delay = definition.genesis_delay.0;
-        let services = plan.services.iter().map(|Service { name, .. }| {
-            let mut table = json!({ "name": name });
+        let services = plan.services.iter().map(|service| {
+            let name = &service.name;
+            let mut table = json!({ "name": name, "required_by": service.required_by, "connects": service.connects });
             add_addresses(&mut table, addresses.nodes.get(name));
             (name, table)
         });
@@ -71,6 +72,7 @@ impl<'a> NetworkVariables<'a> {
             .with("chain_id", &chain_id(plan).into())
             .with(NETWORK_ID, &network_id(plan).into())
             .with("accounts", &describe_accounts(chain, plan))
+            .with("params", &json!(plan.params))
             .with("seed", &plan.seed.into())
             .with("private_seed", &hex::encode(private_seed).into())
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
@@ -83,10 +85,9 @@ impl<'a> NetworkVariables<'a> {
         let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
             let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
             (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
+            table["config"] = describe_config(chain, plan, &node.config);
             if !definition.vars.is_empty() {
-                let variables = shared
-                    .clone()
-                    .with("config", &describe_config(chain, plan, &node.config));
+                let variables = shared.clone().with("config", &table["config"]);
                 invalid_vars.extend(add_vars(&mut table, &definition.vars, &variables));
             }
             from_json(&table)
@@ -230,6 +231,14 @@ fn add_addresses(table: &mut Json, reserved: Option<&NodeAddresses>) {
 }
 
 impl Variables {
+    /// Returns these variables with `node`: the element of `nodes` that has this name, if any.
+    #[must_use]
+    pub fn with_node(mut self, name: &str) -> Self {
+        let node = self.0.get("nodes").and_then(|nodes| nodes.get_attr(name).ok());
+        self.0.extend(node.map(|node| ("node".to_owned(), node)));
+        self
+    }
+
     /// Returns these variables with `service`: the element of `services` that has this name.
     #[must_use]
     pub fn with_service(mut self, name: &str) -> Self {

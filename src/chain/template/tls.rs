@@ -33,6 +33,9 @@ const IP_ADDRESS: u8 = 0x87;
 const TRUE: &[u8] = &[0x01, 1, 0xff];
 /// The algorithm identifier of Ed25519 (RFC 8410).
 const ED25519: &[u8] = &[SEQUENCE, 5, OID, 3, 0x2b, 0x65, 0x70];
+/// The algorithm identifiers of a P-256 key (RFC 5480), and of an ECDSA signature with SHA-256 (RFC 5758).
+const P256: &[u8] = b"\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+const ECDSA_SHA256: &[u8] = b"\x30\x0a\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
 const COMMON_NAME: &[u8] = &[OID, 3, 0x55, 4, 3];
 const SUBJECT_ALT_NAME: &[u8] = &[OID, 3, 0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[OID, 3, 0x55, 0x1d, 19];
@@ -60,8 +63,13 @@ pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Valu
     let names = encode(OCTET_STRING, &[&encode(SEQUENCE, &[&names.collect::<Vec<u8>>()])]);
     let is_ca = encode(OCTET_STRING, &[&encode(SEQUENCE, &[TRUE])]);
     let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from_bytes(&secret(seed, Purpose::Node, name)));
-    let ca = issue(&issuer, 1, (ISSUER, &issuer), &[BASIC_CONSTRAINTS, TRUE, &is_ca]);
-    let certificate = issue(&issuer, 2, (SUBJECT, &key), &[SUBJECT_ALT_NAME, &names]);
+    let ca = issue(
+        (ISSUER, &issuer),
+        1,
+        (ISSUER, &issuer),
+        &[BASIC_CONSTRAINTS, TRUE, &is_ca],
+    );
+    let certificate = issue((ISSUER, &issuer), 2, (SUBJECT, &key), &[SUBJECT_ALT_NAME, &names]);
     let private = encode(OCTET_STRING, &[&encode(OCTET_STRING, &[key.as_bytes()])]);
     let pkcs8 = encode(SEQUENCE, &[&[INTEGER, 1, 0], ED25519, &private]);
     json!({
@@ -71,8 +79,63 @@ pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Valu
     })
 }
 
+/// Returns `certificate` and `private_key` in PEM format, and the certificate's `der` encoding in hex. Equal keys give
+/// equal certificates (RFC 6979).
+pub(super) fn describe_self_signed(key: &p256::ecdsa::SigningKey) -> [(&'static str, String); 3] {
+    let is_leaf = encode(OCTET_STRING, &[&encode(SEQUENCE, &[])]);
+    let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), &[BASIC_CONSTRAINTS, TRUE, &is_leaf]);
+    // RFC 5915.
+    let private = encode(SEQUENCE, &[&[INTEGER, 1, 1], &encode(OCTET_STRING, &[&key.to_bytes()])]);
+    let pkcs8 = encode(SEQUENCE, &[&[INTEGER, 1, 0], P256, &encode(OCTET_STRING, &[&private])]);
+    [
+        ("certificate", encode_pem("CERTIFICATE", &certificate)),
+        ("private_key", encode_pem("PRIVATE KEY", &pkcs8)),
+        ("der", hex::encode(certificate)),
+    ]
+}
+
+/// A private key that can sign certificates.
+trait CertificateKey {
+    const KEY_ALGORITHM: &[u8];
+    const SIGNATURE_ALGORITHM: &[u8];
+    fn public_bytes(&self) -> Vec<u8>;
+    fn signature_of(&self, message: &[u8]) -> Vec<u8>;
+}
+
+impl CertificateKey for SigningKey {
+    const KEY_ALGORITHM: &[u8] = ED25519;
+    const SIGNATURE_ALGORITHM: &[u8] = ED25519;
+
+    fn public_bytes(&self) -> Vec<u8> {
+        self.verifying_key().as_bytes().to_vec()
+    }
+
+    fn signature_of(&self, message: &[u8]) -> Vec<u8> {
+        self.sign(message).to_bytes().to_vec()
+    }
+}
+
+impl CertificateKey for p256::ecdsa::SigningKey {
+    const KEY_ALGORITHM: &[u8] = P256;
+    const SIGNATURE_ALGORITHM: &[u8] = ECDSA_SHA256;
+
+    fn public_bytes(&self) -> Vec<u8> {
+        self.verifying_key().to_encoded_point(false).as_bytes().to_vec()
+    }
+
+    fn signature_of(&self, message: &[u8]) -> Vec<u8> {
+        let signature: p256::ecdsa::Signature = self.sign(message);
+        signature.to_der().as_bytes().to_vec()
+    }
+}
+
 /// Returns an X.509 certificate that never expires, for the key of `subject`, with the fields of one `extension`.
-fn issue(issuer: &SigningKey, serial: u8, (subject, key): (&str, &SigningKey), extension: &[&[u8]]) -> Vec<u8> {
+fn issue<K: CertificateKey>(
+    (issuer, issuer_key): (&str, &K),
+    serial: u8,
+    (subject, key): (&str, &K),
+    extension: &[&[u8]],
+) -> Vec<u8> {
     let encode_name = |name: &str| {
         let attribute = encode(SEQUENCE, &[COMMON_NAME, &encode(UTF8_STRING, &[name.as_bytes()])]);
         encode(SEQUENCE, &[&encode(SET, &[&attribute])])
@@ -84,16 +147,16 @@ fn issue(issuer: &SigningKey, serial: u8, (subject, key): (&str, &SigningKey), e
     let fields: [&[u8]; 8] = [
         &[VERSION, 3, INTEGER, 1, 2],
         &[INTEGER, 1, serial],
-        ED25519,
-        &encode_name(ISSUER),
+        K::SIGNATURE_ALGORITHM,
+        &encode_name(issuer),
         &encode(SEQUENCE, &[&not_before, &not_after]),
         &encode_name(subject),
-        &encode(SEQUENCE, &[ED25519, &encode_bits(key.verifying_key().as_bytes())]),
+        &encode(SEQUENCE, &[K::KEY_ALGORITHM, &encode_bits(&key.public_bytes())]),
         &encode(EXTENSIONS, &[&encode(SEQUENCE, &[&encode(SEQUENCE, extension)])]),
     ];
     let signed = encode(SEQUENCE, &fields);
-    let signature = encode_bits(&issuer.sign(&signed).to_bytes());
-    encode(SEQUENCE, &[&signed, ED25519, &signature])
+    let signature = encode_bits(&issuer_key.signature_of(&signed));
+    encode(SEQUENCE, &[&signed, K::SIGNATURE_ALGORITHM, &signature])
 }
 
 /// Encodes a DER value whose content is the concatenation of `parts`.
@@ -126,6 +189,16 @@ mod tests {
 
     use super::*;
     use crate::sample::{addresses, plan};
+
+    #[test]
+    fn a_self_signed_certificate_matches_its_key() {
+        let key = p256::ecdsa::SigningKey::from_slice(&[7; 32]).unwrap();
+        let [(_, pem), _, (_, der)] = describe_self_signed(&key);
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        assert_eq!(hex::encode(&certificate), der);
+        let parsed = rustls::server::ParsedCertificate::try_from(&certificate).unwrap();
+        assert!(parsed.subject_public_key_info().ends_with(&key.public_bytes()));
+    }
 
     #[test]
     fn the_certificate_is_valid_for_the_addresses_of_the_network_only() {

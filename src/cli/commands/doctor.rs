@@ -15,7 +15,7 @@ use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::load_all_text;
 
 use super::load::LoadArgs;
-use super::options::{Backend, ClusterArgs, ClusterFileArg};
+use super::options::{Backend, ClusterArgs, ClusterFileArg, ParamArgs};
 use crate::error::Result;
 use crate::exit;
 
@@ -33,12 +33,15 @@ pub(crate) struct DoctorArgs {
     cluster_file: ClusterFileArg,
 
     #[command(flatten)]
+    params: ParamArgs,
+
+    #[command(flatten)]
     cluster: ClusterArgs,
 }
 
 /// Runs the checks and prints their results.
 pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
-    let load = LoadArgs::all_runs(false, &args.cluster_file);
+    let load = LoadArgs::all_runs(false, &args.cluster_file, &args.params);
     let runs = match &args.file {
         Some(file) => load.load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
         None => Vec::new(),

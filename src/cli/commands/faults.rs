@@ -491,7 +491,8 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 21] = [
+    const NON_FAULT_KEYS: [&str; 22] = [
+        "mine",
         "allow",
         "apply",
         "patch",

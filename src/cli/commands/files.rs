@@ -8,7 +8,8 @@ use itertools::Itertools;
 
 /// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
 /// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
-/// directories are skipped, like chain definitions and cluster files, unless given explicitly.
+/// directories are skipped, like chain definitions and cluster files, unless given explicitly. A base file
+/// without a `name` is skipped if another of the files extends it.
 ///
 /// # Errors
 /// If a path does not exist or cannot be read.
@@ -24,6 +25,12 @@ pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
             return Err(Error::new(ErrorKind::NotFound, message));
         }
     }
+    // A pipe can be read only once.
+    let regular = files.iter().filter(|file| file.is_file());
+    let bases = regular
+        .flat_map(|file| trialnet_scenario::unnamed_bases(file))
+        .collect_vec();
+    files.retain(|file| !file.canonicalize().is_ok_and(|real| bases.contains(&real)));
     Ok(files.into_iter().unique().collect())
 }
 
@@ -41,7 +48,8 @@ fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
             collect_toml_files(&path, files)?;
         } else if path.extension().is_some_and(|extension| extension == "toml") && path.is_file() {
             let text = fs::read_to_string(&path).unwrap_or_default();
-            let is_scenario = !trialnet_scenario::is_definition(&text) && !trialnet_scenario::is_cluster_file(&text);
+            let is_scenario =
+                !trialnet_scenario::is_definition(&path, &text) && !trialnet_scenario::is_cluster_file(&text);
             files.extend(is_scenario.then_some(path));
         }
     }

@@ -29,7 +29,7 @@ pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
         let Some(entry) = describe_file(&path, &text) else {
             continue;
         };
-        let run_names = trialnet_scenario::run_names(&text);
+        let run_names = trialnet_scenario::run_names(&path, &text);
         ui.out(&(entry + &run_names.iter().map(|run| format!("\n    - {run}")).join("")));
         scenarios += 1;
         runs += run_names.len().max(1);
@@ -43,8 +43,8 @@ pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
 }
 
 /// Renders a scenario's name, chain, path and description; `None` for other TOML files, such as `Cargo.toml`.
-fn describe_file(path: &Path, text: &str) -> Option<String> {
-    let path = paint::dim(&path.to_string_lossy());
+fn describe_file(file: &Path, text: &str) -> Option<String> {
+    let path = paint::dim(&file.to_string_lossy());
     let table: toml::Table = match toml::from_str(text) {
         Ok(table) => table,
         Err(error) => {
@@ -54,7 +54,10 @@ fn describe_file(path: &Path, text: &str) -> Option<String> {
         }
     };
     let networks = match table.get("networks").and_then(toml::Value::as_table) {
-        _ if !table.contains_key("format") => return None,
+        None if table.contains_key("extends") && !trialnet_scenario::is_definition(file, text) => {
+            Vec::from_iter(table.get("network"))
+        }
+        _ if !table.contains_key("format") && !table.contains_key("extends") => return None,
         Some(networks) => networks.values().collect(),
         None => vec![table.get("network")?],
     };

@@ -10,7 +10,7 @@ use trialnet_report::ui::Ui;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle};
 
 use super::files::expand;
-use super::options::ClusterFileArg;
+use super::options::{ClusterFileArg, ParamArgs};
 use crate::error::{CommandError, Result, UsageContext};
 use crate::{exit, run};
 
@@ -33,15 +33,19 @@ pub(super) struct LoadArgs {
 
     #[command(flatten)]
     cluster_file: ClusterFileArg,
+
+    #[command(flatten)]
+    params: ParamArgs,
 }
 
 impl LoadArgs {
     /// Returns the arguments that select all runs.
-    pub(super) fn all_runs(deny_warnings: bool, cluster_file: &ClusterFileArg) -> Self {
+    pub(super) fn all_runs(deny_warnings: bool, cluster_file: &ClusterFileArg, params: &ParamArgs) -> Self {
         Self {
             only: None,
             deny_warnings,
             cluster_file: cluster_file.clone(),
+            params: params.clone(),
         }
     }
 
@@ -53,7 +57,12 @@ impl LoadArgs {
         seed: Option<u64>,
         ui: &Ui,
     ) -> Result<Vec<LoadedScenario>> {
-        let runs = self.load_with(trialnet_scenario::load_all, file, &run::options(backend, seed), ui)?;
+        let runs = self.load_with(
+            |file, options| trialnet_scenario::load_with_params(file, &self.params.assignments(), options),
+            file,
+            &run::options(backend, seed),
+            ui,
+        )?;
         if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
             print_diagnostics(&run.warnings, ui);
             if self.deny_warnings {
@@ -96,11 +105,36 @@ impl LoadArgs {
                 }
             }
         }
+        if invalid {
+            return Err(CommandError::already_printed(exit::SCENARIO_INVALID));
+        }
+        self.check_assignments(runs.iter().map(|(_, run)| run))?;
         match &self.only {
-            _ if invalid => Err(CommandError::already_printed(exit::SCENARIO_INVALID)),
             Some(name) => select_runs(runs, name),
             None => Ok(runs),
         }
+    }
+
+    /// Rejects a `--set` whose parameter none of the runs has.
+    pub(super) fn check_assignments<'a>(&self, runs: impl IntoIterator<Item = &'a LoadedScenario>) -> Result<()> {
+        let known = runs
+            .into_iter()
+            .flat_map(|run| run.plan.first().params.keys())
+            .unique()
+            .collect_vec();
+        let Some(name) = self
+            .params
+            .assignments()
+            .into_keys()
+            .find(|name| !known.contains(&name))
+        else {
+            return Ok(());
+        };
+        let error = CommandError::usage(format!("no scenario has the parameter `{name}`"));
+        Err(error.with_help(match known.is_empty() {
+            true => "declare it in `[params]`".to_owned(),
+            false => format!("known parameters: {}", list(&known, MAX_NAMES)),
+        }))
     }
 
     /// Loads exactly one run.
@@ -128,11 +162,12 @@ impl LoadArgs {
             self.load_file(file, backend, seed, ui)?;
         }
         let runs = self.load_with(
-            trialnet_scenario::script::load_without_steps,
+            |file, options| trialnet_scenario::script::load_without_steps(file, &self.params.assignments(), options),
             file,
             &run::options(backend, seed),
             ui,
         )?;
+        self.check_assignments(&runs)?;
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| (file.to_owned(), run)));
         if let Some(name) = &self.only {
             runs = select_runs(runs, name)?;
@@ -211,6 +246,7 @@ mod tests {
         let (ui, captured) = Ui::memory();
         let only = LoadArgs {
             cluster_file: ClusterFileArg::default(),
+            params: ParamArgs::default(),
             deny_warnings: false,
             only: only.map(str::to_owned),
         };

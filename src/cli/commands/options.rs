@@ -80,6 +80,25 @@ pub(super) struct ClusterFileArg {
     pub(super) path: Option<PathBuf>,
 }
 
+/// Sets the parameters of scenarios.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct ParamArgs {
+    /// Set a parameter of the scenario's `[params]`. Overrides `[matrix]` and the environment. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
+    set: Vec<(String, String)>,
+}
+
+impl ParamArgs {
+    pub(super) fn assignments(&self) -> trialnet_scenario::Assignments {
+        self.set.iter().cloned().collect()
+    }
+}
+
+fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
 /// A cluster type that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ProviderName {

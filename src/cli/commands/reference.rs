@@ -62,7 +62,7 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     } else if args.control {
         crate::control::api::schema()
     } else {
-        trialnet_scenario::schema()
+        trialnet_scenario::editor_schema()
     };
     print_json(ui, &schema);
     Ok(exit::PASSED)

@@ -203,6 +203,7 @@ pub fn objects_with_images(
         min_available,
         dedicated: plan.dedicated_nodes(),
         fuse_nodes: plan.fuse_nodes(),
+        reveals_secrets: false,
         reserved_kube_nodes: objects::ReservedKubeNodes::default(),
         relay_pods: 0,
         pinned_to: None,

@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum, ValueHint};
 use tokio::task::{JoinSet, spawn_blocking};
 use trialnet_model::env;
 use trialnet_model::record::Event;
+use trialnet_model::verdict::Verdict;
 use trialnet_report::compare::RunMetrics;
 use trialnet_report::describe::count;
 use trialnet_report::markdown;
@@ -22,6 +23,7 @@ use trialnet_scenario::{Diagnostics, LoadedScenario};
 use super::context::Context;
 use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
+use super::shard::Shard;
 use super::status::render_with_commands;
 use super::watch;
 use crate::detached::{self, DEFAULT_LIFETIME, Detached, Detachment};
@@ -38,6 +40,10 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     load: LoadArgs,
+
+    /// Split the runs into N parts, and run part I. Give every part the same files.
+    #[arg(long, value_name = "I/N")]
+    shard: Option<Shard>,
 
     /// Number of scenarios to run concurrently.
     #[arg(long, short, value_name = "N", default_value = "1")]
@@ -93,7 +99,8 @@ pub(crate) struct RunArgs {
     /// Exit only when the namespace and its volumes are gone, instead of when its pods are deleted.
     #[arg(long, help_heading = "Cluster")]
     wait: bool,
-    /// Create a kind cluster for this run, and delete it afterwards.
+    /// Create a kind cluster for this run, and delete it afterwards. With --cluster, create that cluster only if it is
+    /// missing, and keep it for later runs.
     #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
     create: bool,
 
@@ -126,9 +133,15 @@ enum Hold {
 /// Runs scenarios and returns the worst exit code.
 pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     let Context { ui, cancel, .. } = context;
-    let options = run_options(args, context)?;
+    let mut options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
-    let runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
+    let mut runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
+    if let Some(shard) = args.shard {
+        let total = count(runs.len(), "run");
+        runs = shard.select(runs);
+        ui.err(&format!("this shard has {} of {total}", runs.len()));
+    }
+    Box::pin(ensure_named_cluster(args, &mut options, &runs, context)).await?;
     append_markdown(args, markdown::HEADER)?;
     let default_times = if args.until_fail { usize::MAX } else { 1 };
     let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
@@ -213,6 +226,30 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     Ok(worst)
 }
 
+/// With `--create --cluster NAME`, creates that kind cluster unless it exists, and makes `options` use it.
+async fn ensure_named_cluster(
+    args: &RunArgs,
+    options: &mut RunOptions,
+    runs: &[FileRun],
+    context: Context<'_>,
+) -> Result<()> {
+    let flags = &mut options.cluster;
+    let (Backend::Kubernetes, true, Some(name), Some((_, run))) =
+        (args.backend, flags.create, &flags.cluster, runs.first())
+    else {
+        return Ok(());
+    };
+    let announce = || {
+        context.ui.err(&format!(
+            "creating the kind cluster {name}; `kind delete cluster --name {name}` removes it"
+        ))
+    };
+    let created = trialnet_kubernetes::provider::ensure_kept(name, &run.plan.first().kubernetes, announce).await;
+    flags.kubeconfig = Some(created.map_err(CommandError::from)?);
+    flags.create = false;
+    Ok(())
+}
+
 /// Appends text to the file that `--markdown` names, if any.
 fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
     let Some(path) = &args.markdown else { return Ok(()) };
@@ -266,6 +303,13 @@ async fn run_one(
         }
         terminal.event(run_dir, event);
     };
+    let archives = Vec::from_iter(
+        loaded
+            .plan
+            .networks()
+            .iter()
+            .filter_map(|plan| plan.network.data.save.clone()),
+    );
     let outcome = match hold {
         Hold::Never => Box::pin(run::run(loaded, options, show))
             .await
@@ -281,6 +325,17 @@ async fn run_one(
     let homes = relative_path(&outcome.run_dir.join("homes"));
     if keeps_data && homes.is_dir() {
         ui.err(&format!("the nodes' data is kept in {}", homes.display()));
+    }
+    for archive in archives {
+        let result = if outcome.report.verdict == Verdict::Passed {
+            "saved"
+        } else {
+            "did not save"
+        };
+        ui.err(&format!(
+            "{result} the network's state to {}",
+            relative_path(&archive).display()
+        ));
     }
     print_leftovers(&outcome.leftovers, &ui);
     Ok(outcome)

@@ -9,7 +9,7 @@ use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 
 use super::load::{LoadArgs, find_files};
-use super::options::{Backend, ClusterFileArg};
+use super::options::{Backend, ClusterFileArg, ParamArgs};
 use crate::error::Result;
 use crate::exit;
 
@@ -29,17 +29,27 @@ pub(crate) struct ValidateArgs {
 
     #[command(flatten)]
     cluster_file: ClusterFileArg,
+
+    #[command(flatten)]
+    params: ParamArgs,
 }
 
 /// Validates every scenario file, continuing after an invalid one, and returns the exit code.
 pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
     let mut exit_code = exit::PASSED;
-    let load = LoadArgs::all_runs(args.deny_warnings, &args.cluster_file);
+    let load = LoadArgs::all_runs(args.deny_warnings, &args.cluster_file, &args.params);
+    let mut valid = Vec::new();
     for file in find_files(&args.files)? {
         match load.load_file(&file, args.backend.into(), None, ui) {
-            Ok(runs) => ui.out(&format!("{}: valid {}", file.display(), format_sizes(&runs))),
+            Ok(runs) => {
+                ui.out(&format!("{}: valid {}", file.display(), format_sizes(&runs)));
+                valid.extend(runs);
+            }
             Err(error) => exit_code = error.print(ui),
         }
+    }
+    if exit_code == exit::PASSED {
+        load.check_assignments(&valid)?;
     }
     Ok(exit_code)
 }

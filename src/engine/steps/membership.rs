@@ -20,7 +20,7 @@ use trialnet_model::{Ms, NodeName};
 
 use super::failure::StepFailure;
 use super::revisions::Revisions;
-use super::tx_results::{is_malformed, wait_for_failure};
+use super::tx_results::{is_malformed, wait_for_failure, with_advice, with_current_fees};
 use crate::network::Network;
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
@@ -107,6 +107,11 @@ impl ValidatorSet {
         let deadline = Instant::now() + membership.within.duration();
         for change in &membership.changes {
             let mut failure = None;
+            if membership.by == ChangeMethod::Unjail {
+                // The chain rejects the request of a validator that is still jailed at the deadline.
+                let _late =
+                    tokio::time::timeout_at(deadline, Box::pin(wait_for_release(network, membership, change))).await;
+            }
             // The chain jails validators on its own.
             if membership.by != ChangeMethod::Jail {
                 let (through, hash) = self.request_change(network, membership, change).await?;
@@ -247,7 +252,10 @@ impl ValidatorSet {
             } else {
                 let id = &membership.id;
                 let version = self.revisions.version_of(&network.plan, node);
-                let bytes = power_tx(network.chain, &network.plan, &lock(&self.keys), id, change, &version)?;
+                let plan = with_current_fees(network, rpc)
+                    .await
+                    .map_err(|error| Refusal::NotSent(error.to_string()))?;
+                let bytes = power_tx(network.chain, &plan, &lock(&self.keys), id, change, &version)?;
                 rpc.send_tx(&bytes).await
             };
             match sent {
@@ -341,6 +349,30 @@ impl ValidatorSet {
     }
 }
 
+/// Waits until the chain's time has passed the end of a validator's jail time.
+async fn wait_for_release(network: &Network, membership: &Membership, change: &PowerChange) {
+    let Some(jailing) = network.chain.capabilities().jailing else {
+        return;
+    };
+    for node in membership.through.iter().cycle() {
+        if let Ok(until) = jailing
+            .jailed_until(&network.plan, &membership.id, &change.validator, &network.rpc[node])
+            .await
+        {
+            let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+            tokio::time::sleep(std::time::Duration::from_secs(until).saturating_sub(now)).await;
+            break;
+        }
+        tokio::time::sleep(network.plan.poll_interval().duration()).await;
+    }
+    // A block has the time of the votes for its parent.
+    let height = network.quorum_height().await + 2;
+    network
+        .engine
+        .wait_for(move |judge| (judge.view().quorum_height() >= height).then_some(()))
+        .await;
+}
+
 /// Waits until a node has the voting power `power`, and returns the height at which it took effect; `None` on
 /// timeout.
 async fn wait_for_power(network: &Network, node: &str, power: u64, timeout: Ms) -> Option<u64> {
@@ -358,7 +390,7 @@ fn refusal_failure(network: &Network, change: &PowerChange, reason: String) -> S
         describe_change(change)
     );
     if is_malformed(network, &reason) {
-        return StepFailure::infra(InfraCode::InvalidTx, expected, reason);
+        return StepFailure::infra(InfraCode::InvalidTx, expected, with_advice(network, &reason));
     }
     StepFailure::unmet(FindingCode::MembershipRefused, expected, reason)
 }

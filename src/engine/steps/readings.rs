@@ -41,12 +41,14 @@ pub(super) fn start_polling(
         Some(named) => named.clone(),
         None => network.rpc.keys().cloned().collect(),
     };
+    let variables = environment.variables_of_each(network, &nodes);
     let polling = {
         let network = Arc::clone(network);
         async move {
             let polls = nodes
                 .iter()
-                .map(|node| poll_node(&network, step, node, &source, &variables));
+                .zip(&variables)
+                .map(|(node, variables)| poll_node(&network, step, node, &source, variables));
             let polls = join_all(polls);
             tokio::select! { _ = network.wait_for_judgment(step) => {}, _ = polls => {} }
         }

@@ -68,6 +68,10 @@ impl Commands {
         };
         let on_host = matches!(run.place, Place::Host { .. });
         let mut env = self.environment.command_env(network, on_host, &run.rpc_node);
+        // A command on the host would inherit these anyway. A reference makes the runner mask them.
+        for variable in network.plan.secret_variables().iter().filter(|_| on_host) {
+            env.insert(variable.clone(), trialnet_model::secrets::reference(variable));
+        }
         let variables = self
             .environment
             .add_networks(network.variables_at(&addresses, node), on_host);

@@ -1,11 +1,13 @@
 //! Starts services. One that starts after the nodes is rendered at that time, so that it can use values of the running
 //! network.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
 use trialnet_chain::service::render_service;
 use trialnet_model::NodeName;
+use trialnet_model::command::{Exec, Exit, format_command};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::service::{Service, ServiceStart};
 use trialnet_model::spec::NodeSpec;
@@ -28,7 +30,9 @@ impl Services {
 
     /// Starts the services whose `start` is `when`, in order, and waits for each to be ready.
     pub(crate) async fn start_services(&self, network: &Network, when: ServiceStart) -> Result<(), InfraError> {
-        for service in network.plan.services.iter().filter(|service| service.start == when) {
+        let mut services = Vec::from_iter(network.plan.services.iter().filter(|service| service.start == when));
+        services.sort_by_key(|service| !service.is_gateway);
+        for service in services {
             let name = &service.name;
             // The backend starts the others together with the nodes.
             if when == ServiceStart::Auto {
@@ -46,6 +50,39 @@ impl Services {
                 "the service was not ready within timeouts.start",
             );
             ready.map_err(|error| error.on_node(name))?;
+            self.run_setup(network, name).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the `setup` commands of the service `name`, unless the run that saved the network's state has done so.
+    pub(super) async fn run_setup(&self, network: &Network, name: &str) -> Result<(), InfraError> {
+        let setup = network.plan.service(name).and_then(|service| service.setup.as_ref());
+        let Some(setup) = setup.filter(|_| !network.plan.network.data.heights.contains_key(name)) else {
+            return Ok(());
+        };
+        let commands = self
+            .environment
+            .variables(network)
+            .with_service(name)
+            .render_commands(setup);
+        for args in commands.context(InfraCode::Render, "cannot render the service's `setup`")? {
+            let exec = Exec {
+                args,
+                env: BTreeMap::new(),
+                files: BTreeMap::new(),
+                timeout: network.plan.timeouts.start,
+            };
+            let output = network.ops.nodes.exec(name, Service::COMPONENT, &exec).await?;
+            if output.exit != Exit::Code(0) {
+                let message = format!(
+                    "the setup command `{}` {}{}",
+                    format_command(&exec.args),
+                    output.exit.describe(exec.timeout),
+                    output.explain()
+                );
+                return Err(InfraError::new(InfraCode::ServiceNotReady, message).on_node(name));
+            }
         }
         Ok(())
     }

@@ -17,7 +17,9 @@ use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Tx, TxBody
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
 use super::revisions::Revisions;
-use super::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, is_lost, is_malformed, record_tx_failure};
+use super::tx_results::{
+    LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, is_lost, is_malformed, record_tx_failure, with_advice, with_current_fees,
+};
 use crate::backend::unsupported;
 use crate::environment::Environment;
 use crate::network::Network;
@@ -61,8 +63,24 @@ impl Transactions {
                 .await
                 .map_err(failed)?;
             (&network.rpc[&tx.node], signed)
+        } else if let TxBody::Transfer(transfer) = &tx.body {
+            let signed = Box::pin(crate::ibc::sign_transfer(
+                network,
+                &self.environment,
+                &tx.node,
+                transfer,
+            ))
+            .await;
+            let signed = signed.map_err(|error| StepFailure::infra(error.code(), expected(), error))?;
+            let closed = format!("no transfer channel to {} is open", transfer.network);
+            (
+                &network.rpc[&tx.node],
+                signed.ok_or_else(|| refused(Refusal::NotSent(closed)))?,
+            )
         } else {
-            self.prepare_tx(network, tx).await.map_err(refused)?
+            let plan = with_current_fees(network, &network.rpc[&tx.node]).await;
+            let plan = plan.map_err(|error| StepFailure::infra(InfraCode::Rpc, expected(), error))?;
+            self.prepare_tx(network, &plan, tx).await.map_err(refused)?
         };
         let node = tx.node.clone();
         let hash = match rpc.send_tx(&bytes).await {
@@ -70,7 +88,11 @@ impl Transactions {
             // The node did not respond, so it may or may not have the transaction.
             Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),
             Err(error) if is_malformed(network, &error.to_string()) => {
-                return Err(StepFailure::infra(InfraCode::InvalidTx, expected(), error));
+                return Err(StepFailure::infra(
+                    InfraCode::InvalidTx,
+                    expected(),
+                    with_advice(network, &error.to_string()),
+                ));
             }
             Err(error) => {
                 let reason = error.to_string();
@@ -100,10 +122,15 @@ impl Transactions {
 
     /// Encodes a transaction, and returns the RPC client of the node to send it to and the bytes. For a voting power
     /// change, first waits for any earlier change to the same validator, and checks that a removal is valid.
-    async fn prepare_tx<'a>(&self, network: &'a Network, tx: &Tx) -> Result<(&'a Rpc, Vec<u8>), Refusal> {
+    async fn prepare_tx<'a>(
+        &self,
+        network: &'a Network,
+        plan: &trialnet_model::Plan,
+        tx: &Tx,
+    ) -> Result<(&'a Rpc, Vec<u8>), Refusal> {
         let rpc = network.rpc.get(&tx.node).ok_or(Refusal::NoNode)?;
         let version = self.revisions.version_of(&network.plan, &tx.node);
-        let bytes = tx_bytes(network.chain, &network.plan, &self.validators.keys(), tx, &version)?;
+        let bytes = tx_bytes(network.chain, plan, &self.validators.keys(), tx, &version)?;
         if let TxBody::Power { validator, power } = &tx.body {
             self.validators.wait_for_pending_power(network, validator).await?;
             if *power == 0 {
@@ -175,6 +202,26 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
     let mut is_failing = false;
     loop {
         let node = node.clone();
+        if network.plan.network.consensus.can_diverge()
+            && network.engine.query(|judge| judge.view().may_be_separated()).await
+        {
+            if committed.is_none() {
+                is_failing = true;
+                let error = Some("no block is final while the network may be split; heal it first".to_owned());
+                record_tx(
+                    &network,
+                    &id,
+                    TxEvent::Lookup {
+                        node: node.clone(),
+                        error,
+                    },
+                );
+            }
+            network
+                .engine
+                .wait_for(|judge| (!judge.view().may_be_separated()).then_some(()))
+                .await;
+        }
         let found = rpc.tx(&hash).await;
         // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
         let unusable = found

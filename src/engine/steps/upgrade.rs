@@ -1,6 +1,7 @@
 //! Upgrades nodes in batches, checks the network's health after each, and rolls back on failure if requested.
 
 mod replace;
+mod supervised;
 
 use std::sync::Arc;
 
@@ -111,6 +112,12 @@ impl Upgrades {
                 let nodes = Vec::from_iter(upgrade.nodes());
                 Some(pass_proposal(network, &upgrade.id, proposal, &nodes).await?)
             }
+            None if let Some(id) = upgrade.replays.clone() => Some(
+                network
+                    .engine
+                    .wait_for(move |judge| judge.view().upgrade_height(&id))
+                    .await,
+            ),
             None => upgrade.halt,
         };
         let mut done: Vec<&Batch> = Vec::new();
@@ -176,11 +183,24 @@ impl Upgrades {
             None => None,
         };
         let fault = if rollback { &batch.rollback } else { &batch.forward };
-        let mut failures = match replace_batch(network, fault, &nodes, halt, upgrade.gate).await {
+        let first = batch.nodes()[0].clone();
+        let exited_at = network
+            .engine
+            .query(move |judge| judge.view().exited_at_upgrade(&first))
+            .await;
+        let mut failures = match replace_batch(network, fault, &nodes, halt, upgrade).await {
             Ok(()) => return Ok(()),
             Err(BatchError::Infrastructure(error)) => return Err(infra(error)),
             Err(BatchError::Failed(failures)) => failures,
         };
+        if let Some(passed) = halt.map(|halt| halt.height).or(exited_at).filter(|_| !rollback)
+            && let Some(height) = wait_for_next_halt(network, upgrade, batch, &failures, passed).await
+        {
+            nodes
+                .iter()
+                .for_each(|node| node.record(&network.engine, UpgradeState::Gated { height }));
+            return Ok(());
+        }
         for failure in &mut failures {
             let exited = failure.code == FindingCode::UpgradeExited;
             if rollback {
@@ -258,6 +278,43 @@ impl Upgrades {
     }
 }
 
+/// Decides whether a batch has failed only because its nodes, which replay the chain, have exited at an upgrade
+/// above the height `passed`, for which a later step upgrades them. If so, returns that upgrade's height.
+async fn wait_for_next_halt(
+    network: &Network,
+    upgrade: &Upgrade,
+    batch: &Batch,
+    failures: &[FailedCheck],
+    passed: u64,
+) -> Option<u64> {
+    let later = network
+        .plan
+        .upgrades()
+        .skip_while(|(_, other)| other.id != upgrade.id)
+        .skip(1);
+    let upgraded_later = Vec::from_iter(later.flat_map(|(_, other)| other.nodes()));
+    let only_exits = failures
+        .iter()
+        .all(|failure| failure.code == FindingCode::UpgradeExited);
+    if !only_exits || !batch.nodes().iter().all(|node| upgraded_later.contains(&node)) {
+        return None;
+    }
+    let nodes = batch.nodes().to_vec();
+    let lowest_halt = move |judge: &Judge| {
+        let view = judge.view();
+        let heights = nodes.iter().map(|node| view.exited_at_upgrade(node));
+        nodes
+            .iter()
+            .all(|node| view.has_exited(node))
+            .then(|| heights.min().flatten())
+    };
+    network
+        .engine
+        .wait_within(upgrade.gate.within, lowest_halt)
+        .await?
+        .filter(|height| *height > passed)
+}
+
 /// Returns the expectation that nodes halt at `height`; `configured` is `false` for an upgrade plan. The timeout
 /// is three times the block time for each remaining block, plus `timeouts.start`.
 pub(super) async fn expect_halt(network: &Network, height: u64, configured: bool) -> ExpectedHalt {
@@ -277,7 +334,7 @@ async fn replace_batch(
     fault: &Fault,
     nodes: &[NodeUpgrade],
     halt: Option<ExpectedHalt>,
-    gate: Gate,
+    upgrade: &Upgrade,
 ) -> Result<(), BatchError> {
     // Wait for nodes that concurrent faults keep down.
     let names = fault.targets.nodes().to_vec();
@@ -288,10 +345,14 @@ async fn replace_batch(
         let message = format!("{} did not recover from other faults in time", names.join(", "));
         return Err(InfraError::new(InfraCode::FaultFailed, message).into());
     }
-    let restart = restart_batch(Arc::clone(network), fault.clone(), nodes.to_vec(), halt);
-    network.faults.spawn_restart("upgrade", names, restart)?.await??;
+    if let Some(halt) = halt.filter(|_| upgrade.supervised) {
+        Box::pin(supervised::wait_for_switch(network, fault, nodes, halt)).await?;
+    } else {
+        let restart = restart_batch(Arc::clone(network), fault.clone(), nodes.to_vec(), halt);
+        network.faults.spawn_restart("upgrade", names, restart)?.await??;
+    }
     // Check the gate first, because it best explains why a node does not respond.
-    let height = wait_for_gate(network, fault, gate).await?;
+    let height = wait_for_gate(network, fault, upgrade.gate).await?;
     let checked = join_all(nodes.iter().map(|node| check_genesis(network, node))).await;
     require_none(checked.into_iter().flatten())?;
     for node in nodes {

@@ -54,9 +54,10 @@ impl Check for Agreement {
             return;
         };
         // A node that syncs from a snapshot may report heights whose blocks it never stores.
-        if view
-            .new_sample()
-            .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan.invariants.max_lag)
+        if !view.symptoms().may_diverge(i)
+            && view
+                .new_sample()
+                .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan.invariants.max_lag)
         {
             self.audit.mark_tip(view, i);
         }
@@ -82,7 +83,16 @@ impl Check for Agreement {
                 self.pending_states.entry(i).or_default().insert(*height, hash.clone());
             }
             Record::Pruned { query, below, .. } => self.audit.mark_pruned(i, *query, *below),
+            Record::Reorg { height, .. } => {
+                self.pending_headers.entry(i).or_default().split_off(height);
+                self.pending_states.entry(i).or_default().split_off(height);
+            }
             _ => {}
+        }
+        // The nodes have had their time to converge when the audit begins.
+        let is_audited = || view.run.auditing.is_some() && view.faults.why_left_down(&view.nodes, i).is_none();
+        if view.symptoms().may_diverge(i) && !is_audited() {
+            return;
         }
         while let Some((height, header)) = pop_final(view, i, &mut self.pending_headers) {
             self.conflicts

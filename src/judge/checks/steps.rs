@@ -202,6 +202,7 @@ pub(crate) fn step_title(step: &Step) -> String {
             let name = if *restore { "restore snapshot" } else { "snapshot" };
             format!("{name} {id} of {}", list(nodes))
         }
+        Action::Mine { node, .. } => format!("mine on {node}"),
         Action::ApiOutage(time) => format!("API server outage for {time}"),
         Action::Upgrade(upgrade) => match &upgrade.keys {
             Some(KeyMove { from, to, .. }) => format!("move the key of {from} to {to}"),

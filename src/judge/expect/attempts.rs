@@ -1,11 +1,14 @@
-//! The readings of `run` and `expect.resource` steps: a command's exit code, or a field of a Kubernetes object.
+//! The readings that do not come from one node: a command's exit code, a field of a Kubernetes object, or the state of
+//! an IBC packet.
 
 use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::command::Run;
+use trialnet_model::ibc::PacketState;
 use trialnet_model::objects::ResourceCheck;
 use trialnet_model::reading::Predicate;
 use trialnet_model::record::Record;
+use trialnet_model::{Expect, Window};
 
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source};
@@ -40,6 +43,25 @@ impl Attempts {
             expected,
             predicate: None,
             timeout: run.timeout,
+            last: None,
+        }
+    }
+
+    pub(super) fn of_packet(step: usize, expect: &Expect, state: PacketState) -> Self {
+        let (code, mut expected) = super::conditions::define(&expect.condition);
+        if let Window::Within(time) = expect.window {
+            expected = format!("{expected} within {time}");
+        }
+        let predicate = Predicate {
+            equals: Some(state.as_str().into()),
+            ..Predicate::default()
+        };
+        Self {
+            step,
+            code,
+            expected,
+            predicate: Some(predicate.into()),
+            timeout: FIELD_TIMEOUT,
             last: None,
         }
     }
@@ -112,6 +134,7 @@ impl Source for Attempts {
         match (&self.last, self.code) {
             (Some((_, observed)), _) => observed.clone(),
             (None, FindingCode::ExpectCommand) => "the command was still running".to_owned(),
+            (None, FindingCode::ExpectPacket) => "the nodes have not been reached".to_owned(),
             (None, _) => "the API server has not responded".to_owned(),
         }
     }

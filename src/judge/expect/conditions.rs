@@ -50,6 +50,10 @@ pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
             ..
         } => (FindingCode::ExpectThroughput, goal.to_string()),
         Condition::Load { goal, .. } => (FindingCode::ExpectLatency, goal.to_string()),
+        Condition::Packet { of, state } => (
+            FindingCode::ExpectPacket,
+            format!("the packet of \"{of}\" is {}", state.as_str()),
+        ),
         Condition::Balances => (
             FindingCode::ExpectBalances,
             "balances sum to the total supply on every node".into(),

@@ -94,6 +94,14 @@ const VALIDATORS: Metric = Metric {
     read: |_, node| node.validators.as_ref().map(Value::Validators),
 };
 
+const REORG: Metric = Metric {
+    code: FindingCode::ExpectReorg,
+    expected: "a deepest reorg of {} blocks",
+    observed: "depth {}",
+    origin: Origin::Status,
+    read: |_, node| Some(Value::Number(node.deepest_reorg)),
+};
+
 const RESTARTS: Metric = Metric {
     code: FindingCode::ExpectRestarts,
     expected: "{} restarts",
@@ -116,6 +124,7 @@ impl<'a> Comparison<'a> {
             Condition::Lag(bounds) => (&LAG, Test::InRange(*bounds)),
             Condition::Peers(bounds) => (&PEERS, Test::InRange(*bounds)),
             Condition::Restarts(bounds) => (&RESTARTS, Test::InRange(*bounds)),
+            Condition::Reorg(bounds) => (&REORG, Test::InRange(*bounds)),
             Condition::Version { is } => (&VERSION, Test::IsVersion(is)),
             Condition::Validators { count, powers } => (&VALIDATORS, Test::HasValidators(*count, powers)),
             Condition::Progress { .. }
@@ -127,6 +136,7 @@ impl<'a> Comparison<'a> {
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
             | Condition::Load { .. }
+            | Condition::Packet { .. }
             | Condition::Balances => return None,
         };
         Some(Self { metric, test })

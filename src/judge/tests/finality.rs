@@ -315,6 +315,7 @@ fn the_report_has_the_finalized_height_and_the_reorgs() {
         finalized: 5,
         reorgs: 2,
         max_reorg_depth: 3,
+        reorg_depths: [("validator-1".to_owned(), 3)].into(),
     };
     assert_eq!(sim.report().finality, Some(expected));
     assert_eq!(sim.judge.view().finalized_height("validator-1"), Some(5));

@@ -26,6 +26,8 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         undoes: None,
         keys: None,
         halt: None,
+        supervised: false,
+        replays: None,
         halt_messages: Vec::new(),
         proposal: None,
         strategy: Strategy::Rolling,

@@ -41,7 +41,7 @@ impl Calculator<'_> {
         let has_not_responded =
             |node: &NodeTrack| node.join_by.is_some() && node.sample_since(node.process_started).is_none();
         let offline = self.nodes.indices_where(|i| {
-            self.nodes.awaits_start(self.run, i) || has_not_responded(&self.nodes[i]) || self.nodes[i].is_unsupervised()
+            self.nodes.awaits_start(self.run, i) || has_not_responded(&self.nodes[i]) || self.nodes[i].may_be_dead()
         });
         let (mut required, _) = self.analyze_without(&active, &offline);
         let finalizes = required == ExpectedLiveness::MustProgress;

@@ -49,8 +49,8 @@ pub(crate) struct FinalityTrack {
     pub(crate) height: Option<u64>,
     /// When `height` last grew.
     pub(crate) grew: Ms,
-    reorgs: u64,
-    max_reorg_depth: u64,
+    /// The number of reorganizations, summed over the nodes.
+    pub(super) reorgs: u64,
 }
 
 impl FinalityTrack {
@@ -60,12 +60,6 @@ impl FinalityTrack {
             self.height = sample.finalized;
             self.grew = sample.sent;
         }
-    }
-
-    /// Counts a reorganization in which a node abandoned `depth` blocks.
-    pub(crate) fn count_reorg(&mut self, depth: u64) {
-        self.reorgs += 1;
-        self.max_reorg_depth = self.max_reorg_depth.max(depth);
     }
 }
 
@@ -104,7 +98,7 @@ impl Chain {
             return;
         }
         node.branch_height = sample.height;
-        if self.net.consensus.builds_without_quorum() {
+        if self.net.consensus.builds_without_quorum() || self.net.consensus.can_diverge() {
             self.heights.quorum_grew = self.heights.quorum_grew.max(sample.sent);
         } else if quorum.liveness.needs_recovering_nodes
             && self.net.key_power(i) > 0
@@ -274,12 +268,21 @@ impl Chain {
         (self.finality_depth == 0 && nodes[i].finalized.is_none()) || height <= self.final_height_of(nodes, i)
     }
 
-    pub(crate) fn finality_report(&self) -> Option<FinalityReport> {
+    pub(crate) fn finality_report(&self, run: &Run, nodes: &Nodes) -> Option<FinalityReport> {
+        let by_depth = run
+            .plan
+            .network
+            .records_branches()
+            .then(|| self.final_height(self.heights.max));
+        let reorganized = nodes.iter().filter(|node| node.deepest_reorg > 0);
         Some(FinalityReport {
             head: self.heights.max,
-            finalized: self.finality.height?,
+            finalized: self.finality.height.or(by_depth)?,
             reorgs: self.finality.reorgs,
-            max_reorg_depth: self.finality.max_reorg_depth,
+            max_reorg_depth: nodes.iter().map(|node| node.deepest_reorg).max().unwrap_or(0),
+            reorg_depths: reorganized
+                .map(|node| (node.name.clone(), node.deepest_reorg))
+                .collect(),
         })
     }
 }

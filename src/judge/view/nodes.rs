@@ -71,6 +71,8 @@ pub(crate) struct NodeTrack {
     pub(crate) grew: Ms,
     /// After the last step: the number of consecutive polls in which the node had caught up with the other nodes.
     pub(crate) settled: u32,
+    /// The most blocks that the node has abandoned in one reorganization.
+    pub(crate) deepest_reorg: u64,
     pub(crate) peers: Option<u64>,
     /// The highest peer count so far.
     pub(crate) max_peers: Option<u64>,
@@ -125,6 +127,7 @@ impl NodeTrack {
             name: node.name.clone(),
             version: node.version.clone(),
             key_holder: index,
+            floor: plan.network.data.heights.get(&node.name).copied().unwrap_or(0),
             started: node.start == Start::Auto,
             ..Self::default()
         }
@@ -142,6 +145,10 @@ impl NodeTrack {
         self.last.as_ref().map(|sample| sample.height)
     }
 
+    pub(crate) fn is_responding(&self) -> bool {
+        self.started && self.last.is_some() && self.rpc_failure.is_none()
+    }
+
     pub(crate) fn was_polled_since(&self, since: Ms) -> bool {
         self.last_polled > Some(since)
     }
@@ -155,6 +162,11 @@ impl NodeTrack {
     /// Whether the node's process may have exited without its supervisor reporting that.
     pub(crate) fn is_unsupervised(&self) -> bool {
         self.supervisor_silent && self.alive == Some(true)
+    }
+
+    /// Whether neither the node's supervisor nor its own responses show that the process runs.
+    pub(crate) fn may_be_dead(&self) -> bool {
+        self.is_unsupervised() && self.rpc_failure.is_some()
     }
 
     /// Whether trialnet's port-forward or the node's supervisor is down, so that the node's state is unknown.
@@ -252,6 +264,8 @@ impl Nodes {
             | Record::RpcFailure { node, .. }
             | Record::InvalidResponse { node, .. }
             | Record::Headers { node, .. }
+            | Record::Reorg { node, .. }
+            | Record::Branch { node, .. }
             | Record::AppState { node, .. }
             | Record::Pruned { node, .. }
             | Record::Peers { node, .. }

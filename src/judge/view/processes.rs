@@ -28,6 +28,10 @@ impl View {
                     let is_stale = node.last.as_ref().is_some_and(|last| now.since(last.sent) > MAX_GAP);
                     node.exited_unobserved = is_stale.then_some(now);
                 }
+                if *code != Some(0) && self.run.plan.network.may_lose_blocks() {
+                    node.wiped = now;
+                    node.floor = 0;
+                }
                 if *requested {
                     node.restarted = false;
                     return self.on_requested_exit(i);

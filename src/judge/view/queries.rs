@@ -12,6 +12,57 @@ use crate::view::recovery::GateStatus;
 use crate::view::upgrade_halts::HaltStatus;
 
 impl View {
+    /// Returns whether the branch of `node` is known up to `height`, as far as the observer records it.
+    #[must_use]
+    pub fn knows_branch(&self, node: &str, height: u64) -> bool {
+        !self.run.plan.network.records_branches()
+            || self
+                .nodes
+                .index_of(node)
+                .is_some_and(|i| self.branches.tip(i) >= height)
+    }
+
+    /// Returns the responding node with the greatest height; `None` if all that respond lag behind the chain.
+    #[must_use]
+    pub fn highest_responding_node(&self) -> Option<String> {
+        // The polls of two nodes may be a block apart.
+        let is_current = |node: &NodeTrack| node.height() >= Some(self.chain.heights.max.saturating_sub(1));
+        let responding = self
+            .nodes
+            .iter()
+            .rev()
+            .filter(|node| node.is_responding() && is_current(node));
+        responding
+            .max_by_key(|node| node.height())
+            .map(|node| node.name.clone())
+    }
+
+    /// Returns the height of the upgrade plan that the step with this `id` has passed, once the chain has reached it.
+    #[must_use]
+    pub fn upgrade_height(&self, id: &str) -> Option<u64> {
+        self.upgrades.reached.get(id).copied()
+    }
+
+    /// Returns the upgrade height at which `node` has exited; `None` if it runs, or exited for another reason.
+    #[must_use]
+    pub fn exited_at_upgrade(&self, node: &str) -> Option<u64> {
+        self.upgrade_halts().exited_at_upgrade(node)
+    }
+
+    /// Returns whether `node` is at most one block from the upgrade at `height`, or has logged its halt there.
+    #[must_use]
+    pub fn has_reached_upgrade(&self, node: &str, height: u64) -> bool {
+        let has_reached =
+            |i: usize| self.nodes[i].max_height + 1 >= height || self.upgrade_halts().has_logged_halt(i, height);
+        self.nodes.index_of(node).is_some_and(has_reached)
+    }
+
+    /// Returns whether the miners of a longest-chain network may be separated, so that no block can count as final.
+    #[must_use]
+    pub fn may_be_separated(&self) -> bool {
+        self.symptoms().may_be_separated()
+    }
+
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
     #[must_use]
     pub fn ends_with_deletion(&self, code: InfraCode) -> bool {
@@ -141,7 +192,11 @@ impl View {
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         let mut started = self.nodes.chain_nodes().iter().filter(|node| node.alive == Some(true));
-        self.run.is_disabled(Invariant::MaxLag) || started.all(|node| self.chain.has_joined(&self.run, node.max_height))
+        // A node that still syncs may fall behind again when it switches to consensus.
+        let has_joined = |node: &NodeTrack| {
+            self.chain.has_joined(&self.run, node.max_height) && node.last.as_ref().is_none_or(|last| !last.catching_up)
+        };
+        self.run.is_disabled(Invariant::MaxLag) || started.all(has_joined)
     }
 
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.

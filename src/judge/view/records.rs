@@ -34,10 +34,11 @@ impl View {
     /// Updates the state from a record that counts only before the teardown, such as a poll result.
     fn observe(&mut self, record: &Record) {
         if let Some(i) = self.nodes.observed_node(record) {
+            let was_in_doubt = self.nodes[i].may_be_dead();
             self.observe_node(i, record);
+            self.quorum.is_stale |= was_in_doubt != self.nodes[i].may_be_dead();
         }
         match record {
-            Record::Reorg { depth, .. } => self.chain.finality.count_reorg(*depth),
             Record::Tx { id, event } => self.change = self.txs.on_event(&self.nodes, id, event),
             Record::DoubleSign {
                 height,
@@ -97,6 +98,8 @@ impl View {
                 let heights = headers.iter().map(|header| header.height).filter(|height| *height > 0);
                 self.chain.heights.lowest_header = heights.chain(self.chain.heights.lowest_header).min();
             }
+            Record::Reorg { height, depth, .. } => self.on_reorg(i, *height, *depth),
+            Record::Branch { height, hashes, .. } => self.branches.update(i, *height, hashes),
             Record::Peers { count, sent, .. } => {
                 node.answered.insert(Query::Peers, (*sent, self.run.now));
                 node.peers = Some(*count);
@@ -121,6 +124,18 @@ impl View {
                 node.frequent_error.clone_from(error);
             }
             _ => {}
+        }
+    }
+
+    /// Records that node `i` has replaced `depth` blocks, from `height` on.
+    fn on_reorg(&mut self, i: usize, height: u64, depth: u64) {
+        let is_expected = self.symptoms().may_diverge(i);
+        let node = &mut self.nodes[i];
+        node.deepest_reorg = node.deepest_reorg.max(depth);
+        self.chain.finality.reorgs += 1;
+        if is_expected && depth > self.chain.finality_depth {
+            // The abandoned branch may have held transactions with enough confirmations.
+            node.wiped_height = node.wiped_height.max(height.saturating_add(depth));
         }
     }
 
@@ -285,6 +300,10 @@ impl View {
             self.nodes[i].wiped = sample.sent;
             self.nodes[i].wiped_height = self.chain.highest_possible_height(&self.run);
         }
+        if self.symptoms().may_be_separated() {
+            // A node disconnects its new blocks before it connects those of another branch, but keeps the older ones.
+            return;
+        }
         let node = &mut self.nodes[i];
         if sample.sent >= node.wiped {
             node.floor = node.floor.max(sample.height);
@@ -297,6 +316,8 @@ impl View {
         let &Sample { height, sent, .. } = sample;
         let q = self.chain.heights.quorum;
         let lag = self.run.plan.invariants.max_lag;
+        let is_at_idle_tip = self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, i);
+        let has_passed = |mark: u64| is_at_idle_tip || height > mark && q.saturating_sub(height) <= lag;
         if self.nodes[i].join_by.is_some() && self.chain.has_joined(&self.run, height) {
             self.nodes[i].join_by = None;
             self.quorum.is_stale = true;
@@ -304,7 +325,7 @@ impl View {
         if let Some((mark, from)) = self.settle.mark
             && self.run.auditing.is_none()
         {
-            let caught_up = sent >= from && height > mark && q.saturating_sub(height) <= lag;
+            let caught_up = sent >= from && has_passed(mark);
             let node = &mut self.nodes[i];
             node.settled = if caught_up { node.settled + 1 } else { 0 };
         }
@@ -317,7 +338,7 @@ impl View {
             let count = counts.entry(i).or_insert(0);
             // Votes from before the revert can still finalize older blocks.
             let finalizes = !self.quorum.liveness.recovery_needs_finality || sample.finalized > Some(*mark);
-            if finalizes && height > *mark && q.saturating_sub(height) <= lag {
+            if finalizes && has_passed(*mark) {
                 *count += 1;
             } else if *count < RECOVERY_SAMPLES {
                 *count = 0;

@@ -1,8 +1,10 @@
 //! Decides whether the targets of a reverted fault have caught up.
 
+use trialnet_model::Invariant;
 use trialnet_model::NodeName;
 use trialnet_model::quorum::ExpectedLiveness;
 
+use super::branches::Branches;
 use crate::text::join_list;
 use crate::view::calculator::Calculator;
 use crate::view::chain::Chain;
@@ -36,6 +38,7 @@ pub(crate) struct RecoveryStatus<'a> {
     pub(super) quorum: &'a Quorum,
     pub(super) chain: &'a Chain,
     pub(super) faults: &'a Faults,
+    pub(super) branches: &'a Branches,
     pub(super) signatures: &'a Signatures,
     pub(super) settle: &'a Settle,
     pub(super) calculator: Calculator<'a>,
@@ -81,9 +84,65 @@ impl RecoveryStatus<'_> {
         if let Some((mark, counts)) = &self.faults[at].recovery {
             // The probe that verified the revert has seen the services pass their readiness checks.
             nodes.retain(|node| !self.nodes.is_service(*node));
-            nodes.retain(|node| counts.get(node) < Some(&RECOVERY_SAMPLES) || self.lacks_signature(*node, *mark));
+            nodes.retain(|node| {
+                counts.get(node) < Some(&RECOVERY_SAMPLES)
+                    || self.lacks_signature(*node, *mark)
+                    || self.describe_divergence(*node, *mark).is_some()
+            });
         }
         nodes
+    }
+
+    /// Whether the chain need not make blocks, so that a node has caught up when it has the same tip as the others.
+    pub(super) fn may_idle(&self) -> bool {
+        self.run.plan.network.consensus.can_diverge() && self.run.is_disabled(Invariant::MaxStall)
+    }
+
+    /// Describes why node `i` is not known to share the first block above `mark` with the other nodes or, if there is
+    /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
+    fn describe_divergence(&self, i: usize, mark: u64) -> Option<String> {
+        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact.cuts_links;
+        if !self.run.plan.network.records_branches() || self.faults.iter().any(separates) {
+            return None;
+        }
+        let name = &self.nodes[i].name;
+        let limit = mark.saturating_add(1);
+        if let Some((other, height)) = self.branches.find_rival(self.nodes, i, limit) {
+            return Some(format!(
+                "{name} is on another branch than {} from height {height} on",
+                self.nodes[other].name
+            ));
+        }
+        let needed = self.nodes[i].height()?.min(limit);
+        (self.branches.tip(i) < needed).then(|| format!("{name} has not returned its block {needed}"))
+    }
+
+    /// Describes why the records cannot show whether node `i` would join the winning branch, if they cannot.
+    pub(crate) fn explain_undecided_branch(&self, i: usize) -> Option<String> {
+        if self.has_unread_branch(i) {
+            return Some(format!(
+                "trialnet could not read the latest blocks of {}",
+                self.nodes[i].name
+            ));
+        }
+        self.branches.find_rival(self.nodes, i, u64::MAX)?;
+        // A node keeps the branch that it saw first until another one is longer.
+        let is_as_long = |node: &NodeTrack| !node.is_responding() || node.height() == self.nodes[i].height();
+        (self.may_idle() && self.nodes[i].is_responding() && self.nodes.chain_nodes().iter().all(is_as_long))
+            .then(|| "the branches are equally long; add a `mine` step, so that one of them wins".to_owned())
+    }
+
+    /// Whether node `i` keeps up with the chain's height, but has not returned the blocks that show its branch.
+    fn has_unread_branch(&self, i: usize) -> bool {
+        // While blocks are mined, a poll of the height is ahead of the requests for blocks.
+        let slack = if self.may_idle() { 0 } else { 2 };
+        let is_unread = |height: u64| {
+            self.branches.tip(i).saturating_add(slack) < height
+                && height.saturating_add(slack) >= self.chain.heights.quorum
+        };
+        self.run.plan.network.records_branches()
+            && self.nodes[i].is_responding()
+            && self.nodes[i].height().is_some_and(is_unread)
     }
 
     /// Whether node `i` is a validator that must still sign a block above `height` to count as recovered. The votes of
@@ -99,17 +158,21 @@ impl RecoveryStatus<'_> {
         self.faults.iter().enumerate().find_map(|(at, tracked)| {
             let (mark, counts) = tracked.recovery.as_ref().filter(|_| tracked.recovered.is_none())?;
             let has_caught_up = counts.get(&i) >= Some(&RECOVERY_SAMPLES);
-            (has_caught_up && self.unrecovered_nodes(at).contains(&i)).then_some(*mark)
+            (has_caught_up && self.lacks_signature(i, *mark) && self.unrecovered_nodes(at).contains(&i))
+                .then_some(*mark)
         })
     }
 
-    /// Returns a message suffix about the signatures and the finality that the recovery from the fault at index `at`
-    /// needs; empty if it needs none.
+    /// Returns a message suffix about the branch, the signatures or the finality that the recovery from the fault at
+    /// index `at` needs; empty if it needs none.
     pub(crate) fn describe_awaited_votes(&self, at: usize) -> String {
         let Some((height, _)) = self.faults[at].recovery else {
             return String::new();
         };
         let mut silent = self.unrecovered_nodes(at);
+        if let Some(divergence) = silent.iter().find_map(|i| self.describe_divergence(*i, height)) {
+            return format!("; {divergence}");
+        }
         silent.retain(|i| self.awaited_signature(*i).is_some());
         if !silent.is_empty() {
             let names = join_list(self.run.plan.node_names(&silent));
@@ -179,11 +242,13 @@ impl RecoveryStatus<'_> {
             let is_up = node.started && !node.has_infra_error && !self.nodes.has_crashed(self.run, i) && !is_held_down;
             if required != ExpectedLiveness::MustProgress || !is_up || !quorum_side[i] {
                 Settling::Exempt
+            } else if self.describe_divergence(i, mark).is_some() {
+                Settling::Converging(mark)
             } else if node.settled < RECOVERY_SAMPLES {
                 Settling::CatchingUp(mark)
             } else if let Some(height) = self.awaited_signature(i) {
                 Settling::Signing(height)
-            } else if self.chain.final_height_of(self.nodes, i) < goal {
+            } else if self.chain.final_height_of(self.nodes, i) < goal && !self.may_idle() {
                 Settling::Finalizing(goal)
             } else {
                 Settling::Done
@@ -197,6 +262,10 @@ impl RecoveryStatus<'_> {
         let node = &self.nodes[i];
         match state {
             Settling::Exempt | Settling::Done => None,
+            Settling::Converging(mark) => {
+                Some(format!("the nodes to converge: {}", self.describe_divergence(i, mark)?))
+            }
+            Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
             Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name)),
             Settling::Finalizing(goal) => Some(format!(

@@ -23,6 +23,8 @@ pub(crate) enum Settling {
     Exempt,
     /// The node must pass this height, and catch up.
     CatchingUp(u64),
+    /// The node must be on the branch of the other nodes, above this height.
+    Converging(u64),
     /// The validator must sign a block above this height.
     Signing(u64),
     /// The block at this height must become final on the node.

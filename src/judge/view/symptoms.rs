@@ -74,8 +74,30 @@ impl Symptoms<'_> {
         };
         // A node that is not started or is still catching up belongs to no side.
         let on_quorum_side = self.quorum.liveness.quorum_side.get(i).copied().unwrap_or(true);
-        let is_exempt = node.has_infra_error || self.run.plan.is_twin(i);
+        let is_exempt = node.has_infra_error || self.run.plan.is_twin(i) || self.may_be_separated();
         is_exempt || !on_quorum_side || self.quorum.liveness.set.iter().any(applies)
+    }
+
+    /// Whether node `i` may be on a branch of any length that it will abandon, because of a fault from which the chain
+    /// has not recovered, or because it is still joining. None of its blocks becomes final meanwhile.
+    pub(crate) fn may_diverge(&self, i: usize) -> bool {
+        // A node that is down mines nothing, so it cannot make the others abandon their blocks.
+        let affects = |tracked: &FaultTrack| {
+            let takes_down = tracked.impact.explains_exit || tracked.impact.pauses;
+            is_unrecovered(tracked) && (!takes_down || tracked.targets.contains(&i))
+        };
+        self.run.plan.network.consensus.can_diverge()
+            && (self.nodes[i].join_by.is_some() || self.faults.iter().any(affects) || self.may_be_separated())
+    }
+
+    /// Whether a fault may have split a network whose nodes can diverge. Each side then has its own pace.
+    pub(crate) fn may_be_separated(&self) -> bool {
+        let network = &self.run.plan.network;
+        // Without a full mesh, a node that is down may be the only link between the others.
+        let is_linked = |a, b| network.links.contains(&(a, b)) || network.links.contains(&(b, a));
+        let is_mesh = || (0..network.nodes.len()).all(|a| (0..a).all(|b| is_linked(a, b)));
+        let separates = |tracked: &FaultTrack| is_unrecovered(tracked) && (tracked.impact.cuts_links || !is_mesh());
+        network.consensus.can_diverge() && self.faults.iter().any(separates)
     }
 
     /// Whether the scenario has so far run the key of node `i` twice, or tampered with the node's signing state.
@@ -96,4 +118,8 @@ impl Symptoms<'_> {
         };
         self.faults.iter().any(by_fault) || self.run.plan.steps.iter().any(by_step)
     }
+}
+
+const fn is_unrecovered(tracked: &FaultTrack) -> bool {
+    tracked.planned.is_some() && tracked.skipped.is_none() && tracked.recovered.is_none()
 }

@@ -23,7 +23,7 @@ pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
     pub(crate) proposals: Vec<(String, u64)>,
     /// The heights of the passed proposals that the chain has reached.
-    pub(super) reached: Vec<u64>,
+    pub(super) reached: std::collections::BTreeMap<String, u64>,
     nodes: Vec<NodeUpgrade>,
     /// Whether an upgrade has begun, or a controller has rolled out a version.
     changes_versions: bool,
@@ -163,11 +163,11 @@ impl Upgrades {
     /// If node `i` exited because it synced to the height of an upgrade plan, marks the node's next upgrade as begun,
     /// so that the exit is not reported as a crash. Without such an upgrade, the exit is reported.
     pub(super) fn attribute_plan_exit(&self, run: &Run, faults: &mut Faults, i: usize, exit: &str) {
-        if !self.reached.iter().any(|height| run.reports_halt(exit, *height)) {
+        if !self.reached.values().any(|height| run.reports_halt(exit, *height)) {
             return;
         }
         let batches = run.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
-        let is_next = |tracked: &&FaultTrack| tracked.targets.contains(&i) && tracked.gated.is_none();
+        let is_next = |tracked: &&FaultTrack| tracked.targets.contains(&i) && tracked.reverted.is_none();
         let tracks = batches.filter_map(|batch| Some(&faults[faults.index_of(&batch.forward.id)?]));
         let next = Vec::from_iter(tracks.filter(is_next).take(1).map(|tracked| tracked.fault.id.clone()));
         faults.mark_started(run, &next);
@@ -179,7 +179,7 @@ impl Upgrades {
         let is_reached = |(_, height): &mut (String, u64)| *height <= chain.heights.max;
         let reached: Vec<_> = self.proposals.extract_if(.., is_reached).collect();
         for (id, height) in reached {
-            self.reached.push(height);
+            self.reached.insert(id.clone(), height);
             let upgrades = run.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
             let mut stopped: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();

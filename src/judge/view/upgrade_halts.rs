@@ -51,7 +51,7 @@ impl UpgradeHalts<'_> {
 
     /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
     /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
-    fn has_logged_halt(&self, i: usize, height: u64) -> bool {
+    pub(super) fn has_logged_halt(&self, i: usize, height: u64) -> bool {
         let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
         lines.any(|line| self.run.reports_halt(line, height))
     }
@@ -67,6 +67,12 @@ impl UpgradeHalts<'_> {
         let is_stable = |sent: Ms| node.rpc_failure.is_none() && sent.since(self.chain.heights.max_grew) >= min_time;
         match &node.last {
             _ if node.alive == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
+            // The rest of the chain has passed the upgrade.
+            Some(last)
+                if last.height <= height && self.chain.heights.quorum > height && self.has_logged_halt(i, height) =>
+            {
+                HaltStatus::Halted
+            }
             _ if node.alive == Some(false) => self.exit_status(i),
             Some(last) if last.height > height => {
                 HaltStatus::Deviated(format!("the node continued to height {}", last.height))
@@ -89,10 +95,16 @@ impl UpgradeHalts<'_> {
     /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
     /// reason.
     pub(crate) fn halted_at_start(&self, node: &str) -> Option<u64> {
+        let is_restarted = self.nodes[self.nodes.index_of(node)?].restarted;
+        self.exited_at_upgrade(node).filter(|_| is_restarted)
+    }
+
+    /// Returns the upgrade height at which `node` has exited; `None` if it runs, or exited for another reason.
+    pub(crate) fn exited_at_upgrade(&self, node: &str) -> Option<u64> {
         let node = &self.nodes[self.nodes.index_of(node)?];
-        let exit = (node.exit.as_ref()).filter(|_| node.restarted && node.exit_code.is_some())?;
+        let exit = (node.exit.as_ref()).filter(|_| node.exit_code.is_some())?;
         let configured = self.run.plan.upgrades().filter_map(|(_, upgrade)| upgrade.halt);
-        let mut heights = configured.chain(self.upgrades.reached.iter().copied());
+        let mut heights = configured.chain(self.upgrades.reached.values().copied());
         heights.find(|height| self.run.reports_halt(exit, *height))
     }
 }

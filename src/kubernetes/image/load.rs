@@ -35,6 +35,41 @@ pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraE
     loaded.context(InfraCode::ImageLoad, message)
 }
 
+/// Copies the image `name` into a kind cluster, if the host's Docker daemon has it. Otherwise the cluster pulls it.
+///
+/// # Errors
+/// `infra/image-load`, with the output of the failed command.
+pub async fn copy_from_docker(cluster: &Cluster, name: &str) -> Result<(), InfraError> {
+    // An archive does not keep a reference by digest.
+    if cluster.provider != Provider::Kind || name.contains('@') {
+        return Ok(());
+    }
+    let copied = copy_into_kind(&env::kind_provider(), &cluster.name, name).await;
+    copied.context(InfraCode::ImageLoad, format!("cannot load {name} into the {cluster}"))
+}
+
+async fn copy_into_kind(docker: &str, cluster: &str, name: &str) -> Result<(), BoxError> {
+    let Ok(id) = query(docker, &["image", "inspect", "--format", "{{.Id}}", name]).await else {
+        return Ok(());
+    };
+    let _lock = lock(cluster).await?;
+    // containerd does not list Docker's image IDs, so a file on each cluster node records the one that was copied.
+    let marker = format!("/run/trialnet-image-{}", name.replace('/', "%"));
+    let import = r#"ctr -n k8s.io images import --digests - && echo "$0" > "$1""#;
+    for node in kind_nodes(docker, cluster).await? {
+        let copied = query(docker, &["exec", &node, "cat", &marker])
+            .await
+            .unwrap_or_default();
+        if copied.trim() == id.trim() && ctr(docker, &node, &["images", "ls", "-q"]).await?.contains(name) {
+            continue;
+        }
+        let pipeline = r#""$0" save "$1" | "$0" exec -i "$2" sh -c "$3" "$4" "$5""#;
+        let args = ["-c", pipeline, docker, name, &node, import, id.trim(), &marker];
+        Invocation::new("sh", &args, LOAD_TIMEOUT).output().await?;
+    }
+    Ok(())
+}
+
 /// Checks that images can be loaded into the cluster, without loading any. Returns a description of the method.
 ///
 /// # Errors
@@ -275,6 +310,30 @@ esac"#;
         );
         load_into_kind(&docker, "trialnet-tests", &[image]).await.unwrap();
         assert_eq!(imports(calls(dir.path())).len(), 1, "nothing is loaded twice");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_image_of_the_docker_daemon_is_copied_when_it_has_changed() {
+        let _frozen = freeze_clock();
+        let dir = tempfile::tempdir().unwrap();
+        let script = r#"case "$*" in
+            "ps "*) echo "a control-plane";;
+            "image inspect "*) cat "$dir/id";;
+            "exec a cat "*) cat "$dir/marker";;
+            *"images ls -q") echo docker.io/library/mine:dev;;
+            "exec -i "*) cat; echo "$7" > "$dir/marker";;
+        esac"#;
+        let docker = fake_binary(dir.path(), script);
+        for (id, saves) in [(None, 0), (Some("1"), 1), (Some("1"), 1), (Some("2"), 2)] {
+            if let Some(id) = id {
+                fs::write(dir.path().join("id"), id).unwrap();
+            }
+            copy_into_kind(&docker, "trialnet-tests", "mine:dev").await.unwrap();
+            assert_eq!(
+                calls(dir.path()).iter().filter(|call| call.starts_with("save")).count(),
+                saves
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

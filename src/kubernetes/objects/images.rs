@@ -1,6 +1,6 @@
 //! Chooses the image for each component of a network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_binary};
@@ -81,7 +81,7 @@ impl Images {
         let (settings, exe) = (settings.clone(), exe.to_owned());
         let building = tokio::task::spawn_blocking(move || {
             let mut images = Self::new(&settings, platform, &exe)?;
-            let chosen = groups
+            let chosen: Vec<ComponentImages> = groups
                 .iter()
                 .map(|specs| images.choose(specs))
                 .collect::<Result<_, _>>()?;
@@ -92,6 +92,15 @@ impl Images {
             .context(InfraCode::Internal, "cannot build the images")??;
         let built: Vec<_> = images.built.values().cloned().collect();
         image::load(cluster, &built).await?;
+        let mut names = BTreeSet::new();
+        for image in chosen.iter().flat_map(BTreeMap::values) {
+            if image.pull != PullPolicy::Always && built.iter().all(|built| built.tag != image.name) {
+                names.insert(&image.name);
+            }
+        }
+        for name in names {
+            Box::pin(image::copy_from_docker(cluster, name)).await?;
+        }
         Ok((images, chosen))
     }
 

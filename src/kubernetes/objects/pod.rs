@@ -32,6 +32,8 @@ pub(super) const FILES: &str = "/trialnet/files";
 pub(super) const SHARED: &str = "/trialnet/shared";
 /// The container directory at which the node's Secret, with its private keys, is mounted.
 pub(super) const SECRETS: &str = "/trialnet/secrets";
+/// The base name of the Secret that holds the scenario's secret parameters.
+pub(super) const PARAMETER_SECRET: &str = "trialnet-params";
 /// The container directory in which supervisors keep the state that must survive a container restart.
 pub(super) const STATE: &str = "/trialnet/state";
 /// The parent directory of the node's volumes. Not `/data`, which many images declare as a volume that only their own
@@ -193,6 +195,13 @@ fn reserved_node_affinity(reserved: &[String], operator: &str) -> Option<Value> 
 /// Returns the spec of a pod that meets the `restricted` Pod Security Standard. Set `foreign` if a container's image
 /// lacks the trialnet binary; an init container then copies it in.
 pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value], foreign: bool) -> Value {
+    let mut containers = containers.to_vec();
+    if !options.settings.secret_variables.is_empty() {
+        let secret = json!({ "name": options.scope.name(PARAMETER_SECRET) });
+        for container in &mut containers {
+            container["envFrom"] = json!([{ "prefix": trialnet_model::secrets::POD_PREFIX, "secretRef": secret }]);
+        }
+    }
     json!({
         "affinity": { "nodeAffinity": reserved_node_affinity(&options.reserved_kube_nodes.all, "NotIn") },
         "automountServiceAccountToken": false,

@@ -1,12 +1,15 @@
 //! Builds the objects that a run creates before its pods.
 
-use k8s_openapi::api::core::v1::LimitRange;
+use std::collections::BTreeMap;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{LimitRange, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::json;
 
 use super::{DEFAULT_REQUESTS, Manifest, Options, VOTING, lease, meta, namespace, network_policy, pull_secrets};
 
-/// Builds the objects that must exist before any pod of the run: LimitRange, NetworkPolicy, PDB and pull Secrets.
+/// Builds the objects that must exist before any pod of the run: LimitRange, NetworkPolicy, PDB and Secrets.
 #[must_use]
 pub fn prerequisites(options: &Options) -> Vec<Manifest> {
     // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
@@ -27,7 +30,19 @@ pub fn prerequisites(options: &Options) -> Vec<Manifest> {
         })));
     }
     objects.extend(pull_secrets(options));
+    objects.extend(parameter_secret(options));
     objects
+}
+
+/// Builds the Secret with the scenario's secret parameters, if it has any. Outside a run, the values are empty.
+fn parameter_secret(options: &Options) -> Option<Manifest> {
+    let mut data = BTreeMap::new();
+    for variable in &options.settings.secret_variables {
+        let value = std::env::var(variable).ok().filter(|_| options.reveals_secrets);
+        data.insert(variable, ByteString(value.unwrap_or_default().into()));
+    }
+    let secret = json!({ "metadata": meta(super::pod::PARAMETER_SECRET, options), "data": data });
+    (!data.is_empty()).then(|| options.build::<Secret>(secret))
 }
 
 /// Builds the run's namespace, lease and [`prerequisites`], to show or check them.

@@ -154,6 +154,7 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
         min_available: Some(1),
         dedicated: BTreeSet::new(),
         fuse_nodes: BTreeSet::new(),
+        reveals_secrets: false,
         reserved_kube_nodes: ReservedKubeNodes::default(),
         relay_pods: 0,
         pinned_to: None,

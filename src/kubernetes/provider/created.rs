@@ -75,6 +75,33 @@ impl Cluster {
     }
 }
 
+/// Creates the kind cluster `name` unless it exists, after calling `announce`. Trialnet never deletes it. Returns the
+/// path of a kubeconfig for it, which leaves the user's own unchanged.
+///
+/// # Errors
+/// `infra/cluster-create` with kind's output.
+pub async fn ensure_kept(name: &str, settings: &Kubernetes, announce: impl FnOnce()) -> Result<PathBuf, InfraError> {
+    let failure = format!("cannot use the kind cluster {name}");
+    let path = kubeconfig_of(name)?;
+    let kubeconfig = path.display().to_string();
+    let listed = query_kind(&["get", "clusters"])
+        .await
+        .context(InfraCode::ClusterCreate, failure.clone())?;
+    let image = settings.node_image.clone().or_else(env::node_image);
+    let mut args = vec!["export", "kubeconfig"];
+    if !listed.lines().any(|known| known == name) {
+        announce();
+        args = vec!["create", "cluster", "--wait=180s"];
+        args.extend(image.iter().flat_map(|image| ["--image", image]));
+    }
+    args.extend(["--name", name, "--kubeconfig", &kubeconfig]);
+    Invocation::new("kind", &args, CREATE_TIMEOUT)
+        .output()
+        .await
+        .context(InfraCode::ClusterCreate, failure)?;
+    Ok(path)
+}
+
 async fn query_kind(args: &[&str]) -> Result<String, CommandError> {
     Invocation::new("kind", args, QUERY_TIMEOUT).output().await
 }

@@ -121,6 +121,10 @@ finding_codes! {
     SafetyTxLost = "safety/tx-lost",
         "a committed transaction was lost",
         "A node that reported the transaction as committed no longer has it, and no step removed the node's data.";
+    SafetyEscrow = "safety/escrow",
+        "the escrowed and the minted tokens of an IBC channel differ",
+        "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
+         the other network. More vouchers mean that tokens were created; fewer, that a sender was not refunded.";
     SafetyDoubleSign = "safety/double-sign",
         "a validator signed conflicting votes",
         "A block holds evidence of a double sign, although no step gave the validator a twin, reset or corrupted its \
@@ -137,6 +141,10 @@ finding_codes! {
         "The faults left more than two thirds of the stake online and connected, but no node finalized a new block for \
          longer than `max_finality_stall`. If blocks are still built, the validators' votes are missing or late: check \
          the validator clients' logs, and whether the host has enough CPU for the slot time.";
+    LivenessPacket = "liveness/packet",
+        "an IBC packet is still pending at the end of the run",
+        "Within `timeouts.settle` after the faults have been reverted, a relayer must have delivered the \
+         acknowledgement or the timeout of every packet. The relayer's log usually shows why it has not.";
     LivenessLag = "liveness/lag",
         "a node is too far behind",
         "The node was more than `max_lag` blocks behind the height that a quorum has reached in three consecutive \
@@ -270,6 +278,14 @@ finding_codes! {
     ExpectLag = "expect/lag",
         "a node's lag is not as expected",
         "Lag is the number of blocks that a node is behind the height that a quorum has reached.";
+    ExpectPacket = "expect/packet",
+        "an IBC packet is not in the expected state",
+        "The finding names the packet and its last state. A packet times out only when a relayer reports that to the \
+         network that sent it.";
+    ExpectReorg = "expect/reorg",
+        "a node's deepest reorganization is not as expected",
+        "The depth of a reorganization is the number of blocks that the node has abandoned for another branch. Blocks \
+         that the node had only between two polls are not counted.";
     ExpectPeers = "expect/peers",
         "a node's peer count is not as expected",
         "The peer count comes from the node's RPC endpoint.";

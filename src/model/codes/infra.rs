@@ -52,6 +52,9 @@ infra_codes! {
         "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
          binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
          binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group.";
+    SavedState = "infra/saved-state", "the nodes' data could not be saved or read",
+        "The message has the cause. Saving needs free space of more than twice the size of a node's data on its \
+         volume. An archive that cannot be read must be saved again.";
     ServiceNotReady = "infra/service-not-ready", "a service did not become ready",
         "A service did not pass its `ready` check within `timeouts.start`, or could not be started. The finding has \
          the result of the last check. The service's log is `logs/NAME.service.log` in the run directory.";

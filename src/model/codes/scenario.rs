@@ -68,9 +68,23 @@ codes! {
          like \"1000stake,5utoken\" on the Cosmos SDK, and like \"5ether\" on Ethereum.";
     MATRIX = "scenario/matrix", "a matrix produces no runs, or duplicate runs",
         "`[matrix]` runs a file once for each combination of its values: `version = [\"0.38.17\", \"0.38.26\"]`, \
-         `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`. Valid keys are `seed` and the dotted keys of \
-         `[network]`; a matrix value overrides the value in the file. Each run has its own name, which `trialnet list` \
+         `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`. Valid keys are `seed`, `params.NAME` and the \
+         dotted keys of `[network]`; \
+         a matrix value overrides the value in the file. Each run has its own name, which `trialnet list` \
          prints and `--only` accepts. All runs are validated before the first one starts.";
+    PARAMETER = "scenario/parameter", "a parameter has no valid value, or is used incorrectly",
+        "`[params]` declares the values that differ between runs, and any value of the scenario reads one as \
+         `{{ params.NAME }}`. A parameter gets its value from `--set NAME=VALUE`, from `[matrix]`, from the \
+         environment variable that its `env` names, or from its `default`, in this order of precedence. A secret \
+         parameter is read only from the environment, and can be used only in `env` tables.";
+    DATA = "scenario/data", "the network cannot start from this data",
+        "`data.from` names the archive that an earlier run has written to its `data.save`, or a run directory of \
+         `--keep always`. The network continues that chain, so it must have the same chain and validators, and it \
+         inherits the chain ID, the genesis and the accounts.";
+    EXTENDS = "scenario/extends", "a scenario or a service cannot extend its base",
+        "A scenario's `extends` is the path of another scenario file. A service's `extends` is the name of a built-in \
+         service, or the path of a file with the keys of a service. Tables are merged key by key, and any other value \
+         replaces the inherited one.";
     NETWORKS = "scenario/networks", "a step or a service does not fit the scenario's networks",
         "A scenario has either `[network]`, or one `[networks.NAME]` per network. With `[networks]`, each step names \
          its network: `network = \"hub\"`. Only `wait`, `join` and a `run` on the host need not. A step can refer \

@@ -1,12 +1,14 @@
 //! The `cut_link` fault.
 
 use super::prelude::*;
+use super::service_links::{cut_off, find_client};
 use crate::validate::fault::select_between;
 
 tables! {
     /// Cuts the links between two sets of nodes, in both directions. All other links stay up.
     CutLink "`cut_link`" {
         /// Two lists of nodes. Only the links between the two lists are cut. A node can be in only one list.
+        /// Alternatively, one service, and networks that it `connects`.
         between: Vec<At<Selectors>> = required,
     }
 }
@@ -21,6 +23,13 @@ inventory::submit!(FaultType {
 impl FaultTable for CutLink {
     fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let between = self.between.as_ref()?;
+        if let [first, second] = &between[..] {
+            for (one, other) in [(first, second), (second, first)] {
+                if let Some(service) = find_client(step, one).filter(|_| !other.is_empty()) {
+                    return cut_off(service, Some(other), out);
+                }
+            }
+        }
         let links = select_between(step, between, out)?;
         // Faults that only degrade links accept overlapping lists, so `select_between` does too.
         if let LinkSet::Between(sets) = &links {

@@ -1,9 +1,10 @@
 //! The `isolate` fault.
 
 use super::prelude::*;
+use super::service_links::{cut_off, find_client};
 
 tables! {
-    /// Cuts all links of the target nodes.
+    /// Cuts all links of the target nodes, or cuts one service off from the networks that it `connects`.
     Isolate "`isolate`" {}
 }
 
@@ -14,7 +15,10 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Isolate {
-    fn lower(&self, _: &FaultStep<'_>, _: &mut Reporter<'_>) -> Option<Lowered> {
+    fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
+        if let Some(service) = step.shared.nodes.as_ref().and_then(|nodes| find_client(step, nodes)) {
+            return cut_off(service, None, out);
+        }
         Some(Lowered::new(
             Disruption::Link(LinkSet::OfTargets, Impairment::Cut),
             "isolate {targets}",

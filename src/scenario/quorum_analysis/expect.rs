@@ -6,7 +6,7 @@ use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermi
 use trialnet_model::{Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window};
 
 use super::outages::{Activity, Outage, Point};
-use super::{Analyzer, format_heal, list_names};
+use super::{Analyzer, format_heal, list_names, upgrade_help};
 
 /// The blocks that an expectation or a `when` condition needs.
 struct RequiredProgress<'a> {
@@ -87,6 +87,8 @@ impl<'a> Analyzer<'a> {
             | Condition::Log(_)
             | Condition::Value(..)
             | Condition::Restarts(_)
+            | Condition::Reorg(_)
+            | Condition::Packet { .. }
             | Condition::Balances => {}
         }
         self.check_eligible_nodes(step, expect);
@@ -186,7 +188,7 @@ impl<'a> Analyzer<'a> {
         let Some(ids) = covering_faults(plan.network.nodes.iter().map(|node| &node.name), &active) else {
             return;
         };
-        let heal = format!("add {} before this step", format_heal(&ids));
+        let heal = upgrade_help(&active).unwrap_or_else(|| format!("add {} before this step", format_heal(&ids)));
         let help = match expect.condition {
             // These expectations have no `nodes` key.
             Condition::Tx { .. } | Condition::Balances => heal,

@@ -76,6 +76,8 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         services: Vec::new(),
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
+        params: indexmap::IndexMap::new(),
+        saved_from: None,
         network_name: None,
         chaos: None,
     })

@@ -89,6 +89,11 @@ tables! {
         /// Whether the chain makes blocks without transactions. If false, trialnet sends one transaction per block time
         /// throughout a run. Default: true.
         empty_blocks: bool,
+        /// Whether only steps make blocks, as in a regtest. A node has then recovered when it has the same tip as the
+        /// others. Only with `consensus = "longest-chain"`. Default: false.
+        on_demand: bool,
+        /// Whether a node may lose recent blocks in a crash. It must get the same blocks again. Default: false.
+        may_lose_blocks: bool,
     }
 
     /// A binary on the host, a program in a container image, or both.

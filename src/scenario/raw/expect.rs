@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use trialnet_model::Ms;
+use trialnet_model::ibc::PacketState;
 use trialnet_model::load::Threshold;
 
 use super::query::QueryKeys;
@@ -39,6 +40,10 @@ tables! {
         resource: ExpectResource,
         /// Checks the number of process restarts that no step caused.
         restarts: ExpectNumber,
+        /// The number of blocks that each node has abandoned in its deepest reorganization since the run began.
+        reorg: ExpectNumber,
+        /// The IBC packet of a transfer reaches a state.
+        packet: ExpectPacket,
         /// Expects a transaction to be committed at the same height on every node.
         tx: ExpectTx,
         /// Checks how many of a load's transactions are committed per second.
@@ -270,3 +275,17 @@ tables! {
         within: Ms = required,
     }
 }
+
+tables! {
+    /// Follows the packet of a transfer on both networks.
+    ExpectPacket "`packet`" {
+        /// The ID of the `tx` step with the `transfer`.
+        of: String = required,
+        /// The state that the packet must reach. Default: "acknowledged".
+        state: PacketState,
+        /// The time limit.
+        within: Ms = required,
+    }
+}
+
+super::table::keywords!(impl PacketState);

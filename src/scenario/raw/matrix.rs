@@ -28,6 +28,8 @@ pub(crate) struct Case<'i> {
     pub(crate) suffix: String,
     /// The matrix values of this run, by dotted key.
     pub(crate) values: IndexMap<String, serde_json::Value>,
+    /// The matrix values of all runs, by dotted key.
+    pub(crate) choices: IndexMap<String, Vec<serde_json::Value>>,
     /// The scenario's TOML document, with this run's matrix values inserted and `[matrix]` removed.
     pub(crate) root: DeTable<'i>,
 }
@@ -41,16 +43,12 @@ struct Axis<'i> {
 
 /// Expands a scenario document into one run per `[matrix]` combination. If `seed` is given, it replaces the matrix's
 /// seeds. An invalid matrix is reported and ignored, so the rest of the file is still checked.
-pub(crate) fn cases<'i>(
-    mut root: DeTable<'i>,
-    source: &str,
-    seed: Option<u64>,
-    out: &mut Vec<Problem>,
-) -> Vec<Case<'i>> {
+pub(crate) fn cases<'i>(mut root: DeTable<'i>, seed: Option<u64>, out: &mut Vec<Problem>) -> Vec<Case<'i>> {
     let matrix = root.remove_entry("matrix");
     let base_case = |root| Case {
         suffix: String::new(),
         values: IndexMap::new(),
+        choices: IndexMap::new(),
         root,
     };
     let Some((key, value)) = matrix else {
@@ -75,7 +73,7 @@ pub(crate) fn cases<'i>(
     for axis in &axes {
         let with = |case: &Case<'i>| -> Vec<Case<'i>> {
             let values = axis.values.iter();
-            values.map(|value| case.with_value(axis, value, source)).collect()
+            values.map(|value| case.with_value(axis, value)).collect()
         };
         cases = cases.iter().flat_map(with).collect();
     }
@@ -93,17 +91,21 @@ pub(crate) fn cases<'i>(
 }
 
 impl<'i> Case<'i> {
-    fn with_value(&self, axis: &Axis<'i>, value: &Spanned<DeValue<'i>>, source: &str) -> Self {
+    fn with_value(&self, axis: &Axis<'i>, value: &Spanned<DeValue<'i>>) -> Self {
         let mut case = self.clone();
-        let part = name_part(&axis.key, source.get(value.span()).unwrap_or_default());
+        let part = name_part(&axis.key, &to_json(value.get_ref()).to_string());
         let dash = if self.suffix.is_empty() { "" } else { "-" };
         case.suffix = format!("{}{dash}{part}", self.suffix);
         case.values.insert(axis.key.clone(), to_json(value.get_ref()));
+        let choices = axis.values.iter().map(|value| to_json(value.get_ref()));
+        case.choices.insert(axis.key.clone(), choices.collect());
         let table = ["networks", "network"]
             .into_iter()
             .find(|key| case.root.contains_key(*key));
         if axis.key == "seed" {
             insert_dotted(&mut case.root, "seed", &axis.at, value);
+        } else if axis.key.starts_with("params.") {
+            insert_dotted(&mut case.root, &format!("{}.default", axis.key), &axis.at, value);
         } else if let Some(DeValue::Table(network)) = table.and_then(|key| case.root.get_mut(key)).map(Spanned::get_mut)
         {
             insert_dotted(network, &axis.key, &axis.at, value);
@@ -147,6 +149,14 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
             let message = format!("duplicate matrix value {}", json_values[duplicate]);
             report(&values[duplicate].span(), message, help);
         }
+        if let Some(name) = key.strip_prefix("params.")
+            && root
+                .get("params")
+                .and_then(|params| params.get_ref().get(name))
+                .is_none()
+        {
+            report(at, format!("unknown parameter `{name}`"), "declare it in `[params]`");
+        }
         let group = key.strip_prefix("groups.").and_then(|rest| rest.split('.').next());
         if let (Some(group), Some(groups)) = (group, groups)
             && !groups.contains_key(group)
@@ -186,7 +196,7 @@ fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, valu
 
 /// Returns the part of a run's name that stands for one `[matrix]` value, such as `validator-4` or `seed-2`.
 fn name_part(key: &str, value: &str) -> String {
-    let short = ["groups.", "config."]
+    let short = ["groups.", "config.", "params."]
         .iter()
         .find_map(|before| key.strip_prefix(before));
     let short = short.unwrap_or(key);
@@ -198,6 +208,7 @@ fn name_part(key: &str, value: &str) -> String {
     // The name of a run must not depend on the directory from which a path was resolved.
     let value = match value.rsplit_once('/') {
         Some((_, file)) if matches!(key.rsplit('.').next(), Some("binary" | "chain" | "from")) => file,
+        Some((_, file)) if key.starts_with("params.") => file,
         _ => value,
     };
     let mut part = String::new();
@@ -238,7 +249,7 @@ mod tests {
     fn runs(text: &str, seed: Option<u64>) -> Vec<(String, serde_json::Value)> {
         let mut problems = Vec::new();
         let root = raw::parse_document(text, &mut problems).unwrap();
-        let cases = cases(root, text, seed, &mut problems);
+        let cases = cases(root, seed, &mut problems);
         assert_eq!(problems, []);
         let run = |case: Case<'_>| (case.suffix, to_json(&DeValue::Table(case.root)));
         cases.into_iter().map(run).collect()

@@ -36,11 +36,30 @@ tables! {
         /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
         /// Unix socket. CometBFT only.
         app: App,
+        /// The saved state to start from, and where to save the state at the end.
+        data: NetworkData,
         /// How private keys are generated. Default: "random".
         keys: Keys,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
         ..process: ProcessSettings,
+    }
+
+    /// The saved state of a network: the data and the keys of its nodes and services.
+    NetworkData "`data`" {
+        /// Path of an archive that an earlier run has saved, or of a run directory of `--keep always`. The network
+        /// inherits its chain ID, genesis, accounts and keys, and must have the same validators.
+        from: String,
+        /// Path of the archive to write at the end, if the run passes.
+        save: String,
+    }
+
+    /// A data directory that another tool has made.
+    GroupData "a group's `data`" {
+        /// Path of the directory.
+        from: String = required,
+        /// Its path in the node's home, such as "data". Default: the home itself.
+        to: String,
     }
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
@@ -86,6 +105,8 @@ tables! {
         config: Config,
         /// Whether the nodes start with the network or in a `start` step. Default: "auto".
         start: Start,
+        /// A data directory that each of the nodes gets a copy of before its first start.
+        data: GroupData,
         /// How nodes that start late catch up. Default: "blocks".
         sync: SyncMode,
         /// The peers of each node in the group. A group with `peers` or `topology` has no other links, except to

@@ -98,6 +98,12 @@ tables! {
         /// Request that submits a transaction which gives the validator `{{ validator.id }}` the voting power
         /// `{{ validator.power }}`, of which 0 removes it. Requires `validator_id`.
         set_validator: SendTxQuery,
+        /// Request that makes a node mine one block, for `mine` steps. Unless the chain is `on_demand`, trialnet also
+        /// sends it once per `block_time`, to the validators in a random order.
+        mine: Query,
+        /// Requests that set a running node up, for example by creating a wallet. The nodes that start with the network
+        /// get them in turn, each when it has the blocks of the previous one. `{{ last }}` is true for the last node.
+        init: Vec<At<Query>>,
         ..defaults: TransportKeys,
     }
 

@@ -1,10 +1,12 @@
 //! The keys of `[services]`.
 
+use trialnet_model::command::CommandLine;
 use trialnet_model::service::ServiceStart;
 
 use super::definition::{Component, FileContent};
 use super::network::Resources;
 use super::query::RequestKeys;
+use super::read::At;
 use super::table::{keywords, tables};
 use super::value::{Named, Selectors};
 
@@ -13,7 +15,15 @@ tables! {
     /// network's variables, and `service` in place of `node`. Unless it starts with the nodes, they also have `latest`
     /// and `steps`.
     Service "a service" {
-        /// Templates of files by their path in the service's home. Written at every start.
+        /// The definition from which the service inherits its keys: "hermes", "tmkms", or the path of a file.
+        extends: String,
+        /// The networks that the service is a client of. It gets a funded account with its name on each, and reaches
+        /// each through a gateway, so that `cut_link` and `isolate` can cut it off.
+        connects: Vec<At<String>>,
+        /// Template of commands, one per line, that run in the service once, when it is first ready.
+        setup: CommandLine,
+        /// Templates of files by their path in the service's home. Written at every start. A path that is itself a
+        /// template gives one file for each name in `connects`, which both templates read as `network`.
         files: Named<FileContent>,
         /// The check that must pass within `timeouts.start` after each start. Default: the process runs.
         ready: Ready,

@@ -66,6 +66,8 @@ tables! {
         run: Run,
         /// Sends one transaction.
         tx: Tx,
+        /// Makes a node mine blocks, on a chain whose definition has a `mine` request.
+        mine: Mine,
         /// Waits for a background step to finish.
         join: Join,
         /// Checks a condition on the network, such as its height. The step fails if the condition is not met.
@@ -200,8 +202,12 @@ tables! {
         height: UpgradeHeight,
         /// Name of the upgrade plan to propose through on-chain governance. It must match the name of the upgrade
         /// handler in the new binary. Only with `strategy = "at-height"`. All nodes halt at `height` and keep serving
-        /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted.
+        /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted. Without `height`, it
+        /// names the plan of an earlier step, at which `nodes` halt while they replay the chain.
         plan: String,
+        /// Whether each node replaces its own binary at the height of `plan`, as under Cosmovisor. Trialnet restarts
+        /// nothing. Requires `expect_version`. Default: false.
+        supervised: bool,
         /// Whether to propose `plan` as an expedited proposal, which has a shorter voting period and needs a larger
         /// majority. Requires Cosmos SDK 0.50 or later. Default: false.
         expedited: bool,
@@ -321,6 +327,26 @@ tables! {
         nodes: Selectors,
     }
 
+    /// A transfer over the first open IBC channel to another network.
+    Transfer "`transfer`" {
+        /// The account of this network that sends the tokens and pays the fee.
+        from: String = required,
+        /// The account that receives, as "NETWORK/ACCOUNT".
+        to: String = required,
+        /// The tokens, such as "100coin". To send vouchers back, put their network first: "40hub/coin".
+        amount: String = required,
+        /// How long the packet can be received. Default: "1h".
+        timeout: Ms,
+    }
+
+    /// Makes a node mine blocks.
+    Mine "`mine`" {
+        /// The node that mines.
+        node: String = required,
+        /// Number of blocks. Default: 1.
+        blocks: u64,
+    }
+
     /// Sends one transaction: `value`, `power`, `code` or `call`.
     Tx "`tx`" {
         /// A `key=value` transaction for the chain's built-in key-value application.
@@ -336,6 +362,8 @@ tables! {
         /// Cosmos SDK: a message of any module, as a table with the key `@type`; a list of messages; or the JSON text
         /// of either. Strings are templates. Requires `from`.
         message: serde_json::Value,
+        /// Cosmos SDK: sends tokens to another network over IBC.
+        transfer: Transfer,
         /// The account in `network.accounts` that signs `message` and pays the fee.
         from: String,
         /// The node that receives the transaction. Default: the first started node without an active fault.

@@ -11,7 +11,8 @@ use crate::{LoadedScenario, paths, raw};
 
 const STEP_HEADER: &str = "[[steps]]\n";
 /// The actions that have no default ID.
-const ACTIONS_WITHOUT_ID: [&str; 8] = [
+const ACTIONS_WITHOUT_ID: [&str; 9] = [
+    "mine",
     "expect",
     "wait",
     "heal",

@@ -21,6 +21,8 @@ pub(super) struct Networks {
     pub(super) own: String,
     /// Every network, in file order.
     pub(super) all: Vec<NetworkSummary>,
+    /// The services that connect to this network, each with all the networks that it connects.
+    pub(super) clients: Vec<(String, Vec<String>)>,
 }
 
 /// The properties of a network that the validation of the other networks needs.
@@ -32,6 +34,11 @@ pub(super) struct NetworkSummary {
     /// See [`Plan::first_context`].
     pub(super) first_context: Option<String>,
     pub(super) attach: Option<Attach>,
+    pub(super) has_ibc: bool,
+    /// The names of the network's accounts.
+    pub(super) accounts: Vec<String>,
+    /// The ports of each node, without those for its peers.
+    pub(super) client_ports: Vec<trialnet_model::spec::Port>,
     /// The contexts in which the network has pods that trialnet cannot keep off a cluster node.
     pub(super) unplaced_contexts: BTreeSet<Option<String>>,
 }
@@ -50,6 +57,8 @@ pub(crate) struct CheckedNetwork {
     /// validated again against the target version of each upgrade.
     pub(super) configs: Vec<(Option<String>, At<Config>)>,
     pub(super) networks: Networks,
+    /// The keys of the chain's definition, whose query defaults also apply to steps.
+    pub(super) definition_keys: Option<std::rc::Rc<crate::raw::Definition>>,
     /// Whether the chain, the nodes and the services are valid, as the quorum analysis requires.
     pub(super) can_analyze: bool,
 }

@@ -15,6 +15,11 @@ use crate::diag::Span;
 use crate::raw::{self, At, FileContent, Named, OptionalKey as _};
 use crate::source::Source;
 
+/// The help for a program that has an image but no binary, on the local backend.
+pub(super) const IMAGE_ONLY_HELP: &str = "to run the image with Docker and kind, add \
+    `--backend kubernetes --create --cluster trialnet` to `trialnet run`; \
+     later runs reuse that cluster. To run it as a local process, set `binary`";
+
 /// Resolves a path from the directory of the file that contains it, which may be a chain definition.
 pub(super) fn resolve_path(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
     out.source.resolve(path, &path.at)
@@ -144,7 +149,7 @@ pub(super) fn require_executable(
     let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
         (None, Some(_), _) if out.options.backend == BackendKind::Local => (
             format!("{subject} has only an image, which the local backend cannot run"),
-            "add `binary = \"…\"` with a name on PATH or a path",
+            IMAGE_ONLY_HELP,
         ),
         (None, Some(_), None) => (
             format!("the `image` of {subject} requires `program`"),

@@ -200,6 +200,8 @@ fn validate_definition(
         files: file_templates(keys.files.as_ref(), out),
         genesis: keys.genesis.value(),
         blocks_need_txs: keys.empty_blocks.value() == Some(false),
+        on_demand: keys.on_demand.value().unwrap_or_default(),
+        may_lose_blocks: keys.may_lose_blocks.value().unwrap_or_default(),
         vars: Named::to_map(keys.vars.as_ref()),
         validator_id: keys.validator_id.value(),
         equal_votes: keys.equal_votes.value().unwrap_or_default(),
@@ -278,6 +280,12 @@ fn validate_consensus_model(keys: &raw::Definition, out: &mut Reporter<'_>) -> C
             return ConsensusModel::LongestChain { depth };
         }
     };
+    if let Some(key) = keys.on_demand.as_ref().filter(|key| key.value) {
+        let message = "`on_demand` only applies to `consensus = \"longest-chain\"`";
+        let help =
+            "remove `on_demand`; for a chain that makes blocks only for transactions, set `empty_blocks = false`";
+        out.report(code::DEFINITION, &key.key, message, "no effect", help);
+    }
     if let Some(depth) = depth {
         let message = "`depth` only applies to `consensus = \"longest-chain\"`";
         let help = "remove `depth`, or use `consensus = \"longest-chain\"`";
@@ -459,8 +467,10 @@ pub(super) fn check_definition(
         return Some(definition);
     }
     let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), at, scope, out)?;
-    if let Some(at) = (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !queries.can_send_tx()) {
-        let message = "`empty_blocks = false` requires a `send_tx` query";
+    let can_send = queries.can_send_tx()
+        || queries.signs_ethereum_txs() && definition.mentions(trialnet_chain::ethereum::GENESIS_ALLOC);
+    if let Some(at) = (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !can_send) {
+        let message = "`empty_blocks = false` requires a `send_tx` query, or an Ethereum client and `genesis_alloc`";
         out.report(code::QUERY, at, message, "needs transactions", "add it to `[queries]`");
     }
     Some(Definition { queries, ..definition })

@@ -80,6 +80,7 @@ fn validate_condition(
         "peers" => require_query(ctx.net, RpcData::Peers, at, out)?,
         "version" => require_query(ctx.net, RpcData::Version, at, out)?,
         "validators" => require_query(ctx.net, RpcData::Validators, at, out)?,
+        "reorg" => super::mining::require_reorgs(ctx, at, out)?,
         "tx" if !ctx.plan.network.queries().is_none_or(Queries::can_find_tx) => reject_missing_query("tx", at, out)?,
         _ => {}
     }
@@ -99,6 +100,7 @@ fn validate_condition(
         "lag" => expect_number(ctx, timeline, expect.lag.as_ref()?, Condition::Lag, out),
         "peers" => expect_number(ctx, timeline, expect.peers.as_ref()?, Condition::Peers, out),
         "restarts" => expect_number(ctx, timeline, expect.restarts.as_ref()?, Condition::Restarts, out),
+        "reorg" => expect_number(ctx, timeline, expect.reorg.as_ref()?, Condition::Reorg, out),
         "version" => {
             let raw = expect.version.as_ref()?;
             let is = raw.is.as_ref().and_then(|is| non_empty_text(is, out));
@@ -133,6 +135,11 @@ fn validate_condition(
             let raw = expect.tx.as_ref()?;
             let of = resolve_id(ctx, &raw.of, RefKind::Tx, out);
             expect_within(ctx, timeline, of.map(|of| Condition::Tx { of }), &raw.within, out)
+        }
+        "packet" => {
+            let raw = expect.packet.as_ref()?;
+            let condition = super::ibc::packet_condition(ctx, raw, out);
+            expect_within(ctx, timeline, condition, &raw.within, out)
         }
         "throughput" => expect_throughput(ctx, timeline, expect.throughput.as_ref()?, out),
         "latency" => expect_latency(ctx, timeline, expect.latency.as_ref()?, out),

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::{Chain, Registry};
 use trialnet_model::codes::scenario as code;
@@ -10,12 +9,10 @@ use trialnet_model::codes::scenario as code;
 use super::component::include_file;
 use super::format::is_newer_format;
 use super::reporter::Reporter;
+use crate::compose::merge::merge;
 use crate::diag::{Span, did_you_mean};
 use crate::raw::{self, At, Read as _};
 use crate::source::Source;
-
-/// The keys that say which program a component runs. A new `binary` or `image` inherits none of them.
-const PROGRAM_KEYS: [&str; 5] = ["binary", "image", "program", "user", "version"];
 
 /// The built-in chain that a definition extends, directly or through other files.
 pub(super) type Base = Option<&'static dyn Chain>;
@@ -92,48 +89,6 @@ fn find_extensible(name: &str, at: &Span, out: &mut Reporter<'_>) -> Base {
         let help = did_you_mean(name, known().map(|chain| chain.info().name));
         out.reject(code::UNKNOWN_VALUE, at, message, "unknown definition", help)
     })
-}
-
-/// Applies the keys of `own` to the `inherited` table at the dotted `path`. Tables are merged, jobs are replaced by
-/// name, and other values are replaced.
-fn merge<'a>(inherited: &mut DeTable<'a>, own: DeTable<'a>, path: &str) {
-    let is_component = path.starts_with("components.") && path.matches('.').count() == 2;
-    if is_component && (own.contains_key("binary") || own.contains_key("image")) {
-        for key in PROGRAM_KEYS {
-            inherited.remove(key);
-        }
-    }
-    for (key, value) in own {
-        let name = key.get_ref().to_string();
-        let span = value.span();
-        // The keys of a query describe one request, so they cannot be mixed.
-        let is_whole = matches!(path, "queries." | "diagnostics.");
-        match (
-            inherited.get_mut(name.as_str()).map(Spanned::get_mut),
-            value.into_inner(),
-        ) {
-            (Some(DeValue::Table(inherited)), DeValue::Table(own)) if !is_whole => {
-                merge(inherited, own, &format!("{path}{name}."));
-            }
-            (Some(DeValue::Array(jobs)), DeValue::Array(own)) if path.is_empty() && name == "jobs" => {
-                for job in own {
-                    match jobs.iter().position(|other| name_of(other) == name_of(&job)) {
-                        Some(index) => jobs.as_mut()[index] = job,
-                        None => jobs.push(job),
-                    }
-                }
-            }
-            (_, value) => {
-                // `insert` would keep the inherited key, and diagnostics would point at that.
-                inherited.remove(name.as_str());
-                inherited.insert(key, Spanned::new(span, value));
-            }
-        }
-    }
-}
-
-fn name_of<'j>(job: &'j Spanned<DeValue<'_>>) -> Option<&'j str> {
-    job.get_ref().get("name")?.get_ref().as_str()
 }
 
 #[cfg(test)]

@@ -36,18 +36,6 @@ pub(super) fn validate_jail(
         let label = "jailing is not available";
         return out.reject(code::UNSUPPORTED, &selectors.key, message, label, help);
     }
-    let settings = ["downtime_jail_duration", "slash_fraction_downtime"];
-    let own = |key: &&String| settings.iter().any(|setting| key.ends_with(setting));
-    if let Some(key) = ctx.plan.network.config.keys().find(own).cloned().filter(|_| unjail) {
-        let message = format!(
-            "`unjail` cannot be used with `{key}`: the release time and the resulting voting power would be \
-                 unknown"
-        );
-        let help = "remove that key from [network.config]; validators can then unjail immediately, with their full \
-             voting power";
-        let label = "conflicts with `[network.config]`";
-        return out.reject(code::VALIDATORS, &selectors.key, message, label, help);
-    }
     let within = ctx.timeout_or_start(timeline, &membership.within, out);
     let nodes = select(ctx, timeline, selectors, Selectable::NODES, out)?;
     let mut changes = Vec::new();
@@ -112,7 +100,8 @@ fn jail_node(
     out.reject(code::VALIDATORS, &selectors.at, message, label, help)
 }
 
-/// Records a validator as unjailed and returns its previous power. It must be online, or it would be jailed again.
+/// Records a validator as unjailed and returns the power that its slash has left. It must be online, or it would be
+/// jailed again.
 fn unjail_node(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
@@ -135,7 +124,19 @@ fn unjail_node(
         let help = "heal the fault that keeps it offline before this step";
         return out.reject(code::VALIDATORS, &selectors.at, message, "still offline", help);
     }
-    timeline.jailed.remove(&node)
+    timeline.jailed.remove(&node);
+    let power = ctx.net.chain?.capabilities().jailing?.power_after_jail(ctx.plan, &name);
+    if power == 0 {
+        let message = format!("the slash leaves `{name}` less than one unit of voting power");
+        return out.reject(
+            code::VALIDATORS,
+            &selectors.at,
+            message,
+            "cannot rejoin",
+            "give the validator more `power`",
+        );
+    }
+    Some(power)
 }
 
 /// Reports a problem if the validator is jailed, because a power change would have no effect.

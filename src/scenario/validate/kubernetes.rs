@@ -134,9 +134,9 @@ pub(super) fn validate_api_outage(
         .network
         .definition
         .as_ref()
-        .is_some_and(|chain| chain.blocks_need_txs)
+        .is_some_and(|chain| chain.needs_block_requests())
     {
-        let message = "with `empty_blocks = false`, trialnet needs the API server to send transactions";
+        let message = "this chain makes blocks only for trialnet's requests, which need the API server";
         (message.to_owned(), "remove this step")
     } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
         let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");

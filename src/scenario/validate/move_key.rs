@@ -70,6 +70,8 @@ pub(super) fn validate_move_key(
         }),
         halt: None,
         halt_messages: Vec::new(),
+        supervised: false,
+        replays: None,
         proposal: None,
         strategy: Strategy::AllAtOnce,
         batches: vec![batch(&ctx.id, 0, &names)],

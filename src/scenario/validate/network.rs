@@ -47,6 +47,7 @@ pub(super) fn validate_network(
         plan: empty_plan(raw, chain, seed, out),
         chain: chain.map(|chain| chain.adapter),
         networks,
+        definition_keys: chain.and_then(|chain| chain.keys.clone()),
         ..CheckedNetwork::default()
     };
     let known_errors = out.error_count();
@@ -66,6 +67,8 @@ pub(super) fn validate_network(
     if let Some(prepare) = &raw.prepare {
         prepare_for_sent_steps(&mut net, prepare, out);
     }
+    super::gateways::fund_clients(&mut net);
+    super::initial_data::apply_data(&mut net, raw, out);
     prepare_twins(&mut net, raw, out);
     connect_services(&mut net, service_tables(raw), out);
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;
@@ -90,6 +93,9 @@ fn empty_plan(raw: &raw::Scenario, chain: Option<&CheckedChain>, seed: u64, out:
         kubernetes: validate_kubernetes(raw, out),
         ..Plan::default()
     };
+    let params = crate::compose::params::Values::of(raw.params.as_ref());
+    plan.params = params.public;
+    plan.kubernetes.secret_variables = params.secret.into_values().collect();
     let Some(chain) = chain else {
         // The steps are still validated, and some of their checks look the chain up by name.
         plan.network.chain = "devnode".to_owned();

@@ -33,10 +33,17 @@ pub(crate) fn validate_networks(
     let mut parsed = Vec::new();
     let documents = raw::split_networks(root, &mut problems);
     let names: Vec<String> = documents.iter().map(|(name, _)| name.value.clone()).collect();
+    let mut connecting = Vec::new();
     for (name, document) in documents {
         let mut found = Vec::new();
         let mut raw = raw::read::<raw::Scenario>(document, &mut found).unwrap_or_default();
         if let Some(services) = &mut raw.services {
+            connecting = Vec::from_iter(
+                services
+                    .0
+                    .iter()
+                    .map(|(name, keys)| (name.value.clone(), raw::values(keys.connects.as_ref()))),
+            );
             // The first network also gets the services whose `network` is unknown, and reports them.
             services.value.0.retain(|(_, service)| {
                 let named = service.network.value().filter(|network| names.contains(network));
@@ -46,6 +53,14 @@ pub(crate) fn validate_networks(
         let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
         parsed.push((name, raw, found, seed));
     }
+    let clients_of = |name: &String| {
+        Vec::from_iter(
+            connecting
+                .iter()
+                .filter(|(_, networks)| networks.contains(name))
+                .cloned(),
+        )
+    };
     // Templates can refer to the nodes of any network, so a first pass determines the nodes.
     let mut all = Vec::new();
     for (name, raw, _, seed) in &parsed {
@@ -54,7 +69,11 @@ pub(crate) fn validate_networks(
             .network
             .as_ref()
             .and_then(|network| validate_chain(network, &mut unreported));
-        let net = validate_network(raw, chain.as_ref(), Networks::default(), *seed, &mut unreported);
+        let networks = Networks {
+            clients: clients_of(name),
+            ..Networks::default()
+        };
+        let net = validate_network(raw, chain.as_ref(), networks, *seed, &mut unreported);
         all.push(summarize(name, &net));
     }
     let mut results = Vec::new();
@@ -62,6 +81,7 @@ pub(crate) fn validate_networks(
         let networks = Networks {
             own: name.value.clone(),
             all: all.clone(),
+            clients: clients_of(name),
         };
         let mut out = new_reporter(raw, source, found.clone(), options);
         let checked = check_scenario(raw, networks, *seed, &mut out);
@@ -97,7 +117,15 @@ fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
     let unplaced = plan
         .target_names()
         .filter(|node| plan.node_kind(node).check(&[need::CLUSTER_NODE]).is_err());
+    let mut client_ports = net
+        .chain
+        .map(|chain| chain.layout(&plan.network).ports)
+        .unwrap_or_default();
+    client_ports.retain(|port| !plan.network.peer_port_names().contains(&&*port.name));
     NetworkSummary {
+        client_ports,
+        has_ibc: plan.network.attach.is_none() && net.chain.is_some_and(|chain| chain.capabilities().ibc.is_some()),
+        accounts: plan.network.overrides.accounts.keys().cloned().collect(),
         name: name.to_owned(),
         variables: net.placeholder_variables(None),
         first_context: plan.first_context().map(str::to_owned),

@@ -193,7 +193,15 @@ fn validate_process_settings(
     if keys.present.0.is_empty() {
         return ProcessSettings::default();
     }
-    for (name, _) in keys.env.iter().flat_map(|env| &env.0) {
+    for (name, value) in keys.env.iter().flat_map(|env| &env.0) {
+        let is_deployed = |node: &Node| applies(node) && net.plan.is_attached(&node.name);
+        if trialnet_model::secrets::referenced_variables(value).next().is_some()
+            && net.plan.network.nodes.iter().any(is_deployed)
+        {
+            let message = "a secret cannot be passed to pods that your own manifests create";
+            let help = "refer to a Secret in the manifests, and set this variable only on the other groups";
+            out.report(code::PARAMETER, &value.at, message, "would be in the pod spec", help);
+        }
         if name.is_empty() || name.contains(['=', '\0']) {
             let message = format!("invalid environment variable name \"{name}\"");
             out.report(code::BAD_NAME, &name.at, message, "invalid name", "remove the `=`");

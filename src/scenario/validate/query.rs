@@ -42,6 +42,15 @@ impl<'a> RequestScope<'a> {
         }
     }
 
+    /// Returns this scope with the defaults in the `[queries]` of the network's definition.
+    pub(super) fn with_query_defaults(self, net: &'a CheckedNetwork) -> Self {
+        let queries = net.definition_keys.as_ref().and_then(|keys| keys.queries.as_ref());
+        Self {
+            defaults: queries.map(|queries| &queries.defaults),
+            ..self
+        }
+    }
+
     /// Returns the key that `select` picks from the request's own keys, or else from the defaults.
     fn inherit<T>(self, own: &'a TransportKeys, select: fn(&TransportKeys) -> &Option<At<T>>) -> Option<&'a At<T>> {
         select(own).as_ref().or_else(|| select(self.defaults?).as_ref())
@@ -76,6 +85,13 @@ pub(super) fn validate_queries(
         peers: plain(&raw.peers),
         syncing: plain(&raw.syncing),
         version: plain(&raw.version),
+        mine: plain(&raw.mine),
+        init: validate_init(net, raw, scope, out),
+        client_path: raw
+            .defaults
+            .path
+            .value()
+            .filter(|_| client.is_some_and(|client| client.value == BuiltinClient::Ethereum)),
         block: raw.block.as_ref().and_then(|block| {
             let query = validate_lookup(
                 net,
@@ -142,8 +158,18 @@ pub(super) fn validate_queries(
             })
         }),
     };
-    let defaults = raw::keys_of::<TransportKeys>();
-    if let (Some((name, at)), None) = (raw.present.0.first(), raw.present.other_than(&defaults)) {
+    reject_unused_defaults(raw, &queries, out);
+    (out.error_count() == before).then_some(queries)
+}
+
+fn reject_unused_defaults(raw: &raw::Queries, queries: &Queries, out: &mut Reporter<'_>) {
+    let used_by_client = queries.client_path.as_ref().map(|_| "path");
+    let has_queries = raw.present.other_than(&raw::keys_of::<TransportKeys>()).is_some();
+    if let Some((name, at)) = raw
+        .present
+        .other_than(used_by_client.as_slice())
+        .filter(|_| !has_queries)
+    {
         let message = format!("`{name}` applies only to queries, not to the built-in client");
         out.report(
             code::QUERY,
@@ -153,7 +179,20 @@ pub(super) fn validate_queries(
             "define a query, or remove this key",
         );
     }
-    (out.error_count() == before).then_some(queries)
+}
+
+fn validate_init(
+    net: &CheckedNetwork,
+    raw: &raw::Queries,
+    scope: RequestScope<'_>,
+    out: &mut Reporter<'_>,
+) -> Vec<Query> {
+    let variables = &scope.variables.clone().with("last", &true.into());
+    let scope = RequestScope { variables, ..scope };
+    let requests = raw.init.iter().flat_map(|requests| &requests.value);
+    requests
+        .filter_map(|request| validate_query(net, &request.0, &request.at, scope, out))
+        .collect()
 }
 
 /// Validates a request that submits a transaction; see `validate_lookup`.

@@ -50,15 +50,18 @@ pub(super) fn expect_rpc(
     raw: &At<raw::ExpectRpc>,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let variables = ctx.step_variables(None)?;
+    let mut selectors = raw.test.nodes.iter().flat_map(|selectors| selectors.iter());
+    let is_on_nodes = selectors.all(|name| ctx.plan.service(name).is_none()) && !ctx.plan.network.nodes.is_empty();
+    let mut variables = ctx.step_variables(None)?;
+    if is_on_nodes {
+        variables = variables.with_node(&ctx.plan.network.nodes[0].name);
+    }
     let layout = common_layout(ctx.net, raw.test.nodes.as_ref())?;
-    let query = validate_query(
-        ctx.net,
-        &raw.query,
-        &raw.key,
-        RequestScope::new(&variables, &layout),
-        out,
-    );
+    let mut scope = RequestScope::new(&variables, &layout);
+    if is_on_nodes {
+        scope = scope.with_query_defaults(ctx.net);
+    }
+    let query = validate_query(ctx.net, &raw.query, &raw.key, scope, out);
     expect_value(
         ctx,
         timeline,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trialnet_model::capability::{Need, NodeKind, UnmetNeed};
 use trialnet_model::codes::scenario as code;
 
-use crate::diag::{Problem, Severity, Span, line_column};
+use crate::diag::{Problem, Severity, Span};
 use crate::options::Options;
 use crate::source::Source;
 
@@ -113,7 +113,7 @@ impl<'a> Reporter<'a> {
 
     /// Returns the 1-based line of the scenario file at which the span `at` starts.
     pub(crate) fn line(&self, at: &Span) -> usize {
-        line_column(self.source.text(), at.start).0
+        self.source.line(at)
     }
 
     pub(super) fn errors(&self) -> &[Problem] {

@@ -31,8 +31,10 @@ pub(super) fn validate_run(
     let variables = ctx.step_variables(node)?;
     let command = run.command.as_ref()?;
     check_env(run.env.as_ref(), &variables, out);
-    let commands = check_template(&command.at, variables.render_commands(command), out)?;
-    if !matches!(&commands[..], [args] if !args.is_empty()) {
+    let lines = check_template(&command.at, variables.render_commands(command), out)?;
+    // The lines are joined. One that does not start with an option may be meant as a second command, which never runs.
+    let continues = |line: &Vec<String>| line.first().is_none_or(|word| word.starts_with('-'));
+    if !matches!(&lines[..], [first, rest @ ..] if !first.is_empty() && rest.iter().all(continues)) {
         let message = "`run` takes exactly one command";
         let help = "end a line with `\\` to continue it; for several commands, use several steps or a script";
         return out.reject(code::TEMPLATE, &command.at, message, "not one command", help);

@@ -10,7 +10,7 @@ use trialnet_model::service::{Readiness, Service, ServiceStart};
 use trialnet_model::{Action, RpcData, Step};
 
 use super::checked::CheckedNetwork;
-use super::component::{check_component, check_files, file_templates, require_executable, validate_component};
+use super::component::{check_component, file_template, file_templates, require_executable, validate_component};
 use super::context::CheckedSteps;
 use super::kubernetes::validate_resources;
 use super::owner::resolve_network;
@@ -18,6 +18,7 @@ use super::query::{RequestScope, find_port, validate_request};
 use super::reporter::Reporter;
 use super::select::{Selectable, select_in_network};
 use super::support::require_of_network;
+use super::template::check_template;
 use crate::raw::{self, At, OptionalKey as _};
 
 /// The entries of `[services]`, each with its name.
@@ -48,6 +49,7 @@ pub(super) fn validate_services(services: &Services, out: &mut Reporter<'_>) -> 
             files: file_templates(raw.files.as_ref(), out),
             start: raw.start.value().unwrap_or_default(),
             resources: validate_resources(raw.resources.as_ref(), out),
+            setup: raw.setup.value(),
             ..Service::default()
         };
         declared.push(service);
@@ -74,6 +76,7 @@ pub(super) fn connect_services(net: &mut CheckedNetwork, services: &Services, ou
             let help = "rename the service";
             out.report(code::SERVICE, &name.at, message, "a node, a group or reserved", help);
         }
+        super::gateways::add_gateways(net, index, raw, out);
         let Some(selectors) = &raw.required_by else { continue };
         let nodes = select_in_network(net, selectors, Selectable::NODES, out).unwrap_or_default();
         net.plan.services[index].required_by = net.names(&nodes);
@@ -108,7 +111,19 @@ pub(super) fn validate_service_start(
             variables = variables.with("latest", &json!({ "height": 1, "hash": PLACEHOLDER }));
         }
         check_component(&raw.component, &variables, out);
-        check_files(raw.files.as_ref(), &variables, out);
+        for (path, content) in raw.files.iter().flat_map(|files| &files.0) {
+            let variables = match service.connects.first() {
+                _ if !path.contains("{{") => variables.clone(),
+                Some(network) => variables.clone().with("network", &json!(network)),
+                None => continue,
+            };
+            for template in file_template(content, out).iter().chain([path]) {
+                check_template(&template.at, variables.render(template), out);
+            }
+        }
+        if let Some(setup) = &raw.setup {
+            check_template(&setup.at, variables.render_commands(setup), out);
+        }
     };
     match service.start {
         ServiceStart::WithNodes => check_templates(net.placeholder_variables(None)?, out),

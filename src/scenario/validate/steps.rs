@@ -268,6 +268,7 @@ fn validate_action(
         "wait" => validate_wait(ctx, timeline, step.wait.as_ref()?, out),
         "load" => validate_load(ctx, timeline, step.load.as_ref()?, out),
         "tx" => validate_tx(ctx, timeline, step.tx.as_ref()?, out),
+        "mine" => super::mining::validate_mine(ctx, timeline, step.mine.as_ref()?, out),
         "run" => validate_run(ctx, timeline, step.run.as_ref()?, out),
         "join" => validate_join(ctx, timeline, step.join.as_ref()?, out),
         "expect" => validate_expect(ctx, timeline, step.expect.as_ref()?, out),

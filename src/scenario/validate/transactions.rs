@@ -104,7 +104,7 @@ pub(super) fn validate_tx(
     check_call_input(input, &tx.present, out)?;
     let body = match tx
         .present
-        .among(&["value", "power", "code", "call", "message"])
+        .among(&["value", "power", "code", "call", "message", "transfer"])
         .as_slice()
     {
         [("value", _)] => tx
@@ -121,11 +121,15 @@ pub(super) fn validate_tx(
             .message
             .as_ref()
             .and_then(|message| validate_tx_messages(ctx, message, tx.from.as_ref(), out)),
+        [("transfer", _)] => tx
+            .transfer
+            .as_ref()
+            .and_then(|transfer| super::ibc::validate_transfer(ctx, transfer, out)),
         [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
         several => {
             let message = match several {
-                [] => "`tx` requires one of `value`, `power`, `message`, `code` or `call`",
-                _ => "`value`, `power`, `message`, `code` and `call` are mutually exclusive",
+                [] => "`tx` requires one of `value`, `power`, `message`, `transfer`, `code` or `call`",
+                _ => "`value`, `power`, `message`, `transfer`, `code` and `call` are mutually exclusive",
             };
             let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
                         to = 20 } }`";

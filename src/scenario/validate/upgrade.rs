@@ -41,7 +41,8 @@ pub(super) fn validate_upgrade(
     let plan = &upgrade.plan;
     let max_unavailable = &upgrade.max_unavailable;
     let has_settings = upgrade.present.has_any(&["config", "env", "args"]);
-    if !has_settings && !upgrade.present.has("to") {
+    let supervised = validate_supervised(upgrade, out)?;
+    if !has_settings && !supervised && !upgrade.present.has("to") {
         if let Some(plan) = plan {
             return plan_without_upgrade(ctx, timeline, &upgrade.value, plan, out);
         }
@@ -95,6 +96,8 @@ pub(super) fn validate_upgrade(
             .flat_map(|chain| chain.info().halt_messages.iter().copied().map(str::to_owned))
             .collect(),
         proposal,
+        supervised,
+        replays: find_replayed(ctx, upgrade),
         strategy,
         pause: pause?,
         gate: gate?,
@@ -114,6 +117,38 @@ pub(super) fn validate_upgrade(
         out.report(code::UPGRADE, &max.at, message, "smaller than the batch size", help);
     }
     valid.map(|()| Action::Upgrade(upgrade))
+}
+
+/// Returns whether the nodes replace their own binary. Rejects the keys that would need a restart by trialnet.
+fn validate_supervised(upgrade: &raw::Upgrade, out: &mut Reporter<'_>) -> Option<bool> {
+    let Some(key) = upgrade.supervised.as_ref().filter(|key| key.value) else {
+        return Some(false);
+    };
+    if let Some((other, at)) = upgrade
+        .present
+        .among(&["to", "config", "env", "args", "component"])
+        .first()
+    {
+        let message = format!("`{other}` needs a restart by trialnet, but the nodes are `supervised`");
+        return out.reject(code::UPGRADE, at, message, "no effect", format!("remove `{other}`"));
+    }
+    if !upgrade.present.has("plan") || !upgrade.present.has("expect_version") {
+        let message = "`supervised` requires `plan` and `expect_version`";
+        let help =
+            "name the upgrade handler in `plan`, and the version that the new binary reports in `expect_version`";
+        return out.reject(code::UPGRADE, &key.key, message, "cannot be verified", help);
+    }
+    Some(true)
+}
+
+/// Returns the ID of the earlier step that has passed the upgrade's `plan`, if the upgrade has no height of its own.
+fn find_replayed(ctx: &StepContext<'_>, upgrade: &raw::Upgrade) -> Option<String> {
+    let plan = upgrade.plan.as_ref().filter(|_| !upgrade.present.has("height"))?;
+    let (_, id, _) = ctx
+        .plan
+        .proposals()
+        .find(|(.., proposal)| proposal.plan == plan.value)?;
+    Some(id.to_owned())
 }
 
 /// Validates an upgrade's `component`. Returns `None` if the upgrade restarts whole nodes.
@@ -163,6 +198,19 @@ fn validate_upgrade_settings(
     out: &mut Reporter<'_>,
 ) -> Settings {
     let raw::Upgrade { config, env, args, .. } = upgrade;
+    for (key, _) in config.iter().flat_map(|config| &config.value.0) {
+        let configuration = net.chain.map(trialnet_chain::Chain::configuration);
+        if configuration.is_some_and(|chain| chain.is_in_genesis(key) && !chain.is_shared(key)) {
+            let message = format!("`{key}` is part of the genesis, so an upgrade cannot change it");
+            out.report(
+                code::CONFIG,
+                &key.at,
+                message,
+                "no effect here",
+                "set it in the group's `config`",
+            );
+        }
+    }
     let settings = Settings {
         config: validate_config_overrides(net, config.as_ref(), &to.value, out),
         env: Named::to_map(env.as_ref()),
@@ -277,6 +325,8 @@ pub(super) fn validate_rollback(
         undoes: Some(undone.id.clone()),
         halt: None,
         proposal: None,
+        supervised: false,
+        replays: None,
         strategy: if undone.strategy == Strategy::AtHeight {
             Strategy::AllAtOnce
         } else {
@@ -378,6 +428,7 @@ fn halt_and_failure_policy(
         return None;
     }
     let (halt, proposal) = match (strategy, height, &upgrade.plan) {
+        (Strategy::AtHeight, None, Some(_)) if find_replayed(ctx, upgrade).is_some() => (None, None),
         (_, _, Some(plan)) => (None, Some(validate_proposal(ctx, strategy, upgrade, plan, out)?)),
         (Strategy::AtHeight, _, None) => (Some(validate_halt_height(ctx, height, upgraded, out)?), None),
         (_, Some(height), None) => {

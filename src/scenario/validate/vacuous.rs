@@ -31,7 +31,9 @@ pub(super) fn detect_impossible(
                 (message, "lower `at_least`".to_owned())
             })
         }
-        Condition::Lag(bounds) | Condition::Restarts(bounds) if expect.window == Window::Never => {
+        Condition::Lag(bounds) | Condition::Restarts(bounds) | Condition::Reorg(bounds)
+            if expect.window == Window::Never =>
+        {
             (bounds.at_least.unwrap_or(0) == 0).then(|| {
                 (
                     "this always fails: `never` forbids the value 0, which every node starts with".to_owned(),

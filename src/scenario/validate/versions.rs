@@ -111,7 +111,10 @@ pub(super) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
     }
     if out.options.backend == BackendKind::Local {
         let message = format!("version \"{name}\" has no binary");
-        let help = format!("add `binary = \"…\"` to [versions.\"{name}\"], with a name on PATH or a path");
+        let help = match image {
+            Some(_) => super::component::IMAGE_ONLY_HELP.to_owned(),
+            None => format!("add `binary = \"…\"` to [versions.\"{name}\"], with a name on PATH or a path"),
+        };
         let label = "the local backend requires a binary";
         out.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
     } else if out.options.backend == BackendKind::Kubernetes && image.is_none() && net.plan.network.attach.is_none() {

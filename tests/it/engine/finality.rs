@@ -63,7 +63,7 @@ async fn finality_continues_with_one_of_four_down() {
     };
     let ended = run(gasper(steps()), Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);
-    assert_eq!(ended.finished.report.finality.unwrap().reorgs, 0);
+    assert_eq!(ended.finished.report.finality.as_ref().unwrap().reorgs, 0);
 
     let ended = run_changed(gasper(steps()), Memory::make_fragile).await;
     ended.assert_verdict(Verdict::ExpectationFailed);
@@ -82,7 +82,7 @@ async fn both_halves_build_blocks_and_one_branch_is_abandoned() {
     let ended = run(gasper(steps), Tamper::None).await;
     ended.assert_verdict(Verdict::Passed);
     let report = &ended.finished.report;
-    let finality = report.finality.unwrap();
+    let finality = report.finality.as_ref().unwrap();
     // The branch is longer than one request for headers.
     assert!(finality.reorgs == 2 && finality.max_reorg_depth > 30, "{finality:?}");
     assert!(report.coverage.compared > finality.max_reorg_depth, "{report:?}");

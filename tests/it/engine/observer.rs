@@ -56,6 +56,7 @@ impl ObserverBackend {
                     .unwrap(),
             };
             let config = Config {
+                records_branches: false,
                 targets: observer.targets.iter().map(target).collect(),
                 ..settings.config.clone()
             };

@@ -39,6 +39,8 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
             within: Ms::secs(2),
         },
         on_failure,
+        replays: None,
+        supervised: false,
         expect_version: NEW.to_owned(),
         max_unavailable: None,
     })

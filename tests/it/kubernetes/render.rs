@@ -48,11 +48,13 @@ fn root() -> &'static Path {
 fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     let mut files = Vec::new();
     let mut dirs = vec![root().join("scenarios")];
+    // Chain definitions, and scenarios whose pods come from a chart or an operator.
+    let skipped = ["chains", "helm", "cosmos-operator"];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             match path.extension() {
-                None if path.is_dir() && !path.ends_with("chains") => dirs.push(path),
+                None if path.is_dir() && !skipped.iter().any(|name| path.ends_with(name)) => dirs.push(path),
                 Some(extension) if extension == "toml" => files.push(path),
                 _ => {}
             }
@@ -61,7 +63,7 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     files.sort();
     let mut runs = Vec::new();
     for path in files {
-        let names = run_names(&std::fs::read_to_string(&path).unwrap());
+        let names = run_names(&path, &std::fs::read_to_string(&path).unwrap());
         if names.is_empty() {
             runs.push((path.clone(), Vec::new()));
         }
@@ -205,10 +207,14 @@ fn collect_json_keys(value: &Value, keys: &mut Vec<String>) {
     }
 }
 
-/// Collects the private keys in a file, which is either JSON or 32 bytes in hex.
+/// Collects the private keys in a file, which is JSON, PEM, or 32 bytes in hex.
 fn collect_file_keys(content: &[u8], keys: &mut Vec<String>) {
     match (serde_json::from_slice(content), str::from_utf8(content)) {
         (Ok(value), _) => collect_json_keys(&value, keys),
+        // The start of a PEM file is the same for all keys.
+        (_, Ok(text)) if text.starts_with("-----BEGIN PRIVATE KEY") => {
+            keys.extend(text.lines().nth(1).map(|line| line[24..].to_owned()))
+        }
         (_, Ok(text)) if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             keys.push(text.to_owned());
         }
@@ -267,10 +273,10 @@ fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[
         object["kind"] == "StatefulSet" && object["metadata"]["labels"]["trialnet.dev/node"].is_string()
     };
     let nodes = objects.iter().filter(node).count();
-    // The key format of a defined chain is unknown.
+    // The key format of a defined chain is unknown, and a miner has no key.
     let scenario: toml::Value = toml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
     let chain = scenario.get("network").and_then(|network| network["chain"].as_str());
-    let known = chain.is_some_and(|chain| !chain.contains('/'));
+    let known = chain.is_some_and(|chain| !chain.contains('/') && !chain.starts_with("litecoin"));
     assert!(
         !known || keys.len() >= nodes,
         "each node must have a key in a Secret: {keys:?}"

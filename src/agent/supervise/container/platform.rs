@@ -138,7 +138,7 @@ impl Container {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
         for file in &self.spec.files {
             let written = match file.link {
-                true => large_files::link(&file.from, &file.to),
+                true => large_files::install(&file.from, &file.to, file.write),
                 false => files::write(&file.to, file.write, file.secret, || fs_err::read(&file.from)),
             };
             match written {
@@ -165,10 +165,13 @@ impl Platform for Container {
         self.write_files()?;
         self.oom_kills = host::container_oom_kills();
         let spawn = || -> io::Result<u32> {
-            let (writer, output) = Output::open(&self.log, marker)?;
+            let (mut writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
             launch::unset_inherited(&mut command, &self.spec.unset_env);
-            command.envs(&component.env).current_dir(&node.home);
+            let mask = crate::secrets::set_env(command.current_dir(&node.home), &component.env)?;
+            if !mask.is_empty() {
+                (writer, _) = mask.pipe_to(writer)?;
+            }
             let child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
             self.output = Some(output);
             self.children.add_leader(child.id());

@@ -42,12 +42,17 @@ fn plan_with(keys: &[(&str, Value)]) -> Plan {
 #[test]
 fn detects_the_keys_that_the_scenario_omits() {
     let detected = detect(&plan_with(&[]), &job(false)).unwrap();
-    let expected = json!({ "bech32_prefix": "wasm", "denom": "uwasm", "gov_version": "v1", "gas_price": "0uwasm" });
+    let expected = json!({
+        "bech32_prefix": "wasm", "denom": "uwasm", "gov_version": "v1", "gas_price": "0uwasm", "fee_market": false,
+    });
     assert_eq!(json!(detected), expected);
 
-    let own = KEYS
-        .into_iter()
-        .zip(["own", "uown", "v1beta1", "3uown"].map(Value::from));
+    let own = KEYS.into_iter().zip(
+        ["own", "uown", "v1beta1", "3uown"]
+            .map(Value::from)
+            .into_iter()
+            .chain([false.into()]),
+    );
     let plan = plan_with(&Vec::from_iter(own));
     assert_eq!(detect(&plan, &job(true)).unwrap(), plan.network.config);
 }

@@ -92,7 +92,9 @@ impl<'a> QueryWatcher<'a> {
                 node, cause, detail, ..
             } => {
                 let is_invalid = *cause == RpcFailure::InvalidResponse;
-                self.invalid_since = self.invalid_since.or(is_invalid.then_some(at));
+                // A node may return errors such as "Loading wallet" for as long as it starts.
+                let is_malformed = is_invalid && !detail.starts_with("the node returned an error");
+                self.invalid_since = self.invalid_since.or(is_malformed.then_some(at));
                 if is_invalid || self.invalid_since.is_none() {
                     self.status_error = Some(format!("{node}: {detail}"));
                 }

@@ -136,3 +136,28 @@ fn a_crash_or_an_infrastructure_error_does_not_waive_the_recovery() {
         assert_eq!(states(&sim.finish(), "recovery"), [(Unchecked, 1), (Held, 3)]);
     }
 }
+
+#[test]
+fn silent_supervisors_do_not_excuse_a_stall_of_responding_nodes() {
+    let mut sim = Sim::up(&plan(4));
+    for node in names(&[0, 1, 2, 3]) {
+        sim.push(Record::Supervisor { node, responds: false });
+    }
+    sim.live = false;
+    sim.run(6000);
+    assert_finding(&sim.tear_down(), "liveness/stall", Class::LivenessFailed, None);
+}
+
+#[test]
+fn the_start_waits_for_a_node_that_still_syncs() {
+    let mut sim = Sim::up(&plan(1));
+    assert!(sim.judge.view().is_caught_up());
+    sim.at += 10;
+    let last = sim.judge.view().nodes[0].last.clone().unwrap();
+    sim.push(Record::Sample(Sample {
+        sent: Ms(sim.at),
+        catching_up: true,
+        ..last
+    }));
+    assert!(!sim.judge.view().is_caught_up());
+}

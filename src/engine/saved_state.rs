@@ -1,0 +1,220 @@
+//! Saves the state of a network, and gives nodes their initial data. [`trialnet_chain::saved_state`] has the format.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use fs_err::os::unix::fs::OpenOptionsExt as _;
+use trialnet_chain::saved_state::{MANIFEST, Manifest};
+use trialnet_chain::{Chain, HOME};
+use trialnet_model::Plan;
+use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
+use trialnet_model::progress::Progress;
+use trialnet_model::spec::{Content, File, NodeSpec, WritePolicy};
+use trialnet_model::volume::SnapshotOp;
+
+use crate::network::Network;
+
+/// Returns the paths in the home of a node or service that belong to its state. An empty path stands for all.
+fn saved_paths(plan: &Plan, chain: &dyn Chain, name: &str) -> Vec<String> {
+    let definition = chain.definition(&plan.network);
+    // A job may have left files anywhere, and does not run again.
+    if plan.service(name).is_some()
+        || definition.data_files.is_empty()
+        || definition.jobs.iter().any(|job| job.per_node)
+    {
+        return vec![String::new()];
+    }
+    [definition.data_files, definition.signing_state, definition.key_files].concat()
+}
+
+async fn describe_state(network: &Network) -> Option<Manifest> {
+    let inputs = network.prepared.inputs.as_ref()?;
+    let plan = inputs.complete_plan(&network.faults.current_plan());
+    let started = network.faults.started_nodes();
+    let is_gateway = |name: &str| plan.service(name).is_some_and(|service| service.is_gateway);
+    let targets = plan.target_names().enumerate();
+    let saved = targets.filter(|(index, name)| started.contains(*name) && !plan.is_twin(*index) && !is_gateway(name));
+    let names = Vec::from_iter(saved.map(|(_, name)| name.clone()));
+    let heights = network.engine.query(move |judge| {
+        names
+            .iter()
+            .map(|name| (name.clone(), judge.view().height(name).unwrap_or(0)))
+            .collect()
+    });
+    Some(Manifest {
+        heights: heights.await,
+        key_secret: plan.key_secret?.0,
+        time: inputs.addresses().time,
+        outputs: inputs.outputs.clone(),
+        plan,
+    })
+}
+
+/// Creates a file that only its owner can read, because it holds private keys.
+fn create_private(path: &Path) -> io::Result<fs_err::File> {
+    path.parent().map_or(Ok(()), fs_err::create_dir_all)?;
+    fs_err::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Writes the manifest next to the homes that the run directory keeps, so that a later run can start from them.
+pub(crate) async fn save_manifest(network: &Network, run_dir: &Path) -> Result<(), InfraError> {
+    let Some(manifest) = describe_state(network).await else {
+        return Ok(());
+    };
+    let write = || create_private(&run_dir.join("homes").join(MANIFEST))?.write_all(&serde_json::to_vec(&manifest)?);
+    write().context(InfraCode::SavedState, "cannot describe the kept data")
+}
+
+/// A file that is removed when this is dropped, so that an interrupted run leaves no incomplete archive.
+struct PartialFile(PathBuf);
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        // It no longer exists if it was complete.
+        drop(std::fs::remove_file(&self.0));
+    }
+}
+
+/// Saves the files of the stopped nodes and of the services. An existing archive is replaced only by a complete one.
+pub(crate) async fn save_archive(network: &Network, to: &Path) -> Result<(), InfraError> {
+    let write = async {
+        let manifest = describe_state(network)
+            .await
+            .ok_or("trialnet did not create these nodes")?;
+        let partial =
+            PartialFile(to.with_added_extension(format!("partial-{}-{}", std::process::id(), network.plan.scenario)));
+        let mut archive = tar::Builder::new(create_private(&partial.0)?);
+        let json = serde_json::to_vec(&manifest)?;
+        archive.append_data(&mut file_header(json.len() as u64), MANIFEST, &json[..])?;
+        for name in manifest.heights.keys() {
+            download(network, name, &mut archive).await?;
+        }
+        archive.into_inner()?.sync_all()?;
+        Ok::<_, BoxError>(fs_err::rename(&partial.0, to)?)
+    };
+    write.await.context(
+        InfraCode::SavedState,
+        format!("cannot save the state to {}", to.display()),
+    )
+}
+
+fn file_header(size: u64) -> tar::Header {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o600);
+    header.set_size(size);
+    header
+}
+
+/// Appends the files of the node or service `name` to `archive`, as `NAME.tar`.
+async fn download(network: &Network, name: &str, archive: &mut tar::Builder<fs_err::File>) -> Result<(), BoxError> {
+    let volumes = network.ops.volumes()?;
+    let paths = saved_paths(&network.plan, network.chain, name);
+    volumes.copy(name, &SnapshotOp::Pack { paths }).await?;
+    let size: u64 = volumes.read(name, SnapshotOp::ARCHIVE_SIZE).await?.parse()?;
+    let progress = Progress::start(format!("saving the data of {name}"), size);
+    // This writes only the header. A tar file consists of whole blocks, so the content needs no padding.
+    archive.append_data(&mut file_header(size), format!("{name}.tar"), io::empty())?;
+    for number in 0.. {
+        let part = BASE64.decode(volumes.read(name, &SnapshotOp::archive_part(number)).await?)?;
+        if part.is_empty() {
+            break;
+        }
+        archive.get_mut().write_all(&part)?;
+        progress.advance(part.len() as u64);
+    }
+    Ok(())
+}
+
+/// Returns `specs` with the archives that the backend unpacks before each first start. They are written into `scratch`.
+pub(crate) fn add_initial_data(
+    plan: &Plan,
+    chain: &dyn Chain,
+    specs: &[NodeSpec],
+    scratch: &Path,
+) -> io::Result<Vec<NodeSpec>> {
+    let data = &plan.network.data;
+    let of_target = |name: &str| scratch.join(format!("{name}.tar"));
+    let of_group = |name: &str| scratch.join(format!("{name}.group.tar"));
+    match &data.from {
+        Some(run_dir) if run_dir.is_dir() => {
+            for name in data.heights.keys() {
+                let home = run_dir.join("homes").join(name).join(HOME);
+                fs_err::metadata(&home)?;
+                let trees = saved_paths(plan, chain, name)
+                    .into_iter()
+                    .map(|path| (home.join(&path), path.into()));
+                pack(trees.collect(), &of_target(name))?;
+            }
+        }
+        Some(archive) => {
+            let file = fs_err::File::open(archive)?;
+            let progress = Progress::start(format!("reading {}", archive.display()), file.metadata()?.len());
+            tar::Archive::new(progress.track(file)).unpack(scratch)?;
+        }
+        None => {}
+    }
+    for (group, directory) in &data.groups {
+        pack(
+            vec![(directory.from.clone(), directory.to.clone().into())],
+            &of_group(group),
+        )?;
+    }
+    let mut specs = specs.to_vec();
+    for (index, spec) in specs.iter_mut().enumerate() {
+        let path = match plan.network.nodes.get(index) {
+            Some(node) if data.groups.contains_key(&node.group) => of_group(&node.group),
+            _ if data.heights.contains_key(&spec.name) => of_target(&spec.name),
+            _ => continue,
+        };
+        let archive = File {
+            volume: HOME.into(),
+            path: "data.tar".into(),
+            content: Content::Path {
+                size: fs_err::metadata(&path)?.len(),
+                path,
+            },
+            secret: false,
+            write: WritePolicy::Unpack,
+        };
+        // It comes first, so that this run's configuration replaces the saved one.
+        spec.components[0].files.insert(0, archive);
+    }
+    Ok(specs)
+}
+
+/// Writes a tar file of these trees, each given as its path on the host and its name in the archive. Follows symbolic
+/// links, and skips missing and special files.
+fn pack(mut pending: Vec<(PathBuf, PathBuf)>, to: &Path) -> io::Result<()> {
+    let mut entries = Vec::new();
+    while let Some((path, name)) = pending.pop() {
+        let is_trialnets = name
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(b".trialnet-"));
+        if is_trialnets || !fs_err::exists(&path)? {
+            continue;
+        }
+        let metadata = fs_err::metadata(&path)?;
+        if metadata.is_dir() {
+            for entry in fs_err::read_dir(&path)? {
+                let entry = entry?;
+                pending.push((entry.path(), name.join(entry.file_name())));
+            }
+        }
+        if (metadata.is_file() || metadata.is_dir()) && !name.as_os_str().is_empty() {
+            entries.push((path, name, metadata.len()));
+        }
+    }
+    let progress = Progress::start("packing the initial data", entries.iter().map(|(.., size)| size).sum());
+    let mut archive = tar::Builder::new(progress.track(create_private(to)?));
+    for (path, name, _) in entries {
+        archive.append_path_with_name(path, name)?;
+    }
+    archive.finish()
+}

@@ -1,0 +1,36 @@
+//! The data that nodes start with: the saved state of an earlier run, or a directory that another tool has made.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// The sources and the destination of a network's data. All paths are absolute, and on the host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Data {
+    /// The archive, or the run directory, with the saved state that the network starts from.
+    pub from: Option<PathBuf>,
+    /// The nodes and services that start from the saved state, each with its last height (0 for a service).
+    pub heights: BTreeMap<String, u64>,
+    /// The archive to which the state is saved if the run passes.
+    pub save: Option<PathBuf>,
+    /// The directories that are copied into the homes of nodes, by group name.
+    pub groups: BTreeMap<String, DataDirectory>,
+}
+
+/// A directory that is copied into a node's home before its first start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataDirectory {
+    /// The directory on the host.
+    pub from: PathBuf,
+    /// The destination, relative to the home; empty for the home itself.
+    pub to: String,
+}
+
+impl Data {
+    /// Returns whether the node with this name and group starts with data.
+    #[must_use]
+    pub fn has_data_for(&self, node: &str, group: &str) -> bool {
+        self.heights.contains_key(node) || self.groups.contains_key(group)
+    }
+}

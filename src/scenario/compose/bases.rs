@@ -1,0 +1,139 @@
+//! Applies the `extends` of scenarios and services.
+
+use std::path::{Path, PathBuf};
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use trialnet_chain::service::BUILTIN_SERVICES;
+use trialnet_model::codes::scenario as code;
+
+use super::merge::merge;
+use crate::diag::{Problem, did_you_mean};
+use crate::raw::{self, At};
+use crate::source::{Source, read_source};
+
+/// How the relative paths in a scenario and its base files are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Paths {
+    AsWritten,
+    Absolute,
+}
+
+fn find_extends(table: &DeTable<'_>) -> Option<At<String>> {
+    let value = table.get("extends")?;
+    Some(At::new(&value.span(), value.get_ref().as_str()?.to_owned()))
+}
+
+/// Returns the path of the file that the scenario `text`, which is in the file `name`, extends.
+pub(crate) fn base_path(name: &str, text: &str) -> Option<At<PathBuf>> {
+    let path = find_extends(&raw::parse_document(text, &mut Vec::new())?)?;
+    Some(path.with(Source::new(name, text).resolve(&path, &path.at)))
+}
+
+/// Parses the scenario `name`, which is the first file of `source`, and merges it with its base files.
+pub(super) fn read_scenario<'a>(
+    name: &str,
+    source: &'a Source,
+    paths: Paths,
+    out: &mut Vec<Problem>,
+) -> Option<DeTable<'a>> {
+    let files = read_lineage(name, source, out)?;
+    if files.len() == 1 && paths == Paths::AsWritten {
+        return raw::parse_document(source.text(), out);
+    }
+    let mut merged = DeTable::new();
+    // Tables are read in the order of their spans, so inherited groups and networks come first.
+    for (name, mut text) in files.into_iter().rev() {
+        if paths == Paths::Absolute {
+            let directory = Source::new(&name, "").resolve(".", &(0..0));
+            text = crate::paths::resolve_values(&text, &directory).unwrap_or(text);
+        }
+        let mut own = raw::parse_document(source.include_text(&name, &text).padded_text(), out)?;
+        if find_extends(&own).is_some() {
+            own.remove("extends");
+        }
+        merge(&mut merged, own, "");
+    }
+    Some(merged)
+}
+
+/// Returns the name and the text of the scenario, of its base, and so on.
+pub(crate) fn read_lineage(name: &str, source: &Source, out: &mut Vec<Problem>) -> Option<Vec<(String, String)>> {
+    let mut files = vec![(name.to_owned(), source.text().to_owned())];
+    while let Some((name, text)) = files.last()
+        && let Some(base) = base_path(name, text)
+    {
+        let real = std::fs::canonicalize(&base.value).ok();
+        let is_base = |(name, _): &(String, String)| Path::new(name).canonicalize().ok() == real;
+        let (message, help) = match read_source(&base) {
+            Err(error) => (
+                format!("cannot read {}: {error}", base.display()),
+                "a relative path starts at the directory of the file that contains it",
+            ),
+            Ok(_) if files.iter().any(is_base) => ("this scenario extends itself".to_owned(), "remove `extends`"),
+            Ok(text) => {
+                files.push((base.display().to_string(), text));
+                continue;
+            }
+        };
+        let start = source.include_text(name, text).start;
+        let at = start + base.at.start..start + base.at.end;
+        out.push(
+            Problem::new(code::EXTENDS, &at, message)
+                .label("invalid base")
+                .help(help),
+        );
+        return None;
+    }
+    Some(files)
+}
+
+/// Merges each service with the definition that it `extends`.
+pub(crate) fn extend_services<'a>(root: &mut DeTable<'a>, source: &'a Source) -> Result<(), Vec<Problem>> {
+    let Some(DeValue::Table(services)) = root.get_mut("services").map(Spanned::get_mut) else {
+        return Ok(());
+    };
+    for (_, service) in services.iter_mut() {
+        let DeValue::Table(own) = service.get_mut() else {
+            continue;
+        };
+        let mut visited = Vec::new();
+        while let Some(name) = find_extends(own) {
+            let file = include_service(&name, source).map_err(|problem| vec![*problem])?;
+            if visited.contains(&file.start) {
+                let problem = Problem::new(code::EXTENDS, &name.at, "this service extends itself");
+                return Err(vec![problem.label("forms a cycle").help("remove `extends`")]);
+            }
+            visited.push(file.start);
+            let mut problems = Vec::new();
+            let mut base = raw::parse_document(file.padded_text(), &mut problems).ok_or(problems)?;
+            own.remove("extends");
+            merge(&mut base, std::mem::take(own), "services.NAME.");
+            *own = base;
+        }
+    }
+    Ok(())
+}
+
+fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Source, Box<Problem>> {
+    let problem = |message| Problem::new(code::EXTENDS, &name.at, message).label("unknown definition");
+    if raw::Chain::is_path(name) {
+        let path = source.resolve(name, &name.at);
+        let help = "a relative path starts at the directory of the file that contains it";
+        let unreadable = |error| {
+            problem(format!("cannot read {}: {error}", path.display()))
+                .help(help)
+                .into()
+        };
+        return source.include(&path).map_err(unreadable);
+    }
+    match BUILTIN_SERVICES.iter().find(|(known, _)| *known == name.value) {
+        Some((name, text)) => Ok(source.include_builtin(name, text)),
+        None => {
+            let help = did_you_mean(name, BUILTIN_SERVICES.map(|(known, _)| known));
+            Err(problem(format!("unknown built-in service \"{name}\""))
+                .help(help)
+                .into())
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Determines the values of a scenario's parameters.
+
+use std::collections::BTreeMap;
+
+use indexmap::IndexMap;
+use serde_json::{Value, json};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use trialnet_model::codes::scenario as code;
+
+use crate::diag::{Problem, Span};
+use crate::raw::{self, At, Named, OptionalKey as _, Parameter, ParameterEntry, ParameterType};
+
+/// The texts that the command line gives to parameters, by parameter name.
+pub type Assignments = BTreeMap<String, String>;
+
+/// The parameters of one run, by name.
+#[derive(Default)]
+pub(crate) struct Values {
+    pub(crate) public: IndexMap<String, Value>,
+    /// The environment variable of each secret parameter.
+    pub(crate) secret: BTreeMap<String, String>,
+}
+
+impl Values {
+    /// Collects the values of a `[params]` table to which [`assign`] and the matrix have been applied.
+    pub(crate) fn of(params: Option<&At<Named<ParameterEntry>>>) -> Self {
+        let mut values = Self::default();
+        for (name, entry) in params.iter().flat_map(|params| &params.value.0) {
+            let name = name.value.clone();
+            match is_secret(&entry.0) {
+                true => values
+                    .secret
+                    .extend(entry.0.env.value().map(|variable| (name, variable))),
+                false => values.public.extend(entry.0.default.value().map(|value| (name, value))),
+            }
+        }
+        values
+    }
+}
+
+fn is_secret(parameter: &Parameter) -> bool {
+    parameter.secret.value() == Some(true)
+}
+
+fn type_of(parameter: &Parameter) -> ParameterType {
+    let inferred = || ParameterType::of(parameter.default.as_ref()?);
+    parameter
+        .r#type
+        .value()
+        .or_else(inferred)
+        .unwrap_or(ParameterType::String)
+}
+
+/// CI systems define a variable that has no value as empty.
+fn read_variable(parameter: &Parameter) -> Option<String> {
+    std::env::var(parameter.env.value()?)
+        .ok()
+        .filter(|text| !text.is_empty())
+}
+
+fn read_declarations(root: &DeTable<'_>, out: &mut Vec<Problem>) -> Option<At<Named<ParameterEntry>>> {
+    let (key, value) = root.get_key_value("params")?;
+    raw::Input::entry(key, value).read(out)
+}
+
+fn invalid(at: &Span, message: String, help: impl Into<String>) -> Problem {
+    Problem::new(code::PARAMETER, at, message)
+        .label("this parameter")
+        .help(help)
+}
+
+/// Rewrites each parameter as a table whose `default` is its value, so that the document no longer depends on the
+/// command line or, except for secrets, on the environment.
+pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mut Vec<Problem>) {
+    for (name, entry) in read_declarations(root, out)
+        .into_iter()
+        .flat_map(|params| params.value.0)
+    {
+        let parameter = &entry.value.0;
+        let assigned = assignments.get(&name.value).cloned();
+        if !is_identifier(&name) {
+            let help = "use letters, digits and underscores, and start with a letter";
+            out.push(invalid(&name.at, format!("invalid parameter name `{name}`"), help));
+        }
+        if is_secret(parameter) {
+            if assigned.is_some() {
+                let message =
+                    format!("`--set` cannot set the secret `{name}`, because other users can read a command line");
+                out.push(invalid(
+                    &name.at,
+                    message,
+                    "set the environment variable that its `env` names",
+                ));
+            }
+            continue;
+        }
+        if assigned.is_some() {
+            remove_from_matrix(root, &name);
+        }
+        let kind = type_of(parameter);
+        let given = assigned
+            .or_else(|| read_variable(parameter))
+            .map(|text| parse(&text, kind));
+        let Some(value) = given.or(parameter.default.value()) else {
+            continue;
+        };
+        if let Some(DeValue::Table(params)) = root.get_mut("params").map(Spanned::get_mut) {
+            let table = to_toml(&json!({ "default": value, "type": kind.as_str() }), &entry.at);
+            params.insert(Spanned::new(name.at, name.value.into()), table);
+        }
+    }
+}
+
+pub(super) fn is_identifier(name: &str) -> bool {
+    name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.chars().all(|char| char.is_ascii_alphanumeric() || char == '_')
+}
+
+/// Parses a value from the command line or the environment. Text of another type stays a string, which
+/// [`read_values`] reports.
+fn parse(text: &str, kind: ParameterType) -> Value {
+    match DeValue::parse(text) {
+        Ok(value) if kind != ParameterType::String => raw::to_json(value.get_ref()),
+        _ if crate::paths::is_explicitly_relative(text) => {
+            std::path::absolute(text).map_or_else(|_| text.into(), |path| path.to_string_lossy().into())
+        }
+        _ => text.into(),
+    }
+}
+
+fn remove_from_matrix(root: &mut DeTable<'_>, name: &str) {
+    let Some(DeValue::Table(matrix)) = root.get_mut("matrix").map(Spanned::get_mut) else {
+        return;
+    };
+    matrix.remove(format!("params.{name}").as_str());
+    if let Some(DeValue::Table(params)) = matrix.get_mut("params").map(Spanned::get_mut) {
+        params.remove(name);
+        if params.is_empty() {
+            matrix.remove("params");
+        }
+    }
+    if matrix.is_empty() {
+        root.remove("matrix");
+    }
+}
+
+/// Returns the parameters of one run, and reports those that have no value of their type.
+pub(super) fn read_values(root: &DeTable<'_>, out: &mut Vec<Problem>) -> Values {
+    let declarations = read_declarations(root, out);
+    for (name, entry) in declarations.iter().flat_map(|params| &params.value.0) {
+        out.extend(check_value(name, &entry.0));
+    }
+    Values::of(declarations.as_ref())
+}
+
+fn check_value(name: &At<String>, parameter: &Parameter) -> Option<Problem> {
+    let kind = type_of(parameter);
+    let help = match (&parameter.default, &parameter.env, is_secret(parameter)) {
+        (Some(value), _, false) => {
+            let message = format!(
+                "the parameter `{name}` has the type {}, but its value is {value}",
+                kind.as_str()
+            );
+            return (!kind.accepts(value)).then(|| invalid(&value.at, message, "correct the value, or change `type`"));
+        }
+        (None, Some(variable), true) if kind == ParameterType::String && is_identifier(variable) => {
+            read_variable(parameter)
+                .is_none()
+                .then(|| format!("set the environment variable {variable}"))?
+        }
+        (_, _, true) => {
+            let message = format!("the secret `{name}` must be a string that only an environment variable sets");
+            let help = format!(
+                "write `{name} = {{ secret = true, env = \"{}\" }}`",
+                name.to_uppercase()
+            );
+            return Some(invalid(&name.at, message, help));
+        }
+        (None, Some(variable), false) => {
+            format!("pass `--set {name}=VALUE`, or set the environment variable {variable}")
+        }
+        (None, None, false) => format!("pass `--set {name}=VALUE`, or add a `default`"),
+    };
+    let purpose = parameter
+        .description
+        .as_ref()
+        .map(|text| format!(" ({text})"))
+        .unwrap_or_default();
+    Some(invalid(
+        &name.at,
+        format!("the parameter `{name}`{purpose} has no value"),
+        help,
+    ))
+}
+
+/// Converts a value to TOML, with the span `at` for all its parts.
+pub(super) fn to_toml(value: &Value, at: &Span) -> Spanned<DeValue<'static>> {
+    let converted = match value {
+        Value::Null => DeValue::String("".into()),
+        Value::Bool(flag) => DeValue::Boolean(*flag),
+        Value::String(text) => DeValue::String(text.clone().into()),
+        Value::Number(number) => {
+            // Only the parser can create a number, which borrows its few bytes of text.
+            let text: &str = number.to_string().leak();
+            DeValue::parse(text).map_or(DeValue::String(text.into()), Spanned::into_inner)
+        }
+        Value::Array(list) => DeValue::Array(list.iter().map(|element| to_toml(element, at)).collect()),
+        Value::Object(table) => {
+            let entry =
+                |(key, value): (&String, &Value)| (Spanned::new(at.clone(), key.clone().into()), to_toml(value, at));
+            DeValue::Table(table.iter().map(entry).collect())
+        }
+    };
+    Spanned::new(at.clone(), converted)
+}

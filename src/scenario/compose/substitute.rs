@@ -1,0 +1,226 @@
+//! Replaces `{{ params.NAME }}` in all values of a scenario, and reports the placeholders that nothing would replace.
+
+use serde_json::{Value, json};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use trialnet_chain::template::Variables;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::secrets;
+
+use super::params::{Values, is_identifier, to_toml};
+use crate::diag::{Problem, Span, did_you_mean};
+
+/// The keys of command lines.
+const COMMAND_KEYS: [&str; 4] = ["args", "command", "run", "setup"];
+/// The keys below which any text is valid, such as a shell script.
+const TEXT_KEYS: [&str; 8] = [
+    "contains",
+    "description",
+    "files",
+    "manifests",
+    "matches",
+    "message_contains",
+    "patch",
+    "values",
+];
+/// The other keys below which values are templates.
+const TEMPLATE_KEYS: [&str; 20] = [
+    "apply",
+    "args",
+    "command",
+    "config",
+    "deploy",
+    "diagnostics",
+    "env",
+    "inputs",
+    "message",
+    "metric",
+    "queries",
+    "ready",
+    "resource",
+    "rpc",
+    "run",
+    "set",
+    "setup",
+    "validator_id",
+    "vars",
+    "handshake",
+];
+
+pub(super) fn substitute(root: &mut DeTable<'_>, values: &Values, out: &mut Vec<Problem>) {
+    let mut substitution = Substitution {
+        values,
+        variables: Variables::default().with("params", &json!(values.public)),
+        keys: Vec::new(),
+        out,
+    };
+    substitution.visit_table(root);
+}
+
+struct Substitution<'a> {
+    values: &'a Values,
+    variables: Variables,
+    /// The keys that lead to the current value.
+    keys: Vec<String>,
+    out: &'a mut Vec<Problem>,
+}
+
+impl Substitution<'_> {
+    fn visit_table(&mut self, table: &mut DeTable<'_>) {
+        for (key, value) in table.iter_mut() {
+            self.keys.push(key.get_ref().to_string());
+            if self.keys != ["params"] {
+                let is_shell = self.is_command() && has_shell_flag(value.get_ref());
+                self.visit(value, is_shell);
+            }
+            self.keys.pop();
+        }
+    }
+
+    /// `is_shell` says whether a shell expands the variables in the value.
+    fn visit(&mut self, value: &mut Spanned<DeValue<'_>>, is_shell: bool) {
+        let at = value.span();
+        match value.get_mut() {
+            DeValue::Table(table) => self.visit_table(table),
+            DeValue::Array(list) => list
+                .as_mut()
+                .iter_mut()
+                .for_each(|element| self.visit(element, is_shell)),
+            // A raw block is left to the template engine, which also has `params`.
+            DeValue::String(text) if text.contains('{') && !text.contains("endraw") => {
+                if !is_shell
+                    && !self.is_below(&TEXT_KEYS)
+                    && let Some(variable) = find_shell_variable(text)
+                {
+                    self.report_variable(&format!("${{{variable}}}"), variable, &at);
+                }
+                *value = to_toml(&self.replace_expressions(text, &at), &at);
+            }
+            _ => {}
+        }
+    }
+
+    fn is_command(&self) -> bool {
+        self.keys.last().is_some_and(|key| COMMAND_KEYS.contains(&key.as_str()))
+    }
+
+    fn is_below(&self, keys: &[&str]) -> bool {
+        self.keys.iter().any(|key| keys.contains(&key.as_str()))
+    }
+
+    /// Returns `text` with the values of its parameters. A text that is exactly one expression gets the value's type.
+    fn replace_expressions(&mut self, text: &str, at: &Span) -> Value {
+        let mut result = String::new();
+        let mut rest = text;
+        while let Some(start) = rest.find("{{")
+            && let Some(length) = rest[start..].find("}}")
+        {
+            let expression = &rest[start..start + length + 2];
+            result += &rest[..start];
+            rest = &rest[start + expression.len()..];
+            match self.evaluate(expression, at) {
+                Some(value) if expression == text && (value.is_array() || !self.is_command() && !self.is_env()) => {
+                    return value;
+                }
+                // The template engine also has `params`, and keeps a value in one argument.
+                _ if self.is_command() => result += expression,
+                None => result += expression,
+                Some(Value::String(value)) => result += &value,
+                Some(value) => result += &value.to_string(),
+            }
+        }
+        (result + rest).into()
+    }
+
+    /// Whether the current value is an environment variable of a process that trialnet starts.
+    fn is_env(&self) -> bool {
+        self.keys.iter().rev().nth(1).is_some_and(|key| key == "env")
+            && !self.is_below(&["values", "patch", "config", "message", "set", "body"])
+    }
+
+    /// Returns the value of an expression in braces; `None` unless it depends on parameters and on nothing else.
+    fn evaluate(&mut self, expression: &str, at: &Span) -> Option<Value> {
+        let inner = expression[2..expression.len() - 2].trim();
+        if let Some(variable) = inner.strip_prefix("env.").filter(|name| is_identifier(name)) {
+            self.report_variable(expression, variable, at);
+            return None;
+        }
+        let secret = inner
+            .strip_prefix("params.")
+            .and_then(|name| self.values.secret.get(name));
+        if let Some(variable) = secret.filter(|_| self.is_env()) {
+            return Some(secrets::reference(variable).into());
+        }
+        let is_template = self.is_below(&TEMPLATE_KEYS) || self.is_below(&TEXT_KEYS);
+        let error = match self.variables.render_json(&expression.into()) {
+            _ if is_template && !inner.contains("params") => return None,
+            Ok(value) => return Some(value),
+            Err(error) => error,
+        };
+        let unknown = error.unknown.as_ref().map(|(name, _)| name);
+        let (message, help) = match unknown.filter(|name| inner.contains(&format!("params.{name}"))) {
+            Some(name) if self.values.secret.contains_key(name) => (
+                format!("the secret `{name}` can be used only in an `env` table, without filters"),
+                format!(
+                    "arguments and files are stored and shown; pass it as `env.NAME = \"{{{{ params.{name} }}}}\"`"
+                ),
+            ),
+            Some(name) if self.values.public.is_empty() => (
+                format!("unknown parameter `{name}`"),
+                "declare it in `[params]`".to_owned(),
+            ),
+            Some(name) => (
+                format!("unknown parameter `{name}`"),
+                did_you_mean(name, self.values.public.keys().map(String::as_str)),
+            ),
+            None if is_template => return None,
+            None => (
+                error.message,
+                "this key is not a template, so it can use only `{{ params.NAME }}`; `{{ '{{' }}` gives two braces"
+                    .to_owned(),
+            ),
+        };
+        self.out.push(
+            Problem::new(code::PARAMETER, at, message)
+                .label("in this value")
+                .help(help),
+        );
+        None
+    }
+
+    fn report_variable(&mut self, written: &str, variable: &str, at: &Span) {
+        let name = variable.to_lowercase();
+        let problem = Problem::new(
+            code::PARAMETER,
+            at,
+            format!("`{written}` does not read the environment"),
+        );
+        let help = format!(
+            "declare `{name} = {{ env = \"{variable}\" }}` in `[params]`, and write `{{{{ params.{name} }}}}` here; \
+             for a token or a password, also set `secret = true`"
+        );
+        self.out.push(problem.label("would not be replaced").help(help));
+    }
+}
+
+/// Returns the name in the first `${NAME}` or `${NAME:-default}` of `text`.
+fn find_shell_variable(text: &str) -> Option<&str> {
+    let mut names = text
+        .split("${")
+        .skip(1)
+        .filter_map(|rest| Some(rest.split_once(['}', ':'])?.0));
+    names.find(|name| is_identifier(name))
+}
+
+/// Returns whether a command line passes a script to a shell, with a flag such as `-c` or `-ec`.
+fn has_shell_flag(command: &DeValue<'_>) -> bool {
+    let is_flag = |word: &str| {
+        word.strip_prefix('-')
+            .is_some_and(|flags| flags.trim_matches(['e', 'u', 'x', 'l']) == "c")
+    };
+    match command {
+        DeValue::String(text) => text.split_whitespace().any(is_flag),
+        DeValue::Array(words) => words.iter().any(|word| has_shell_flag(word.get_ref())),
+        _ => false,
+    }
+}

@@ -1,0 +1,147 @@
+//! Base files, secrets, prepared state and launchers, on real processes.
+
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::{self, require_binary, with_hang_guards};
+
+const TOKEN: &str = "a-very-private-token";
+const COMETBFT: &str = "chain = 'cometbft'\nblock_time = '200ms'";
+
+/// Returns a directory with the base file of a network with one validator.
+fn suite(network: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let base = format!("format = 2\n[network]\ngroups.validator.role = 'validator'\n{network}\n");
+    fs::write(dir.path().join("base.toml"), with_hang_guards(&base)).unwrap();
+    dir
+}
+
+/// Runs a scenario that extends the base file, in the run directory `name`. Returns what trialnet printed.
+#[track_caller]
+fn run(dir: &Path, name: &str, text: &str, exit_code: i32) -> String {
+    fs::write(
+        dir.join("child.toml"),
+        format!("name = '{name}'\nextends = 'base.toml'\n{text}"),
+    )
+    .unwrap();
+    let output = support::trialnet(dir)
+        .args(["run", "child.toml", "--run-dir", name])
+        .env("API_TOKEN", TOKEN)
+        .output()
+        .unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(exit_code), "{printed}");
+    printed
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_secret_reaches_processes_but_no_file() {
+    let dir = suite("chain = 'devnode'");
+    let text = r#"
+        params.token = { env = "API_TOKEN", secret = true }
+        steps = [{ run.command = "sh -c 'echo $API_TOKEN | tee got; false'" }]
+        [services.printer]
+        binary = "sh"
+        args = ["-c", "echo token $TOKEN; exec sleep 600"]
+        env.TOKEN = "{{ params.token }}"
+        ready.log = 'token ***'
+    "#;
+    assert!(!run(dir.path(), "secret", text, 100).contains(TOKEN));
+    let found = Command::new("grep")
+        .args(["-rl", TOKEN])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "got\n");
+}
+
+#[test]
+#[ignore = "needs CometBFT"]
+fn only_a_passed_run_saves_its_state_and_later_runs_continue_it() {
+    require_binary("cometbft-0.38.17");
+    let dir = suite(COMETBFT);
+    let save = "network.data.save = 'state.tar'\n";
+    run(
+        dir.path(),
+        "failed",
+        &format!("{save}steps = [{{ run.command = 'false' }}]"),
+        100,
+    );
+    assert!(!dir.path().join("state.tar").exists());
+
+    let write = "steps = [{ id = 'a', tx.value = 'a=b' }, { expect.tx = { of = 'a', within = '1m' } }]";
+    run(
+        dir.path(),
+        "unwritable",
+        &format!("network.data.save = 'base.toml/state.tar'\n{write}"),
+        96,
+    );
+    run(dir.path(), "save", &format!("{save}{write}"), 0);
+    let read = "network.data.from = 'state.tar'\n[[steps]]\n\
+                expect.rpc = { request = '/abci_query?data=0x61#/result/response/log', equals = 'exists' }";
+    run(dir.path(), "load", read, 0);
+    let printed = run(
+        dir.path(),
+        "other",
+        &format!("network.groups.validator.count = 2\n{read}"),
+        94,
+    );
+    assert!(printed.contains("the validator set"), "{printed}");
+
+    let archive = fs::read(dir.path().join("state.tar")).unwrap();
+    fs::write(dir.path().join("state.tar"), &archive[..archive.len() - 2048]).unwrap();
+    assert!(run(dir.path(), "cut", read, 94).contains("truncated"));
+}
+
+#[test]
+#[ignore = "needs CometBFT and tmkms"]
+fn the_signing_state_of_tmkms_survives_a_kill() {
+    require_binary("tmkms-0.15.0");
+    let dir = suite(COMETBFT);
+    // The wrapper logs the state that each start of tmkms finds.
+    let text = r#"
+        network.groups.signed = { role = "validator", config.priv_validator_laddr = true }
+        load.rate = 20
+        steps = [
+          { expect.progress = { blocks = 3, within = "1m" } },
+          { id = "outage", kill = { nodes = ["signer"], down = "1s" } },
+          { expect.recovery = { of = "outage", within = "1m" } },
+          { expect.log = { nodes = ["signer"], matches = 'found .*"height":"[1-9]', within = "10s" } },
+        ]
+        [services.signer]
+        extends = "tmkms"
+        binary = "sh"
+        args = ["-c", "echo found $(cat state.json); exec tmkms-0.15.0 start -c tmkms.toml"]
+        required_by = ["signed-0"]
+    "#;
+    run(dir.path(), "signer", text, 0);
+}
+
+#[test]
+#[ignore = "needs wasmd"]
+fn a_launcher_switches_the_binary_in_a_supervised_upgrade() {
+    require_binary("wasmd-0.60.11");
+    let dir = suite("chain = 'cosmos-sdk'\nversion = 'old'");
+    let launcher = dir.path().join("launcher");
+    let script = r#"#!/bin/sh
+        test "$1" = start || exec wasmd-0.55.1 "$@"
+        wasmd-0.55.1 "$@" &
+        while ! test -s data/upgrade-info.json; do sleep 0.2; done
+        kill $!; wait
+        exec wasmd-0.60.11 "$@""#;
+    fs::write(&launcher, script).unwrap();
+    fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755)).unwrap();
+    let text = |binary| {
+        format!(
+            "timeouts.start = '30s'\nversions.old.binary = '{binary}'\n[[steps]]\n[steps.upgrade]\nplan = 'v0.60'\n\
+             strategy = 'at-height'\nheight = '+20'\nsupervised = true\nexpect_version = '0.60.11'"
+        )
+    };
+    run(dir.path(), "switches", &text("./launcher"), 0);
+    run(dir.path(), "stays", &text("wasmd-0.55.1"), 100);
+}
