@@ -21,7 +21,7 @@ use trialnet_model::record::{Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Finding, Report};
 use trialnet_model::{BackendKind, env};
 use trialnet_report::run_dir::RECORDS;
-use trialnet_scenario::RenderStyle;
+use trialnet_scenario::{LoadedScenario, RenderStyle};
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
@@ -73,13 +73,20 @@ fn replay(scenario: &Path) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Loads the run that is recorded: of a `[matrix]`, the first.
+fn load_first_run(scenario: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Failed> {
+    Ok(run::load_all(scenario, backend, seed)
+        .map_err(|errors| errors.render(RenderStyle::PLAIN))?
+        .remove(0))
+}
+
 /// Judges `records` and checks the report against the scenario's `outcome`.
 fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
     let records: Vec<TimedRecord> = records.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let Some(&Record::Begin { seed, backend, .. }) = records.first().map(|first| &first.record) else {
         return Err("the recording does not start with a `begin` record".into());
     };
-    let loaded = run::load(scenario, backend, Some(seed)).map_err(|errors| errors.render(RenderStyle::PLAIN))?;
+    let loaded = load_first_run(scenario, backend, Some(seed))?;
     let mut judge = Judge::new(loaded.plan.first());
     for record in &records {
         judge.feed(record);
@@ -133,7 +140,8 @@ fn summarize(report: &Report) -> Result<String, Failed> {
 
 /// Runs a scenario and stores its records. A run with an unexpected outcome leaves the old recording in place.
 fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
-    let backend: &[&str] = if run::load(scenario, BackendKind::Local, None).is_ok() {
+    let local = load_first_run(scenario, BackendKind::Local, None);
+    let backend: &[&str] = if local.is_ok() {
         &["--backend", "local"]
     } else {
         let context = env::var("TRIALNET_TEST_CONTEXT")
@@ -145,6 +153,7 @@ fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
         .arg("run")
         .arg(scenario)
         .args(backend)
+        .args(local.map(|run| format!("--only={}", run.plan.name())))
         .arg("--run-dir")
         .arg(dir.path().join("run"))
         .env(env::STATE_DIR, dir.path().join("state"))

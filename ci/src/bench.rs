@@ -14,6 +14,7 @@ use self::results::Results;
 use crate::command::{self, cargo, target_dir};
 
 mod build;
+mod explore;
 mod faults;
 mod kubernetes;
 mod local;
@@ -51,6 +52,7 @@ const OPTIONAL: &[Benchmark] = &[
             .then_some("docs/fault-measurements.md");
         faults::bench_faults(repeats, file, results)
     }),
+    ("explore", explore::bench_time_to_find),
     ("soak", kubernetes::soak),
 ];
 

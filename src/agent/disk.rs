@@ -5,6 +5,7 @@
 //! [`server`] process on the local backend, and by the node agent on Kubernetes.
 
 mod filesystem;
+mod hold;
 mod journal;
 pub mod probe;
 pub mod server;
@@ -21,11 +22,12 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 use nix::unistd::{getgid, getuid};
 use trialnet_model::Ms;
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::{DiskActivity, DiskError, DiskFault, DiskOperation};
 use trialnet_model::sync::lock;
 
 use self::filesystem::Passthrough;
+use self::hold::SyncHold;
 use self::journal::Journal;
 
 /// The type of the file system in the mount table.
@@ -40,6 +42,7 @@ pub(crate) struct Disk {
     /// The active faults, and when their lease expires.
     faults: Mutex<Option<(Vec<DiskFault>, Instant)>>,
     journal: Mutex<Journal>,
+    hold: SyncHold,
     activity: Mutex<DiskActivity>,
 }
 
@@ -60,15 +63,20 @@ impl Disk {
 
     /// Returns how the node has used the disk.
     pub(crate) fn activity(&self) -> DiskActivity {
-        lock(&self.activity).clone()
+        DiskActivity {
+            held_sync: self.hold.held_file(),
+            ..lock(&self.activity).clone()
+        }
     }
 
-    /// Keeps or discards all unsynced writes.
-    pub(crate) fn flush_cache(&self, flush: CacheFlush) -> io::Result<()> {
-        let mut journal = lock(&self.journal);
-        match flush {
-            CacheFlush::WriteBack => *journal = Journal::default(),
-            CacheFlush::Discard => journal.roll_back()?,
+    /// Keeps or discards all unsynced writes, or holds a sync.
+    pub(crate) fn control_disk(&self, command: DiskCommand) -> io::Result<()> {
+        match command {
+            DiskCommand::WriteBack => *lock(&self.journal) = Journal::default(),
+            DiskCommand::Discard => lock(&self.journal).roll_back()?,
+            DiskCommand::Tear => lock(&self.journal).tear(rand::random_range)?,
+            DiskCommand::HoldSync { nth, within } => self.hold.arm(nth, within),
+            DiskCommand::ReleaseSync => self.hold.release(),
         }
         Ok(())
     }
@@ -177,9 +185,9 @@ mod tests {
     #[test]
     fn writes_that_were_written_back_are_not_discarded() {
         let (disk, file) = (Disk::default(), Arc::new(tempfile::tempfile().unwrap()));
-        for (offset, flush) in [(0, CacheFlush::WriteBack), (4, CacheFlush::Discard)] {
+        for (offset, flush) in [(0, DiskCommand::WriteBack), (4, DiskCommand::Discard)] {
             lock(&disk.journal).write(1, &file, offset, b"data").unwrap();
-            disk.flush_cache(flush).unwrap();
+            disk.control_disk(flush).unwrap();
         }
         assert_eq!(file.metadata().unwrap().len(), 4);
     }

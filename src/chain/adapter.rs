@@ -8,6 +8,7 @@ use trialnet_model::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
 
 use crate::rpc::{ClientFactory, Connection, NodeClient};
+use crate::workload::Workload;
 use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys, Queries, capabilities, topology};
 
 /// The output of the finished setup jobs, by name: `JOB`, or `JOB/NODE` if the job ran for each node.
@@ -87,6 +88,11 @@ pub trait Chain: Send + Sync {
     /// Returns the validation rules for a scenario's `config` keys. The default rejects every key.
     fn configuration(&self) -> &dyn Configuration {
         &capabilities::NoConfiguration
+    }
+
+    /// Returns the kind of checked load that `network` supports; `None` if its state cannot be read back.
+    fn workload(&self, _network: &Network) -> Option<Workload> {
+        None
     }
 
     /// Returns the chain's optional capabilities. The default has none.

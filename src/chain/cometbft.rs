@@ -12,6 +12,7 @@
 //! the pong). Its reconnect attempts back off exponentially only after about 8 minutes.
 
 pub(crate) mod config;
+pub(crate) mod consensus_key;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,6 +25,7 @@ use trialnet_model::query::Operation;
 use trialnet_model::spec::Addresses;
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
+use self::consensus_key::{KEY_TYPE, KEY_TYPES};
 use super::keys::ed25519;
 use super::membership::kvstore_tx;
 use super::prometheus::METRICS;
@@ -35,6 +37,7 @@ use super::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, ExternalKeys,
     JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ValidatorKey, chain_id, genesis,
 };
+use crate::workload::Workload;
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
@@ -130,10 +133,12 @@ impl Chain for Cometbft {
         for (index, node) in plan.network.nodes.iter().enumerate() {
             if has_own_key(plan, node) {
                 keys.insert(node.name.clone(), generated_key(plan, node, outputs)?);
+            } else if plan.network.ever_configures(KEY_TYPE) {
+                keys.insert(node.name.clone(), consensus_key::public_key(plan, &node.name));
             }
             let family = family_of(plan, &node.version);
             nodes.push(core_variables(plan, addresses, index, family, |key| {
-                self.is_shared(key)
+                self.is_in_genesis(key)
             })?);
         }
         let (document, errors) = genesis_document(plan.genesis_plan(), &keys);
@@ -158,6 +163,12 @@ impl Chain for Cometbft {
         self
     }
 
+    fn workload(&self, network: &Network) -> Option<Workload> {
+        let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
+        let is_stateless = configs.any(|config| config.get("proxy_app").is_some_and(|app| app == "noop"));
+        (network.app.is_none() && !is_stateless).then_some(Workload::Writes)
+    }
+
     fn capabilities(&self) -> ChainCapabilities {
         ChainCapabilities {
             derive_key: Some(ed25519),
@@ -172,6 +183,9 @@ impl Configuration for Cometbft {
     fn check_config(&self, version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         if self.is_shared(key) {
             return Ok(());
+        }
+        if key == KEY_TYPE {
+            return KEY_TYPES.check(key, value).map(drop);
         }
         config::check(Family::of(version), key, value).map(|_| ())
     }
@@ -188,6 +202,19 @@ impl Configuration for Cometbft {
         key.starts_with(genesis::PREFIX)
     }
 
+    fn is_in_genesis(&self, key: &str) -> bool {
+        key == KEY_TYPE || self.is_shared(key)
+    }
+
+    fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
+        if network.keys == Keys::InPlace && (own.contains_key(KEY_TYPE) || network.config.contains_key(KEY_TYPE)) {
+            let problem =
+                ConfigProblem::of_key("with `keys = \"in-place\"`, the binary chooses the type of key".to_owned());
+            return Err(problem.with_help("remove `key_type` or `keys`"));
+        }
+        Ok(())
+    }
+
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
         let file = genesis::load(path, network, &mut |_, _| false)?;
         genesis::import(&file, network);
@@ -197,10 +224,11 @@ impl Configuration for Cometbft {
 
 impl PowerTransactions for Cometbft {
     /// Encodes a voting power change for the key-value application. The transaction starts with `val:` in CometBFT 0.37
-    /// and with `val=ed25519!` in later versions.
+    /// and with `val=KEY_TYPE!` in later versions.
     fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8> {
         let old = family_of(plan, version) == Family::V0_37;
-        kvstore_tx(if old { "val:" } else { "val=ed25519!" }, plan, id, change, key)
+        let typed = format!("val={}!", consensus_key::type_of_public(&key.public));
+        kvstore_tx(if old { "val:" } else { &typed }, plan, id, change, key)
     }
 }
 
@@ -338,7 +366,7 @@ pub(super) fn core_variables(
     let has_own_key = has_own_key(plan, node);
     Ok(json!({
         "settings": settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key,
-        "key_file": "", "core_defaults": "",
+        "key_file": consensus_key::key_file(plan, node.key_owner()).unwrap_or_default(), "core_defaults": "",
     }))
 }
 
@@ -347,11 +375,11 @@ pub(super) fn core_variables(
 fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let own = || ed25519(plan.key_seed(), &node.name);
+            let own = || consensus_key::public_key(plan, &node.name);
             let key = keys.get(&node.name).cloned().unwrap_or_else(own);
             json!({
                 "address": key.address,
-                "pub_key": { "type": "tendermint/PubKeyEd25519", "value": key.public },
+                "pub_key": consensus_key::to_json(&key.public),
                 "power": node.power.to_string(),
                 "name": node.name,
             })
@@ -360,7 +388,7 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
     let mut params = json!({
         "block": { "max_bytes": "4194304", "max_gas": "-1" },
         "evidence": { "max_age_num_blocks": "100000", "max_age_duration": "172800000000000", "max_bytes": "1048576" },
-        "validator": { "pub_key_types": ["ed25519"] },
+        "validator": { "pub_key_types": consensus_key::allowed_types(plan) },
         "version": { "app": "0" },
     });
     match family_of(plan, &plan.network.version) {

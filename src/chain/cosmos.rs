@@ -10,7 +10,6 @@
 mod accounts;
 mod bank;
 mod config;
-mod consensus_key;
 mod defaults;
 mod detect;
 mod fee;
@@ -27,16 +26,16 @@ mod tx;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::LazyLock;
 
 use accounts::{account, account_number, configured_denom, denom, operator};
-use config::{
-    BECH32_PREFIX, BOND_DENOM, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, KEY_TYPE, MINIMUM_GAS_PRICES,
-};
+use config::{BECH32_PREFIX, BOND_DENOM, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::spec::NodeAddresses;
@@ -60,7 +59,9 @@ use super::{
     Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
     TrustOptions, ValidatorKey, chain_id, parse_definition,
 };
+use crate::cometbft::consensus_key::{self, KEY_TYPE, KEY_TYPES};
 use crate::rpc::BatchFuture;
+use crate::workload::{Bank, SignedTransfer, Workload};
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
@@ -146,9 +147,6 @@ impl Chain for CosmosSdk {
             }
             let app = toml::to_string(&app).map_err(|error| ChainError::of_config(node, error))?;
             variables["core_defaults"] = core_defaults.as_str().into();
-            variables["key_file"] = consensus_key::key_file(plan, node.key_owner())
-                .unwrap_or_default()
-                .into();
             variables["app"] = app.into();
             nodes.push(variables);
         }
@@ -173,6 +171,10 @@ impl Chain for CosmosSdk {
 
     fn configuration(&self) -> &dyn Configuration {
         self
+    }
+
+    fn workload(&self, _network: &Network) -> Option<Workload> {
+        Some(Workload::Transfers(&Self))
     }
 
     fn capabilities(&self) -> ChainCapabilities {
@@ -208,9 +210,7 @@ impl Configuration for CosmosSdk {
             GOV_VERSION => ValueKind::OneOf(&["v1", "v1beta1"]).check(key, value).map(drop),
             GAS_PRICE | MINIMUM_GAS_PRICES => prices.check(key, value).map(drop),
             FEE_MARKET => ValueKind::Flag.check(key, value).map(drop),
-            KEY_TYPE => ValueKind::OneOf(&[consensus_key::ED25519, consensus_key::SECP256K1])
-                .check(key, value)
-                .map(drop),
+            KEY_TYPE => KEY_TYPES.check(key, value).map(drop),
             _ if key.strip_prefix(CORE).is_some_and(cometbft::config::is_known) => {
                 let problem = ConfigProblem::of_key(format!("`{CORE}` is only for keys that CometBFT itself lacks"));
                 Err(problem.with_help(format!("write `\"{}\"`", &key[CORE.len()..])))
@@ -284,6 +284,50 @@ impl Transactions for CosmosSdk {
     fn is_malformed(&self, log: &str) -> bool {
         // From its start until its first block, a node verifies every signature against the account number 0.
         MALFORMED.iter().any(|text| log.contains(text)) && !log.contains("account number (0)")
+    }
+}
+
+impl Bank for CosmosSdk {
+    fn sign_transfer(&self, plan: &Plan, sender: &str, nonce: u64, amount: u64, size: usize) -> SignedTransfer {
+        let from = account(plan, sender);
+        let memo = "x".repeat(size);
+        let bytes = sign(
+            plan,
+            sender,
+            &from,
+            nonce,
+            &send(&from, &recipient(plan, sender), amount),
+            &memo,
+        );
+        let fee = GasPrices::of(plan)
+            .fee(tx::gas(&memo))
+            .find(|(token, _)| token == denom(plan));
+        SignedTransfer {
+            hash: hex::encode_upper(Sha256::digest(&bytes)),
+            stated_fee: fee.map_or(0, |(_, amount)| amount),
+            bytes,
+        }
+    }
+
+    fn read_balances<'a>(
+        &'a self,
+        plan: &'a Plan,
+        sender: &'a str,
+        rpc: &'a Rpc,
+        height: u64,
+    ) -> RpcFuture<'a, [u128; 2]> {
+        let read = move |account: Account| bank::balance(rpc, account.address(), denom(plan), height);
+        Box::pin(async move { Ok([read(account(plan, sender)).await?, read(recipient(plan, sender)).await?]) })
+    }
+
+    /// A chain may refund unused gas, and charges nothing for a transaction that fails before its execution.
+    fn read_fee<'a>(
+        &'a self,
+        _: &'a Plan,
+        transfer: &'a SignedTransfer,
+        _: &'a Rpc,
+    ) -> RpcFuture<'a, RangeInclusive<u128>> {
+        Box::pin(async { Ok(0..=transfer.stated_fee) })
     }
 }
 
@@ -426,8 +470,13 @@ fn expected_sequence(error: &RpcError) -> Option<u64> {
 /// Returns a function that signs, for a sequence number, a transfer of one token from the account named `from`.
 fn transfer_builder(plan: &Plan, from: String, memo: String) -> impl Fn(u64) -> Vec<u8> {
     let sender = account(plan, &from);
-    let message = send(&sender, &account(plan, &format!("to {from}")));
+    let message = send(&sender, &recipient(plan, &from), 1);
     move |sequence| sign(plan, &from, &sender, sequence, &message, &memo)
+}
+
+/// Returns the account that receives all transfers from the account named `from`.
+fn recipient(plan: &Plan, from: &str) -> Account {
+    account(plan, &format!("to {from}"))
 }
 
 /// Builds a transaction with one message that the account derived from `name` signs, and whose fee it pays.

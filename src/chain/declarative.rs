@@ -9,6 +9,7 @@ use trialnet_model::{Load, Network, Plan, Version};
 use crate::ethereum::{self, GENESIS_ALLOC};
 use crate::rpc::{BatchFuture, Connection, NodeClient, QueryClient, Rpc};
 use crate::tx::Kvstore;
+use crate::workload::Workload;
 use crate::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Queries, Transactions};
 
 /// A chain whose nodes are set up and queried as [`Network::definition`] describes.
@@ -73,6 +74,14 @@ impl Chain for Declarative {
 
     fn configuration(&self) -> &dyn Configuration {
         self
+    }
+
+    fn workload(&self, network: &Network) -> Option<Workload> {
+        let queries = network.queries()?;
+        if queries.signs_ethereum_txs() {
+            return Some(Workload::Transfers(&ethereum::Signer));
+        }
+        (queries.read_key.is_some() && (queries.commits_on_send() || queries.can_find_tx())).then_some(Workload::Writes)
     }
 
     fn capabilities(&self) -> ChainCapabilities {

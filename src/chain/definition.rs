@@ -77,6 +77,7 @@ pub fn render_network(
         }
         let mut spec = render_node(chain, plan, &definition, node, &variables, outputs)?;
         for component in &mut spec.components {
+            component.env.extend(plan.invariants.assertion_variable());
             // The `config` of an upgrade cannot add a port to a running network.
             component.ports.retain(|port| reserved.ports.contains_key(port));
         }

@@ -47,6 +47,7 @@ pub fn parse_definition(text: &str) -> Definition {
         data_files: file.data_files,
         fatal_log_patterns: file.fatal_log_patterns,
         diagnostics: diagnostics.collect(),
+        explore: file.explore,
         ..Definition::default()
     }
 }
@@ -84,6 +85,7 @@ struct File {
     data_files: Vec<String>,
     fatal_log_patterns: Vec<String>,
     diagnostics: BTreeMap<String, RequestTable>,
+    explore: trialnet_model::explore::SearchSpace,
     format: IgnoredAny,
     // `ChainInfo::from_definition_file` reads the remaining keys.
     description: IgnoredAny,

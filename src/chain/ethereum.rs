@@ -7,6 +7,8 @@ mod tx;
 
 pub use clique::Clique;
 pub use pos::ProofOfStake;
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Call, Load, Plan};
@@ -15,11 +17,14 @@ use tx::Transaction;
 use crate::accounts::account_key;
 use crate::keys::Purpose;
 use crate::keys::secp256k1::Key;
+use crate::keys::secp256k1::keccak;
 pub use crate::render::NETWORK_ID;
 use crate::render::network_id;
 use crate::rpc::BatchFuture;
+use crate::rpc::RpcFuture;
 use crate::rpc::{EthClient, Rpc};
 use crate::tx::{funded_name, sender, senders};
+use crate::workload::{Bank, SignedTransfer};
 use crate::{Accounts, Contracts, Transactions};
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
@@ -48,10 +53,7 @@ impl Transactions for Signer {
         Box::pin(async move {
             let sender = sender(load, numbers[0]);
             let address = account(plan, &sender).address();
-            let first = match EthClient::new(rpc.connection().with_client_path(plan.network.queries()))
-                .nonce(&address)
-                .await
-            {
+            let first = match create_client(plan, rpc).nonce(&address).await {
                 Ok(nonce) => nonce,
                 Err(error) => return vec![Err(error); numbers.len()],
             };
@@ -63,6 +65,48 @@ impl Transactions for Signer {
                 .await
         })
     }
+}
+
+impl Bank for Signer {
+    fn sign_transfer(&self, plan: &Plan, sender: &str, nonce: u64, amount: u64, size: usize) -> SignedTransfer {
+        let to = Some(receiver(plan, sender).account());
+        let bytes = transaction(plan, nonce, to, &vec![b'x'; size]).sign_transfer(&account(plan, sender), amount);
+        SignedTransfer {
+            hash: hex::encode_upper(keccak(&bytes)),
+            stated_fee: 0,
+            bytes,
+        }
+    }
+
+    fn read_balances<'a>(
+        &'a self,
+        plan: &'a Plan,
+        sender: &'a str,
+        rpc: &'a Rpc,
+        height: u64,
+    ) -> RpcFuture<'a, [u128; 2]> {
+        let read =
+            move |key: Key| async move { create_client(plan, rpc).total_balance(&[key.address()], height).await };
+        Box::pin(async move { Ok([read(account(plan, sender)).await?, read(receiver(plan, sender)).await?]) })
+    }
+
+    fn read_fee<'a>(
+        &'a self,
+        plan: &'a Plan,
+        transfer: &'a SignedTransfer,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, RangeInclusive<u128>> {
+        Box::pin(async {
+            create_client(plan, rpc)
+                .paid_fee(&transfer.hash)
+                .await
+                .map(|fee| fee..=fee)
+        })
+    }
+}
+
+fn create_client(plan: &Plan, rpc: &Rpc) -> EthClient {
+    EthClient::new(rpc.connection().with_client_path(plan.network.queries()))
 }
 
 impl Contracts for Signer {
@@ -112,7 +156,7 @@ fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &
 }
 
 fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
-    transaction(plan, nonce, Some(receiver(plan, from).account()), data).sign_transfer(&account(plan, from))
+    transaction(plan, nonce, Some(receiver(plan, from).account()), data).sign_transfer(&account(plan, from), 1)
 }
 
 fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]) -> Transaction<'a> {

@@ -39,6 +39,7 @@ pub mod service;
 pub mod template;
 mod topology;
 mod tx;
+pub mod workload;
 
 pub use accounts::{describe_accounts, render_config_templates};
 pub use adapter::{Chain, ChainVariables, JobOutputs};
@@ -61,7 +62,7 @@ pub use render::{ChainError, HOME, chain_id};
 pub use rpc::RpcFuture;
 pub use trialnet_model::link::Handshakes;
 pub use trialnet_model::query::{BuiltinClient, Queries};
-pub use tx::{SENDERS, count_spare_senders, load_tx, parse_messages, tx_bytes};
+pub use tx::{SENDERS, count_spare_senders, load_tx, parse_messages, sender, tx_bytes};
 
 #[cfg(test)]
 mod tests;

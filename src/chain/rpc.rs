@@ -124,6 +124,11 @@ pub trait NodeClient: Send + Sync {
     /// Looks up a committed transaction by its hash. Returns `None` if the node has it in no block.
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;
 
+    /// Reads a key from the node's own copy of a key-value store. The value is empty if the key does not exist.
+    fn read_key<'a>(&'a self, _key: &'a str) -> RpcFuture<'a, String> {
+        Box::pin(async { Err(RpcError::unsupported("read_key")) })
+    }
+
     /// Returns the interface that makes the node misbehave, or `None` if the RPC protocol has no such requests.
     fn misbehavior(&self) -> Option<&dyn Misbehavior> {
         None

@@ -52,6 +52,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         .collect();
     let links = definition.topology(&nodes);
     Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: trialnet_model::FORMAT,
         scenario: "a-test".into(),
         description: None,
@@ -84,6 +85,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             settle: Ms::secs(30),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(10),
             max_lag: 5,
             max_finality_stall: None,

@@ -85,7 +85,8 @@ impl Transactions for Kvstore {
 pub const SENDERS: u64 = 64;
 
 /// Returns the name from which the account that sends the `n`th transaction of a `load` step is derived.
-pub(crate) fn sender(load: &Load, n: u64) -> String {
+#[must_use]
+pub fn sender(load: &Load, n: u64) -> String {
     format!("{}/{}", load.id, n % SENDERS)
 }
 

@@ -33,16 +33,26 @@ pub(crate) fn create_deployer(
         local.fuse_nodes = plan.fuse_nodes();
         return Arc::new(Local::new(local, records));
     }
-    let (voting, min_available) = min_available(plan).unzip();
     let options = KubernetesOptions {
+        related_runs: run_ids.to_vec(),
+        created_cluster: created_cluster.clone(),
+        ..kubernetes_options(plan, run_id, run_dir, options)
+    };
+    trialnet_kubernetes::create_deployer(scenario, plan, options, records)
+}
+
+/// Returns the settings of the Kubernetes backend for a run with one network.
+pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &RunOptions) -> KubernetesOptions {
+    let (voting, min_available) = min_available(plan).unzip();
+    KubernetesOptions {
         exe: options.exe.clone(),
         run_dir: run_dir.to_owned(),
-        run_id: run_id.clone(),
-        related_runs: run_ids.to_vec(),
+        run_id: run_id.to_owned(),
+        related_runs: Vec::new(),
         scenario: plan.title(),
         settings: plan.kubernetes.clone(),
         flags: options.cluster.clone(),
-        created_cluster: created_cluster.clone(),
+        created_cluster: CreatedCluster::default(),
         persistence: plan.network.persistence,
         fault_lease: lease(),
         start: plan.timeouts.start,
@@ -53,8 +63,7 @@ pub(crate) fn create_deployer(
         kube_node_demand: KubeNodeDemand::default(),
         fuse_nodes: plan.fuse_nodes(),
         outages: plan.has_cluster_outage(),
-    };
-    trialnet_kubernetes::create_deployer(scenario, plan, options, records)
+    }
 }
 
 /// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if there are no

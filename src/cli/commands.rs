@@ -4,6 +4,7 @@ mod chain;
 mod context;
 mod doctor;
 mod exec;
+mod explore;
 mod faults;
 pub mod files;
 mod gc;
@@ -84,6 +85,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Judge(args) => judge::run(args, ui),
         Command::Report(args) => report::run(args, ui),
         Command::Watch(args) => Box::pin(watch::run(args, context)).await,
+        Command::Explore(args) => Box::pin(explore::run(args, context)).await,
         Command::Shrink(args) => Box::pin(shrink::run(args, context)).await,
         Command::Doctor(args) => Box::pin(doctor::run(args, ui)).await,
         Command::Rbac(args) => rbac::run(args, ui),
@@ -145,6 +147,8 @@ pub(crate) enum Command {
     Report(report::ReportArgs),
     /// Serve the live report of a run in progress.
     Watch(watch::WatchArgs),
+    /// Search for bugs with generated configurations and faults, and shrink each failure to a small scenario.
+    Explore(explore::ExploreArgs),
     /// Reduce a failed chaos run to the smallest schedule that still fails, and write it as a scenario.
     Shrink(shrink::ShrinkArgs),
     /// Check that this host, or a cluster, meets the requirements for runs.
@@ -172,6 +176,7 @@ impl Command {
             Self::Run(_)
             | Self::Chain(_)
             | Self::Up(_)
+            | Self::Explore(_)
             | Self::Shrink(_)
             | Self::Ps(_)
             | Self::Doctor(_)

@@ -6,6 +6,7 @@ pub mod control;
 mod detached;
 mod error;
 pub mod exit;
+mod explore;
 mod libtest;
 pub mod process;
 pub mod run;

@@ -15,7 +15,7 @@ pub use async_trait::async_trait;
 use trialnet_chain::endpoint::{Dialer, Endpoint};
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -397,8 +397,8 @@ pub trait Disks: Send + Sync {
     /// Sets the delays and errors of a node's volume, replacing earlier ones. Idempotent.
     async fn set_disk_faults(&self, node: &str, faults: &[DiskFault]) -> Result<(), InfraError>;
 
-    /// Keeps or discards the writes that a node has not synced.
-    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError>;
+    /// Keeps or discards the writes that a node has not synced, or holds one of its syncs.
+    async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError>;
 
     /// Returns how the node's own processes have used the volume.
     async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError>;

@@ -92,6 +92,7 @@ impl<'a> ClosingAudit<'a> {
 
     /// Asks every node again for the transactions that it has reported as committed.
     pub(crate) async fn audit_transactions(&self) {
+        self.loads.audit_checked().await;
         join_all(self.network.rpc.keys().map(|node| self.audit_transactions_of(node))).await;
     }
 

@@ -37,7 +37,7 @@ struct Member {
     last_work: Stage,
     has_failed: bool,
     /// Whether the network had not failed when its judge stopped evaluating observations.
-    is_clean: bool,
+    has_passed: bool,
     /// Whether the network has failed and stays up for inspection.
     is_held: bool,
     /// The network, once its nodes have been started.
@@ -82,7 +82,7 @@ impl Coordinator {
                 .max()
                 .unwrap_or(Stage::Running),
             has_failed: false,
-            is_clean: false,
+            has_passed: false,
             is_held: false,
             network: Weak::new(),
             outputs: Arc::default(),
@@ -112,12 +112,12 @@ impl Coordinator {
     }
 
     /// Tells the other networks that this one has been judged to its end without a failure.
-    pub(crate) fn mark_clean(&self) {
-        self.update(|own| own.is_clean = true);
+    pub(crate) fn mark_passed(&self) {
+        self.update(|own| own.has_passed = true);
     }
 
-    pub(crate) fn are_all_clean(&self) -> bool {
-        self.members.borrow().iter().all(|member| member.is_clean)
+    pub(crate) fn have_all_passed(&self) -> bool {
+        self.members.borrow().iter().all(|member| member.has_passed)
     }
 
     /// Tells the other networks that this one stays up, so that they do too.

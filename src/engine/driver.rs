@@ -447,7 +447,7 @@ impl RunDriver {
             self.coordinator.hold();
         }
         if is_complete && self.engine.verdict().await > Verdict::Infrastructure {
-            self.coordinator.mark_clean();
+            self.coordinator.mark_passed();
         }
         // The services of another network may use this one for as long as that network is judged.
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
@@ -500,7 +500,7 @@ impl RunDriver {
             saved_state::save_manifest(network, run_dir).await?;
         }
         match &self.plan.network.data.save {
-            Some(path) if self.coordinator.are_all_clean() && self.engine.verdict().await == Verdict::Passed => {
+            Some(path) if self.coordinator.have_all_passed() && self.engine.verdict().await == Verdict::Passed => {
                 saved_state::save_archive(network, path).await
             }
             _ => Ok(()),

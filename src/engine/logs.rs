@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
+use trialnet_model::assertions;
 use trialnet_model::record::Record;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
@@ -23,6 +24,9 @@ use crate::dispatcher::EngineHandle;
 
 /// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
+
+/// The interval at which the logs are searched while a step waits for a line.
+const TRIGGER_INTERVAL: Ms = Ms(10);
 
 /// Searches the nodes' logs for expected lines and fatal errors during a run.
 pub(super) struct Logs {
@@ -43,13 +47,24 @@ struct Search {
     readers: Vec<Reader>,
     /// The nodes whose logs must be searched completely.
     nodes: BTreeSet<NodeName>,
-    /// Whether the plan has an `expect.log` step.
+    /// Whether the plan has an `expect.log` step or assertions.
     has_expectation: bool,
     /// The length of each file, in bytes, when the last step other than an expectation began.
     lengths_at_last_action: BTreeMap<PathBuf, u64>,
 }
 
 impl Search {
+    fn add_assertions(&mut self) {
+        self.has_expectation = true;
+        for source in &mut self.sources {
+            self.nodes.insert(source.node.clone());
+            let texts = [assertions::REACHED, assertions::FAILED, assertions::INVALID];
+            source
+                .patterns
+                .extend(texts.map(|text| LogPattern::Contains(text.to_owned())));
+        }
+    }
+
     /// Extends the search for a step. Returns the files that have gained a pattern, with only that pattern.
     fn add_step(&mut self, step: &Step) -> Vec<Source> {
         let mut added = Vec::new();
@@ -114,6 +129,9 @@ impl Logs {
                 patterns: fatal.iter().cloned().collect(),
             }));
         }
+        if plan.invariants.assertions {
+            search.add_assertions();
+        }
         for step in &plan.steps {
             search.add_step(step);
         }
@@ -154,6 +172,38 @@ impl Logs {
             reader
         };
         reader.catch_up().await;
+    }
+
+    /// Waits until one of `nodes` has logged a matching line since the last action began. Returns the node and the line.
+    pub(super) async fn wait_for_line(&self, nodes: &[NodeName], pattern: &LogPattern) -> (NodeName, String) {
+        let Search {
+            mut sources,
+            lengths_at_last_action,
+            ..
+        } = lock(&self.search).clone();
+        sources.retain(|source| nodes.contains(&source.node));
+        for source in &mut sources {
+            source.patterns = vec![pattern.clone()];
+        }
+        let (sender, mut matches) = tokio::sync::mpsc::unbounded_channel();
+        let stop = self.stop.child_token();
+        let reader = Reader::spawn_late(sources, &lengths_at_last_action, self.clock, sender, &stop);
+        let _stop_reader = stop.drop_guard();
+        loop {
+            reader.catch_up().await;
+            while let Ok(record) = matches.try_recv() {
+                if let Record::Log {
+                    node,
+                    line,
+                    written: Some(Ms(1..)),
+                    ..
+                } = record
+                {
+                    return (node, line);
+                }
+            }
+            tokio::time::sleep(TRIGGER_INTERVAL.duration()).await;
+        }
     }
 
     pub(super) fn stop(&self) {

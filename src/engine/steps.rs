@@ -17,9 +17,12 @@ mod sent;
 mod services;
 mod snapshots;
 mod state_sync;
+mod triggers;
+mod twins;
 mod tx_results;
 mod txs;
 mod upgrade;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,6 +58,8 @@ pub(crate) use self::sent::SentSteps;
 pub(crate) use self::services::Services;
 use self::snapshots::snapshot;
 use self::state_sync::state_sync_specs;
+use self::triggers::{TriggerWait, release_held_sync};
+use self::twins::expect_twin_exit;
 pub(crate) use self::tx_results::{LOOKUP_TIMEOUT, is_lost};
 use self::txs::{Transactions, poll_for_expectation};
 use self::upgrade::Upgrades;
@@ -183,6 +188,10 @@ impl StepRunner {
 
     /// Runs a `join` step: waits for the background step `id`. `task` is `None` if an earlier `join` has awaited it.
     async fn join(&self, step: &Step, id: &str, within: Ms, task: Option<Background>) -> Result<(), Abort> {
+        if let Err(failure) = self.wait_for_condition(step).await {
+            return self.fail_step(step, failure);
+        }
+        release_held_sync(&self.network, step).await;
         self.network.record_step(step.index, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
@@ -199,12 +208,14 @@ impl StepRunner {
 
     /// Waits until the step's start condition (`when`) holds, and then runs the step.
     pub(crate) async fn run_step(&self, step: &Step) -> Result<(), Abort> {
-        if let Some(when) = &step.when {
-            self.network.record_step(step.index, StepState::Waiting);
-            if let Err(failure) = self.wait_for_condition(when).await {
-                return self.fail_step(step, failure);
-            }
+        if let Err(failure) = self.wait_for_condition(step).await {
+            return self.fail_step(step, failure);
         }
+        let release = Box::pin(release_held_sync(&self.network, step));
+        futures::future::join(release, self.run_action(step)).await.1
+    }
+
+    async fn run_action(&self, step: &Step) -> Result<(), Abort> {
         self.network.record_step(step.index, StepState::Began);
         let mut passed = true;
         if let Action::Expect(expect) = &step.action {
@@ -245,8 +256,13 @@ impl StepRunner {
         step.continue_on_failure.then_some(()).ok_or(Abort::Recorded)
     }
 
-    async fn wait_for_condition(&self, when: &StartCondition) -> Result<(), StepFailure> {
+    async fn wait_for_condition(&self, step: &Step) -> Result<(), StepFailure> {
+        let Some(when) = &step.when else { return Ok(()) };
+        self.network.record_step(step.index, StepState::Waiting);
         match when.clone() {
+            StartCondition::Trigger(trigger) => {
+                Box::pin(TriggerWait::new(&self.network, &self.environment, &trigger).run(step.index)).await?
+            }
             StartCondition::After(duration) => tokio::time::sleep(duration.duration()).await,
             StartCondition::Moved { of, nodes, within } => {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
@@ -388,6 +404,16 @@ impl StepRunner {
         let targets = resolve_targets(&self.network, &self.validators, fault)
             .await
             .map_err(|error| failed(error.into()))?;
-        self.network.faults.inject(fault.clone(), targets).await.map_err(failed)
+        self.network
+            .faults
+            .inject(fault.clone(), targets)
+            .await
+            .map_err(failed)?;
+        if let Some(refusal) = fault.twin_refusal() {
+            for twin in fault.twins() {
+                Box::pin(expect_twin_exit(&self.network, &twin, refusal)).await?;
+            }
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! The checks of a run. Each module holds one check, or a few that read the same records.
 
 pub(crate) mod agreement;
+mod assertions;
 mod escrow;
 mod faults;
 mod lag;
@@ -16,6 +17,7 @@ mod stall;
 pub(crate) mod steps;
 mod transactions;
 mod validators;
+mod workload;
 
 use crate::check::Check;
 use crate::expect::Expectations;
@@ -46,6 +48,8 @@ impl Checks {
                 Box::new(transactions::Transactions::default()),
                 Box::new(escrow::Escrow::default()),
                 Box::new(load::Loads::default()),
+                Box::new(workload::Workloads::default()),
+                Box::new(assertions::Assertions::default()),
                 Box::new(rollouts::Rollouts),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),

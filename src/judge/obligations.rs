@@ -125,8 +125,10 @@ impl Proof {
     }
 
     /// Lists the invariant as waived for each of these steps, which have overruled the quorum calculation.
-    pub(crate) fn waived_for(mut self, steps: &BTreeSet<usize>) -> Self {
-        let waivers = steps.iter().map(|step| (None, State::Waived(describe_waiver(*step))));
+    pub(crate) fn waived_for(mut self, view: &View, steps: &BTreeSet<usize>) -> Self {
+        let waivers = steps
+            .iter()
+            .map(|step| (None, State::Waived(describe_waiver(&view.run.plan.steps[*step]))));
         self.obligations.extend(waivers);
         self
     }

@@ -3,6 +3,8 @@
 //! The judge uses the same calculation as the quorum analysis, so it would blame the chain for doing what such a step
 //! expects. The step's own expectation is judged as usual, and the report lists the invariant that it has waived.
 
+use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::scenario::CONTRADICTION;
 use trialnet_model::{Action, Condition, Finality, Plan, Step};
 
 /// Whether the step expects the chain to commit or to finalize no blocks.
@@ -16,7 +18,8 @@ pub(crate) fn expects_no_quorum(step: &Step) -> bool {
     )
 }
 
-/// Returns the index of a step that declares the quorum lost through a fault or validator change whose ID `is_active`.
+/// Returns the index of a step that declares the quorum lost through a fault or validator change whose ID `is_active`,
+/// or that allows a stall during such a fault.
 pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) -> Option<usize> {
     let mut steps = plan
         .steps
@@ -27,7 +30,8 @@ pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) 
         let cause = step.expected_halt().or_else(|| unhealed_faults(plan, step).pop());
         cause.is_some_and(&is_active)
     });
-    found.map(|step| step.index)
+    let allows_stall = |step: &&Step| step.stalling_fault().is_some_and(&is_active);
+    plan.steps.iter().find(allows_stall).or(found).map(|step| step.index)
 }
 
 /// Returns the index of a step that declares that a quorum remains under all the faults with the IDs `active`.
@@ -43,12 +47,12 @@ pub(crate) fn find_declared_quorum(plan: &Plan, active: &[&str]) -> Option<usize
     found.map(|step| step.index)
 }
 
-/// Returns the reason with which an invariant is waived for the step with this index.
-pub(crate) fn describe_waiver(step: usize) -> String {
-    format!(
-        "during the faults of step {}, which allows `quorum/contradiction`",
-        step + 1
-    )
+/// Returns the reason with which an invariant is waived for this step.
+pub(crate) fn describe_waiver(step: &Step) -> String {
+    let code = step
+        .stalling_fault()
+        .map_or(CONTRADICTION, |_| FindingCode::LivenessStall.as_str());
+    format!("during the faults of step {}, which allows `{code}`", step.index + 1)
 }
 
 /// Returns the IDs of the faults before `step` that no step has ended by then, in step order.

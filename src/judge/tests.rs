@@ -1,6 +1,7 @@
 //! Tests of the judge on small simulated networks: positive and negative cases for every finding, and general
 //! properties.
 
+mod assertions;
 mod attached;
 mod causes;
 mod chaos;
@@ -39,6 +40,7 @@ mod starvation;
 mod topology;
 mod twins;
 mod upgrades;
+mod workload;
 
 use std::collections::BTreeMap;
 
@@ -111,6 +113,7 @@ fn plan(nodes: usize) -> Plan {
         sync: trialnet_model::SyncMode::Blocks,
     };
     Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "test".to_owned(),
         description: None,
@@ -143,6 +146,7 @@ fn plan(nodes: usize) -> Plan {
             settle: Ms::secs(5),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(3),
             max_lag: 5,
             max_finality_stall: None,
@@ -227,6 +231,7 @@ impl PlanExt for Plan {
     /// Adds a load of `rate` transactions per second to these nodes for `duration` milliseconds.
     fn with_load(&mut self, rate: f64, nodes: &[usize], duration: u64) -> usize {
         let load = Load {
+            checked: false,
             id: "l".to_owned(),
             rate,
             size: 100,

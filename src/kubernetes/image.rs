@@ -12,6 +12,7 @@ mod inspect;
 mod libraries;
 mod load;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +20,7 @@ pub use agent::{Agent, Platform, find_agent};
 use archive::{Content, Files};
 use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
+use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_docker, load};
 use sha2::{Digest as _, Sha256};
 use trialnet_agent::binary::{AGENT_PATH, find_binary};
@@ -82,21 +84,59 @@ pub fn from_binary_named(program: &Path, called: Option<&str>, library_path: &st
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
     let program = format!("{BIN_DIR}/{}", called.unwrap_or(&file_name));
     build(&path, &program, |elf, files| {
-        let mut env = vec![format!("PATH={BIN_DIR}:/usr/bin:/bin")];
-        add_executable(files, &program, Content::Part(elf.part.clone()));
-        if let Some(loader) = &elf.interpreter {
-            add_executable(files, loader, Content::Part(libraries::open(loader)?));
-            let mut dirs = Vec::new();
-            for (path, part) in libraries::find(loader, &path, BIN_DIR, library_path)? {
-                dirs.extend(path.parent().map(|dir| dir.display().to_string()));
-                add_executable(files, path, Content::Part(part));
-            }
-            // The image has no ld.so cache, and the loader's default directories depend on the distribution.
-            dirs.dedup();
-            env.push(format!("LD_LIBRARY_PATH={}", dirs.join(":")));
-        }
-        Ok(env)
+        Ok(environment(&add_program(files, &program, &path, elf, library_path)?))
     })
+}
+
+/// Builds an image that has the binary `exe` as `trialnet` on its PATH, and each of the `others` where this host has
+/// it: on PATH, or at its path.
+pub(crate) fn from_binaries(exe: &Path, others: &BTreeSet<PathBuf>) -> Result<BuiltImage, InfraError> {
+    let paths: Vec<PathBuf> = others.iter().map(|other| locate(other)).try_collect()?;
+    let program = format!("{BIN_DIR}/trialnet");
+    build(exe, &program, |elf, files| {
+        let mut dirs = add_program(files, &program, exe, elf, "")?;
+        for (name, path) in others.iter().zip(&paths) {
+            let elf = elf::open(path).map_err(|error| format!("{}: {error}", path.display()))?;
+            dirs.extend(add_program(
+                files,
+                &Path::new(BIN_DIR).join(name).to_string_lossy(),
+                path,
+                &elf,
+                "",
+            )?);
+        }
+        Ok(environment(&dirs))
+    })
+}
+
+/// Adds the binary at `path` as `program`, with its loader and libraries. Returns the libraries' directories.
+fn add_program(
+    files: &mut Files,
+    program: &str,
+    path: &Path,
+    elf: &Elf,
+    library_path: &str,
+) -> Result<Vec<String>, BoxError> {
+    add_executable(files, program, Content::Part(elf.part.clone()));
+    let mut dirs = Vec::new();
+    if let Some(loader) = &elf.interpreter {
+        add_executable(files, loader, Content::Part(libraries::open(loader)?));
+        for (path, part) in libraries::find(loader, path, BIN_DIR, library_path)? {
+            dirs.extend(path.parent().map(|dir| dir.display().to_string()));
+            add_executable(files, path, Content::Part(part));
+        }
+    }
+    Ok(dirs)
+}
+
+/// Returns the environment variables of an image with libraries in these directories.
+fn environment(library_dirs: &[String]) -> Vec<String> {
+    let mut env = vec![format!("PATH={BIN_DIR}:/usr/bin:/bin")];
+    if !library_dirs.is_empty() {
+        // The image has no ld.so cache, and the loader's default directories depend on the distribution.
+        env.push(format!("LD_LIBRARY_PATH={}", library_dirs.iter().unique().join(":")));
+    }
+    env
 }
 
 /// Builds the image of the trialnet binary that runs in every pod. All files that it needs are in the directory of

@@ -26,6 +26,7 @@ pub mod objects;
 pub mod provider;
 mod router;
 mod run;
+pub mod workers;
 
 #[cfg(test)]
 mod mock;

@@ -11,6 +11,7 @@ pub mod node_agents;
 pub mod observer;
 pub mod quantity;
 pub mod setup;
+pub(crate) mod workers;
 
 mod files;
 mod manifest;

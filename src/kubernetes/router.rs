@@ -14,7 +14,7 @@ use trialnet_engine::backend::{
 };
 use trialnet_model::clock::ClockSkew;
 use trialnet_model::command::{Exec, ExecOutput};
-use trialnet_model::disk::{CacheFlush, DiskActivity, DiskFault, DiskOperation, DiskSample};
+use trialnet_model::disk::{DiskActivity, DiskCommand, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
@@ -259,8 +259,8 @@ impl Disks for Router {
         self.of(node).disks()?.set_disk_faults(node, faults).await
     }
 
-    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
-        self.of(node).disks()?.flush_cache(node, flush).await
+    async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError> {
+        self.of(node).disks()?.control_disk(node, command).await
     }
 
     async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {

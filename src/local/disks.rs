@@ -9,7 +9,7 @@ use trialnet_agent::disk::server::{DiskRequest, SUBCOMMAND};
 use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Disks, async_trait, unsupported};
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::sync::lock;
@@ -101,11 +101,11 @@ impl Disks for Local {
         server.helper.request(request, REQUEST_TIMEOUT).await
     }
 
-    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
+    async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError> {
         let server = self.disk_server(node)?;
         server
             .helper
-            .request(DiskRequest::FlushCache(flush), SLOW_REQUEST_TIMEOUT)
+            .request(DiskRequest::ControlDisk(command), SLOW_REQUEST_TIMEOUT)
             .await
     }
 

@@ -183,7 +183,7 @@ impl Disruption {
             Self::Stress { .. } => &[need::STRESS, need::MEMORY_LIMIT],
             Self::Volume(VolumeCondition::Fill(_)) => &[need::VOLUME_LIMIT],
             Self::Volume(VolumeCondition::ReadOnly) => &[need::REMOUNT, need::MOUNT],
-            Self::DiskIo(_) | Self::DiscardWrites => &[need::FUSE, need::MOUNT],
+            Self::DiskIo(_) | Self::DiscardWrites { .. } => &[need::FUSE, need::MOUNT],
             Self::Clock(_) => &[need::VDSO, need::SKEW],
             Self::Dns(_) => &[need::DNS],
             Self::KubeNode(_) => &[need::CLUSTER_NODE],

@@ -65,6 +65,9 @@ pub struct Definition {
     /// Whether every validator has one vote, although the consensus model allows weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub equal_votes: bool,
+    /// What `trialnet explore` may vary on this chain.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub explore: crate::explore::SearchSpace,
 }
 
 impl Definition {

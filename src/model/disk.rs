@@ -33,14 +33,29 @@ crate::keywords! {
     }
 }
 
-/// What happens to the writes that a node has not synced.
+/// A command to the file system under a node's home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CacheFlush {
-    /// They become permanent, as if the node had synced them.
+pub enum DiskCommand {
+    /// The unsynced writes become permanent, as if the node had synced them.
     WriteBack,
     /// Each file returns to the content that it had at its last sync. The node must be down.
     Discard,
+    /// Like [`Self::Discard`], but each file keeps its unsynced writes below a random sector boundary.
+    Tear,
+    /// Holds one of the node's next syncs before it takes effect, and with it all later writes and syncs. The hold
+    /// ends after [`MAX_SYNC_HOLD`], and does not delay SIGKILL.
+    HoldSync {
+        /// Which sync to hold, from 1.
+        nth: u64,
+        /// How long to wait for that sync.
+        within: Ms,
+    },
+    /// Ends or cancels a [`Self::HoldSync`].
+    ReleaseSync,
 }
+
+/// The longest time for which a sync is held, so that the node continues if trialnet dies.
+pub const MAX_SYNC_HOLD: Ms = Ms::secs(10);
 
 /// What one fault does to the operations on a node's home volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,4 +96,7 @@ pub struct DiskActivity {
     pub has_written: bool,
     /// The active faults that have delayed or failed an operation of the node.
     pub affected_by: Vec<DiskFault>,
+    /// The name of the file whose sync is being held, if any.
+    #[serde(default)]
+    pub held_sync: Option<String>,
 }

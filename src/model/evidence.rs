@@ -99,6 +99,8 @@ pub enum Evidence {
     Halted { nodes: usize, height: u64 },
     /// The node's process was started again, and exited because it is at the upgrade height `height`.
     HaltedAtStart { node: NodeName, height: u64 },
+    /// The node's process runs, but does not respond yet. Other faults separate it from a quorum.
+    AwaitsQuorum { node: NodeName },
     /// No data passed over the cut links for `duration`. The probe tried a new connection on each link, and watched the
     /// nodes' existing connections; `links` and `open_connections` are their numbers.
     Cut {
@@ -268,6 +270,7 @@ impl fmt::Display for Evidence {
                 affected,
             } => write!(f, "{affected} of {packets} packets were {}", anomaly.as_str()),
             Self::HaltedAtStart { node, height } => write!(f, "{node} started and exited at upgrade height {height}"),
+            Self::AwaitsQuorum { node } => write!(f, "{node} runs, and need not respond while it has no quorum"),
             Self::Halted { nodes, height } => {
                 write!(f, "{nodes} nodes have halted at height {height} and still respond")
             }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::assertions::{OUTPUT_VARIABLE, TO_LOG};
 use crate::reading::{Predicate, ValueSource};
 use crate::{Ms, NodeName};
 
@@ -220,9 +221,20 @@ pub struct Invariants {
     pub max_finality_stall: Option<Ms>,
     /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.
     pub disabled: BTreeSet<Invariant>,
+    /// Whether nodes and services report [assertions](crate::assertions), which must hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assertions: bool,
     /// Whether the steps continue after an invariant has failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continue_on_failure: bool,
+}
+
+impl Invariants {
+    /// Returns the name and value of the environment variable with which a process reports assertions, if it does.
+    #[must_use]
+    pub fn assertion_variable(&self) -> Option<(String, String)> {
+        self.assertions.then(|| (OUTPUT_VARIABLE.to_owned(), TO_LOG.to_owned()))
+    }
 }
 
 crate::keywords! {

@@ -105,6 +105,17 @@ impl Fault {
         validators.map(|name| crate::Node::twin_name(name)).collect()
     }
 
+    /// Returns the text of the error with which the fault's twins must exit; `None` if they must run.
+    #[must_use]
+    pub fn twin_refusal(&self) -> Option<&str> {
+        self.disruptions.iter().find_map(|disruption| {
+            let Disruption::Twin { refusal, .. } = disruption else {
+                return None;
+            };
+            refusal.as_deref()
+        })
+    }
+
     /// Returns the fault's disruptions of links.
     pub fn link_impairments(&self) -> impl Iterator<Item = (&LinkSet, Impairment)> {
         self.disruptions.iter().filter_map(|disruption| {

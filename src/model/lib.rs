@@ -3,6 +3,7 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
+pub mod assertions;
 pub mod capability;
 pub mod clock;
 pub mod codes;
@@ -18,6 +19,7 @@ pub mod env;
 pub mod error;
 pub mod evidence;
 pub mod exhaustion;
+pub mod explore;
 pub mod ibc;
 pub mod labels;
 pub mod link;
@@ -43,9 +45,11 @@ pub mod spec;
 pub mod sync;
 pub mod topology;
 pub mod traffic;
+pub mod trigger;
 pub mod upgrade;
 pub mod verdict;
 pub mod volume;
+pub mod workload;
 
 mod expect;
 mod fault;

@@ -69,6 +69,9 @@ pub struct Plan {
     pub chaos: Option<Chaos>,
     /// The outcome that is expected when the scenario runs as a test; `trialnet run` ignores it.
     pub outcome: Option<Outcome>,
+    /// The scenario's own `[explore]` table, which only `trialnet explore` reads.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub explore: crate::explore::SearchSpace,
     /// The quorum analysis of each step, for display.
     pub quorum: Vec<StepQuorum>,
     /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
@@ -282,6 +285,14 @@ impl Plan {
         self.steps.iter().rfind(whole)
     }
 
+    /// Returns the loads that have `checked = true`, in step order.
+    pub fn checked_loads(&self) -> impl Iterator<Item = (&Step, &crate::Load)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Load(load) if load.checked => Some((step, load)),
+            _ => None,
+        })
+    }
+
     /// Returns every voting power change in step order: the step, the validator and its new power.
     pub fn power_changes(&self) -> impl Iterator<Item = (&Step, &NodeName, u64)> {
         self.steps.iter().flat_map(|step| match &step.action {
@@ -388,7 +399,7 @@ impl Plan {
     #[must_use]
     pub fn agent_requirements(&self) -> AgentRequirements {
         let mut needs = AgentRequirements {
-            disks: !self.network.preparation.disks.is_empty(),
+            disks: !self.fuse_nodes().is_empty(),
             ..AgentRequirements::default()
         };
         let disruptions = self.every_fault().flat_map(|fault| {
@@ -412,7 +423,7 @@ impl Plan {
                 }
                 Disruption::Stress { .. } => needs.stresses |= attached,
                 Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
-                Disruption::DiskIo(_) | Disruption::DiscardWrites => needs.disks = true,
+                Disruption::DiskIo(_) | Disruption::DiscardWrites { .. } => needs.disks = true,
                 Disruption::Dns(_) => needs.delays = true,
                 Disruption::Clock(_)
                 | Disruption::KubeNode(_)
@@ -435,9 +446,17 @@ impl Plan {
     /// Returns the nodes that must access their home through trialnet's FUSE file system from their first start.
     #[must_use]
     pub fn fuse_nodes(&self) -> BTreeSet<NodeName> {
-        let targets =
-            self.targets_of(|disruption| matches!(disruption, Disruption::DiskIo(_) | Disruption::DiscardWrites));
-        &targets | &self.network.preparation.disks
+        let targets = self
+            .targets_of(|disruption| matches!(disruption, Disruption::DiskIo(_) | Disruption::DiscardWrites { .. }));
+        let mut nodes = &targets | &self.network.preparation.disks;
+        for step in &self.steps {
+            if let Some(crate::StartCondition::Trigger(trigger)) = &step.when
+                && let crate::trigger::TriggerEvent::Fsync(_) = trigger.event
+            {
+                nodes.extend(trigger.nodes.iter().cloned());
+            }
+        }
+        nodes
     }
 
     /// Returns whether link faults are applied to packets by the node agent, instead of by TCP proxies.

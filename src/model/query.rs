@@ -167,6 +167,9 @@ pub struct Queries {
     pub send_tx: Option<SendTxQuery>,
     /// The query for the transaction with the template variable `hash`.
     pub tx: Option<TxQuery>,
+    /// The query for the value that the node stores for the template variable `key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_key: Option<Query>,
     /// The request that submits a change of the validator set, given the template variables `validator.id` and
     /// `validator.power`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -216,6 +219,19 @@ pub struct SendTxQuery {
     pub query: Query,
     /// A JSON pointer into the whole response, to a number that is 0 if the node accepted the transaction.
     pub code: Option<String>,
+    /// Whether a successful response means that the transaction is committed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commits: bool,
+}
+
+impl SendTxQuery {
+    /// Returns the template variable `tx`, for a transaction that follows `number` others. `key` and `value` are the
+    /// parts of `text` before and after its first `=`.
+    #[must_use]
+    pub fn describe_tx(text: &str, number: u64) -> Value {
+        let (key, value) = text.split_once('=').unwrap_or((text, ""));
+        serde_json::json!({ "text": text, "number": number, "key": key, "value": value })
+    }
 }
 
 /// The query for a committed transaction. The pointers are relative to the queried value.
@@ -273,6 +289,12 @@ impl Queries {
     #[must_use]
     pub const fn can_find_tx(&self) -> bool {
         self.tx.is_some() || self.client.is_some()
+    }
+
+    /// Returns whether a node responds to a transaction only once it is committed.
+    #[must_use]
+    pub fn commits_on_send(&self) -> bool {
+        self.send_tx.as_ref().is_some_and(|send| send.commits)
     }
 
     /// Returns whether trialnet can list the transactions of a block.

@@ -283,6 +283,20 @@ pub enum Record {
         /// The step's new state.
         state: StepState,
     },
+    /// A step has stopped waiting for its [trigger](crate::trigger::Trigger).
+    Trigger {
+        /// The step's index in the plan.
+        step: usize,
+        /// The event that occurred, as text; `None` if the wait timed out.
+        event: Option<String>,
+    },
+    /// What the clients of a checked load, or its audit, have observed since the previous such record.
+    Workload {
+        /// The ID of the `load` step.
+        id: String,
+        /// The observations, in order.
+        events: Vec<crate::workload::WorkloadEvent>,
+    },
     /// A fault changes state.
     Fault {
         /// The fault's ID.
@@ -523,6 +537,8 @@ impl Record {
             | Self::Attempt { .. }
             | Self::LogsRead { .. }
             | Self::Step { .. }
+            | Self::Trigger { .. }
+            | Self::Workload { .. }
             | Self::Fault { .. }
             | Self::Upgrade { .. }
             | Self::Membership { .. }

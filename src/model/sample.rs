@@ -90,7 +90,7 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
         Disruption::Twin { .. } => "twin",
         Disruption::Link(_, Impairment::Anomaly { .. }) => "packet_reorder",
         Disruption::DiskIo(_) => "disk_errors",
-        Disruption::DiscardWrites => "power_loss",
+        Disruption::DiscardWrites { .. } => "power_loss",
         Disruption::Clock(_) => "clock_skew",
         Disruption::Dns(_) => "dns",
         Disruption::Halt(_) => "halt",

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::FindingCode;
 use crate::codes::scenario::CONTRADICTION;
 use crate::{Condition, Expect, Fault, Ms, NodeName, membership, upgrade};
 
@@ -64,6 +65,15 @@ impl Step {
         self.allows(CONTRADICTION)
     }
 
+    /// Returns the ID of the step's fault if the step allows the chain to stall while that fault is active.
+    #[must_use]
+    pub fn stalling_fault(&self) -> Option<&str> {
+        match &self.action {
+            Action::Fault(fault) if self.allows(FindingCode::LivenessStall.as_str()) => Some(&fault.id),
+            _ => None,
+        }
+    }
+
     /// For an `expect.halt` step, returns the ID of the fault or validator change that must halt the chain.
     #[must_use]
     pub fn expected_halt(&self) -> Option<&str> {
@@ -78,7 +88,7 @@ impl Step {
 }
 
 /// A condition that delays a step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StartCondition {
     /// Waits until a quorum has reached `height`; the step fails if that takes longer than `within`.
@@ -90,6 +100,8 @@ pub enum StartCondition {
     },
     /// Waits for this duration.
     After(Ms),
+    /// Waits for an event.
+    Trigger(Box<crate::trigger::Trigger>),
     /// Waits until `nodes` nodes of an upgrade have passed their health check; the step fails after `within`.
     Moved {
         /// The ID of the `upgrade` step.
@@ -181,6 +193,9 @@ pub struct Load {
     /// The contract call that each transaction makes, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
+    /// Whether the clients record their operations, and the closing audit checks them; see [`crate::workload`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checked: bool,
     /// The nodes to which the transactions are sent, round-robin.
     pub nodes: Vec<NodeName>,
 }
@@ -198,6 +213,7 @@ impl Load {
             duration: None,
             size: 0,
             call: None,
+            checked: false,
             nodes: Vec::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! Summarizes what a run has checked, and what was waived or left unchecked.
 
 use itertools::Itertools;
-use trialnet_model::Invariant;
 use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState, Report};
 
 use crate::describe::{format_node_names, prefixed};
@@ -19,7 +18,7 @@ pub(crate) fn held_lines(report: &Report) -> Vec<String> {
         let extent = prefixed(", ", Some(&check.extent).filter(|extent| !extent.is_empty()));
         // The summary has rows of its own for the steps and the faults.
         match all {
-            0 => (check.name == Invariant::Escrow.as_str()).then(|| check.extent.clone()),
+            0 => (!check.extent.is_empty()).then(|| check.extent.clone()),
             _ => Some(format!("{} of {all} nodes{extent}", held.nodes.len())),
         }
     })

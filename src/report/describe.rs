@@ -216,6 +216,7 @@ pub const fn step_result(step: &StepReport) -> &'static str {
 pub fn describe_when(when: &StartCondition) -> String {
     match when {
         StartCondition::Height { height, within } => format!("at height {height} (within {within})"),
+        StartCondition::Trigger(trigger) => format!("when {trigger} (within {})", trigger.within),
         StartCondition::After(duration) => format!("after {duration}"),
         StartCondition::Moved { of, nodes, within } => {
             format!("when {of} has upgraded {} (within {within})", count(*nodes, "node"))
@@ -235,6 +236,7 @@ pub fn describe_action(action: &Action) -> String {
         Action::Load(load) => {
             let subject = match &load.call {
                 Some(call) => format!("calls per second to the contract of step {}", call.contract),
+                None if load.checked => format!("checked operations per second ({} bytes each)", load.size),
                 None => format!("transactions per second ({} bytes each)", load.size),
             };
             let duration = load

@@ -46,7 +46,8 @@ pub(crate) fn first_label(report: &Report) -> String {
 }
 
 /// Returns a finding's message as (label, text) rows: `expected` and `observed`, or `error` if nothing was expected.
-pub(crate) fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
+#[must_use]
+pub fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
     let observed = finding.observed.clone();
     let mut rows = match finding.expected.as_str() {
         "" => vec![("error", observed)],

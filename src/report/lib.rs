@@ -5,6 +5,7 @@
 mod checks;
 pub mod compare;
 pub mod describe;
+pub mod exploration;
 pub mod finding;
 mod junit;
 pub mod live;

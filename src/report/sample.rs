@@ -42,6 +42,7 @@ pub fn plan() -> Plan {
         }
     };
     Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "kill-one".into(),
         description: Some(
@@ -82,6 +83,7 @@ pub fn plan() -> Plan {
             settle: Ms::secs(30),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(8),
             max_lag: 5,
             max_finality_stall: None,

@@ -225,6 +225,10 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
         }
         Record::Node { node, event } => describe_node_event(view, node, event)?,
+        Record::Trigger { step, event } => match event {
+            Some(event) => format!("{} triggered: {event:.160}", view.step_number(*step)),
+            None => format!("{} not triggered in time", view.step_number(*step)),
+        },
         Record::Step { step, state } => describe_step(view, *step, state, at),
         // The `Upgrade` records describe these steps, and "reverted" would read like a rollback.
         Record::Fault { id, state, .. }

@@ -4,19 +4,21 @@
 //! depend on the platform or on library versions. A fault reserves its nodes until they have had time to catch up after
 //! its end. Faults are generated in start order, so it suffices to check the [`Budget`] at each start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use trialnet_model::definition::Definition;
-use trialnet_model::effects::{effects_of, linked_nodes, net_of};
+use trialnet_model::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
-use trialnet_model::{
-    Disruption, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ProcessAction, ScheduledFault, Targets,
-};
+use trialnet_model::{Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 
-use crate::fault_type::Lowered;
-use crate::faults::{delay, packet_loss, partition, twin};
+use crate::fault_draft::FaultDraft;
+use crate::fault_type::FaultType;
 use crate::random::SeededRng;
 use crate::raw::write_duration;
+
+/// The kinds of a schedule without `kinds`. They need no privileges.
+pub(crate) const DEFAULT_KINDS: [&str; 7] = ["kill", "pause", "stop", "restart", "isolate", "partition", "delay"];
+/// The only kind that is not the keyword of a fault: a `partition` in one direction.
+const ONE_WAY: &str = "one_way";
 
 /// The resolution of the start times and durations of generated faults.
 const TICK: Ms = Ms(10);
@@ -42,7 +44,7 @@ pub(super) struct ScheduleParams {
     /// The minimum and maximum fault duration.
     pub(super) fault_duration: (Ms, Ms),
     /// The fault kinds to choose from, each with its relative probability (weight). At least one weight is nonzero.
-    pub(super) kinds: Vec<(Kind, u64)>,
+    pub(super) kinds: Vec<(&'static str, u64)>,
     /// The indices of the nodes that may be targeted.
     pub(super) nodes: Vec<usize>,
     /// The minimum and maximum latency that a `delay` fault adds.
@@ -54,8 +56,6 @@ pub(super) struct ScheduleParams {
     pub(super) budget: Budget,
     /// The indices of the validators that may get a twin.
     pub(super) twinned: BTreeSet<usize>,
-    /// The chain's definition, which lists the files that a twin gets.
-    pub(super) definition: Definition,
 }
 
 /// The limits on how many nodes the faults of a chaos schedule may affect at the same time.
@@ -67,32 +67,64 @@ pub(super) struct Budget {
     pub(super) allow_halt: bool,
 }
 
-/// The fault kinds that a chaos schedule can contain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Kill,
-    Pause,
-    Stop,
-    Restart,
-    Isolate,
-    Partition,
-    Delay,
-    Loss,
-    OneWay,
-    Twin,
+/// Returns the names of the fault kinds that a schedule can contain. Their order determines the schedule of a seed.
+pub(crate) fn kind_names() -> Vec<&'static str> {
+    let first = [&DEFAULT_KINDS[..], &["packet_loss", ONE_WAY, "twin"]].concat();
+    let others = FaultType::all().filter(|kind| kind.in_schedules && !first.contains(&kind.keyword));
+    first.iter().copied().chain(others.map(|kind| kind.keyword)).collect()
 }
 
-/// The randomly chosen parameters of one generated fault, except for its targets.
-#[derive(Clone, Copy, Debug)]
-struct Drawn {
-    kind: Kind,
-    duration: Ms,
-    /// The latency to add if `kind` is a delay.
-    latency: Ms,
-    /// The percentage of packets that a `packet_loss` fault drops; 0 for other kinds.
-    percent: u64,
+/// One generated fault, except for its targets.
+pub(super) struct Drawn {
+    draft: FaultDraft,
     /// For a one-way partition: `true` drops the targets' outbound traffic, and `false` their inbound traffic.
     outbound: bool,
+}
+
+impl Drawn {
+    /// Chooses the parameters of a fault of the kind with this `name`.
+    pub(super) fn new(plan: &Plan, params: &ScheduleParams, name: &str, rng: &mut SeededRng) -> Self {
+        let (shortest, longest) = params.fault_duration;
+        let mut duration = Ms(rng.between(shortest.0, longest.0) / TICK.0 * TICK.0).max(TICK);
+        let latency = Ms(rng.between(params.latency.0.0, params.latency.1.0));
+        let kind = FaultType::find(if name == ONE_WAY { "partition" } else { name }).expect("the kind is a fault");
+        let mut drafts = FaultDraft::all_of(kind);
+        let mut draft = drafts[0].clone();
+        // Trialnet cannot keep a process down in an attached pod.
+        let kubelet_restarts = name == "kill" && plan.has_attached_nodes();
+        match name {
+            _ if kubelet_restarts => draft = draft.with("restart", "kubelet"),
+            "delay" => draft = draft.with("latency", write_duration(latency)),
+            "packet_loss" => draft = draft.with("percent", rng.between(params.percent.0, params.percent.1) as u32),
+            ONE_WAY => draft = draft.with("direction", "one-way"),
+            "twin" => duration = duration * TWIN_DURATION_FACTOR,
+            _ if !kind.variants.is_empty() => draft = drafts.swap_remove(rng.below(drafts.len() as u64) as usize),
+            _ => {}
+        }
+        if !kind.transient && !kubelet_restarts {
+            draft = draft.with(kind.duration_key, write_duration(duration));
+        }
+        Self {
+            draft,
+            outbound: name == ONE_WAY && rng.one_in(2),
+        }
+    }
+
+    /// Returns the TOML of the fault that affects `nodes`.
+    pub(super) fn to_toml(&self, plan: &Plan, nodes: &BTreeSet<usize>) -> String {
+        // Each twin is on the other side than its validator.
+        let twins = plan
+            .twins()
+            .filter(|(_, validator)| self.draft.has_sides() && !nodes.contains(validator));
+        let nodes: BTreeSet<usize> = twins.map(|(twin, _)| twin).chain(nodes.iter().copied()).collect();
+        let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - &nodes;
+        let [to, from] = if self.outbound {
+            [others, nodes]
+        } else {
+            [nodes, others]
+        };
+        self.draft.to_toml(&plan.node_names(&to), &plan.node_names(&from))
+    }
 }
 
 /// A generated fault that still counts against the [`Budget`], so that no other fault may target its nodes.
@@ -104,8 +136,13 @@ struct Reservation {
 }
 
 /// Generates a chaos schedule from the plan's seed. Skips a fault that would exceed the [`Budget`] at its start time.
-pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &ScheduleParams) -> Vec<ScheduledFault> {
-    let net = net_of(plan, consensus);
+/// `validate` gets the ID and the TOML of a fault, and returns the fault if it is valid.
+pub(super) fn generate_schedule(
+    plan: &Plan,
+    draw: &ScheduleParams,
+    validate: impl Fn(&str, &str) -> Option<Fault>,
+) -> Vec<ScheduledFault> {
+    let net = net_of(plan, plan.network.consensus);
     // A separate stream, so that the steps' `pick`s do not affect the schedule.
     let mut rng = SeededRng::new(plan.seed, "[chaos]");
     let mut active: Vec<Reservation> = Vec::new();
@@ -119,20 +156,8 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         active.retain(|active| active.until > at);
         // A skipped fault consumes as many random numbers as a scheduled one, so later faults depend less on earlier
         // ones.
-        let kind = rng.weighted(&draw.kinds).unwrap_or(Kind::Kill);
-        let duration = Ms(rng.between(draw.fault_duration.0.0, draw.fault_duration.1.0) / TICK.0 * TICK.0).max(TICK);
-        let latency = Ms(rng.between(draw.latency.0.0, draw.latency.1.0));
-        // Only these kinds consume extra random numbers, so schedules without them stay the same for existing seeds.
-        let drawn = Drawn {
-            kind,
-            duration,
-            latency,
-            percent: match kind {
-                Kind::Loss => rng.between(draw.percent.0, draw.percent.1),
-                _ => 0,
-            },
-            outbound: kind == Kind::OneWay && rng.below(2) == 0,
-        };
+        let kind = rng.weighted(&draw.kinds).expect("a weight is nonzero");
+        let drawn = Drawn::new(plan, draw, kind, &mut rng);
         let several = rng.below(MULTI_NODE_ODDS) == 0;
         let target_count = if several {
             2 + rng.below(draw.nodes.len() as u64)
@@ -141,18 +166,20 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
         };
         let order = rng.shuffled(&draw.nodes);
         let id = format!("chaos-{}", schedule.len() + 1);
-        let make = |nodes: &BTreeSet<usize>| build_fault(plan, &draw.definition, &id, nodes, drawn);
+        let mut largest = None;
         let mut chosen = BTreeSet::new();
         for node in order {
             if chosen.len() as u64 >= target_count {
                 break;
             }
-            if is_at_restart_limit(plan, &schedule, node) || kind == Kind::Twin && !draw.twinned.contains(&node) {
+            if is_at_restart_limit(plan, &schedule, node) || kind == "twin" && !draw.twinned.contains(&node) {
                 continue;
             }
             let mut more = chosen.clone();
             more.insert(node);
-            let fault = make(&more);
+            let Some(fault) = validate(&id, &drawn.to_toml(plan, &more)) else {
+                continue;
+            };
             if fits_budget(
                 plan,
                 &net,
@@ -162,12 +189,10 @@ pub(super) fn generate_schedule(plan: &Plan, consensus: ConsensusModel, draw: &S
                 &fault,
             ) {
                 chosen = more;
+                largest = Some(fault);
             }
         }
-        if chosen.is_empty() {
-            continue;
-        }
-        let fault = make(&chosen);
+        let Some(fault) = largest else { continue };
         active.push(Reservation {
             effects: quorum_effects(plan, &fault),
             nodes: reserved_nodes(plan, &fault, &chosen),
@@ -282,71 +307,6 @@ fn fits_budget(
     let effects = active.iter().flat_map(|active| active.effects.clone());
     let effects: Vec<Effect> = effects.chain(quorum_effects(plan, fault)).collect();
     budget.allow_halt || effects.is_empty() || evaluate(net, &effects).liveness == ExpectedLiveness::MustProgress
-}
-
-/// Builds a fault that affects `nodes`.
-fn build_fault(plan: &Plan, definition: &Definition, id: &str, nodes: &BTreeSet<usize>, drawn: Drawn) -> Fault {
-    let on_targets =
-        |keyword: &'static str, disruption| (keyword, Lowered::new(disruption, format!("{keyword} {{targets}}")));
-    let mut duration = FaultDuration::For(drawn.duration);
-    let mut settings = BTreeMap::new();
-    let mut targets = nodes.clone();
-    let (keyword, lowered) = match drawn.kind {
-        Kind::Kill => {
-            // Trialnet cannot keep a process down in an attached pod.
-            if plan.has_attached_nodes() {
-                settings.insert("restart".to_owned(), "kubelet".into());
-                duration = FaultDuration::UntilKubeletRestart;
-            }
-            on_targets("kill", Disruption::Process(ProcessAction::Kill))
-        }
-        Kind::Pause => on_targets("pause", Disruption::Process(ProcessAction::Pause)),
-        Kind::Stop => on_targets("stop", Disruption::Process(ProcessAction::Stop)),
-        Kind::Restart => {
-            duration = FaultDuration::Immediate;
-            on_targets("restart", Disruption::Process(ProcessAction::Restart))
-        }
-        Kind::Isolate => on_targets("isolate", Disruption::Link(LinkSet::OfTargets, Impairment::Cut)),
-        Kind::Twin => {
-            settings.insert("unsafe_double_sign".to_owned(), true.into());
-            duration = FaultDuration::For(drawn.duration * TWIN_DURATION_FACTOR);
-            ("twin", twin::lower(definition, None))
-        }
-        Kind::Partition | Kind::OneWay => {
-            // Each twin is on the other side than its validator.
-            let twins = plan.twins().filter(|(_, validator)| !nodes.contains(validator));
-            let nodes = &twins.map(|(twin, _)| twin).chain(nodes.iter().copied()).collect();
-            let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - nodes;
-            // A one-way cut drops traffic from the first side.
-            let sides = if drawn.outbound {
-                [nodes, &others]
-            } else {
-                [&others, nodes]
-            };
-            let links = LinkSet::Between(sides.map(|side| plan.node_names(side)).into());
-            targets = linked_nodes(plan, &links);
-            if drawn.kind == Kind::OneWay {
-                settings.insert("direction".to_owned(), "one-way".into());
-            }
-            ("partition", partition::lower(links, drawn.kind == Kind::OneWay))
-        }
-        Kind::Delay => {
-            settings.insert("latency".to_owned(), write_duration(drawn.latency).into());
-            let links = LinkSet::Pairs(plan.links_of(nodes));
-            ("delay", delay::lower(links, drawn.latency, Ms(0)))
-        }
-        Kind::Loss => {
-            settings.insert("percent".to_owned(), drawn.percent.into());
-            let links = LinkSet::Pairs(plan.links_of(nodes));
-            ("packet_loss", packet_loss::lower(links, drawn.percent as f64))
-        }
-    };
-    let targets = Targets::Nodes(plan.node_names(&targets));
-    Fault {
-        description: lowered.description,
-        settings,
-        ..Fault::new(id, keyword, lowered.disruptions, targets, duration)
-    }
 }
 
 #[cfg(test)]

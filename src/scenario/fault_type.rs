@@ -45,6 +45,8 @@ pub(crate) struct FaultType {
     /// Examples of the keys in this fault's TOML table, one for each way to inject the fault. They can refer to the
     /// nodes `validator-0` to `validator-3`. `trialnet faults` lists the examples, and the unit tests run them.
     pub(crate) examples: &'static [&'static str],
+    /// Further values of the fault's own keys for `[chaos]` and `trialnet explore`, which also use those of `examples`.
+    pub(crate) variants: &'static [&'static str],
     /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
     /// Whether the fault is already over when its step finishes, like `restart`. Such a fault can run in the
@@ -77,6 +79,7 @@ impl FaultType {
             keyword: keyword_of::<T>(),
             shared_keys: &[],
             examples: &[],
+            variants: &[],
             in_schedules: true,
             transient: false,
             duration_key: "for",

@@ -4,6 +4,7 @@
 //! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
 //! are reported at once; the quorum analysis requires valid timeouts, network and steps.
 
+pub mod explore;
 pub mod fault_text;
 pub mod quorum_analysis;
 pub mod script;
@@ -12,6 +13,7 @@ mod chaos;
 mod compose;
 mod diag;
 mod extension;
+mod fault_draft;
 mod fault_type;
 mod faults;
 mod options;

@@ -23,6 +23,22 @@ impl SeededRng {
         min + self.below(max.saturating_sub(min).saturating_add(1))
     }
 
+    /// Returns `true` once in `odds` calls, on average.
+    pub(crate) fn one_in(&mut self, odds: u64) -> bool {
+        self.below(odds) == 0
+    }
+
+    /// Returns one of the items; `None` if there is none.
+    pub(crate) fn choose<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        items.get(self.below(items.len() as u64) as usize)
+    }
+
+    /// Returns a number from `min` to below `min * 2^doublings`. Each doubling is equally likely.
+    pub(crate) fn log_uniform(&mut self, min: u64, doublings: u64) -> u64 {
+        let low = min << self.below(doublings);
+        low + self.below(low)
+    }
+
     /// Returns one of the choices, in proportion to their weights; `None` if all weights are 0.
     pub(crate) fn weighted<T: Copy>(&mut self, choices: &[(T, u64)]) -> Option<T> {
         let mut left = self.below(choices.iter().map(|(_, weight)| weight).sum());

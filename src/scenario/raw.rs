@@ -7,6 +7,7 @@
 
 mod definition;
 mod expect;
+mod explore;
 mod matrix;
 mod network;
 mod networks;
@@ -26,6 +27,7 @@ use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, ObserveFrom, PatchKin
 
 pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
+pub(crate) use self::explore::*;
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
@@ -79,6 +81,8 @@ tables! {
         /// A chaos schedule: faults injected at seeded random times, concurrently with the steps. Its `budget` limits
         /// how many nodes are affected at once.
         chaos: Chaos,
+        /// The search space of `trialnet explore`. Other commands ignore it.
+        explore: Explore,
         /// Settings for the `run` steps on the host.
         commands: Commands,
         /// Resources for steps that are sent during the run, with `trialnet inject` or the control API. With this
@@ -207,6 +211,9 @@ tables! {
         max_finality_stall: Ms,
         /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,
+        /// If true, nodes and services get `ANTITHESIS_SDK_LOCAL_OUTPUT`, and the assertions that they write to that
+        /// file must hold. Default: false.
+        assertions: bool,
         /// If true, the steps continue after an invariant has failed. By default, the run ends at once.
         r#continue: bool,
     }

@@ -48,6 +48,12 @@ impl Source {
         std::iter::successors(Some(self), |source| source.next.get().map(|next| &**next))
     }
 
+    /// Returns the paths of the files that have been included.
+    pub(crate) fn included_paths(&self) -> Vec<PathBuf> {
+        let names = self.files().skip(1).map(|source| PathBuf::from(&source.file.name));
+        names.filter(|path| path.is_file()).collect()
+    }
+
     /// Returns the file that contains the span `at`.
     pub(crate) fn file_at(&self, at: &Span) -> &Self {
         let before = self.files().take_while(|source| source.start <= at.start);

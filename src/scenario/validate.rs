@@ -13,6 +13,7 @@ mod data;
 mod definition;
 mod deploy;
 mod expect;
+mod explore;
 mod extends;
 pub(crate) mod fault;
 mod finality;
@@ -51,6 +52,7 @@ mod template;
 pub(crate) mod timeline;
 mod topology;
 mod transactions;
+mod trigger;
 pub(crate) mod twins;
 mod upgrade;
 mod vacuous;
@@ -160,9 +162,14 @@ fn assemble_plan(
     out: &mut Reporter<'_>,
 ) -> Plan {
     steps.net.plan.chaos = chaos;
+    steps.net.plan.explore = explore::validate_explore(raw.explore.as_deref(), out);
     for (index, (_, service)) in service_tables(raw).iter().enumerate() {
         steps.net.plan.services[index].ready =
             validate_service_start(&steps, index, service, raw.prepare.is_some(), out);
+        steps.net.plan.services[index]
+            .component
+            .env
+            .extend(steps.settings.invariants.assertion_variable());
     }
     if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
         check_deploy_templates(&steps.net, groups, out);

@@ -684,6 +684,10 @@ fn peak_memory(mut child: Child) -> u64 {
 const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("liveness/shutdown", "src/judge/tests/obligations.rs", "an_error_code_in_a_stop_step_is_a_failure"),
     ("liveness/fatal-error", "src/judge/tests/obligations.rs", "a_stall_is_timed_from_the_revert_and_says_why"),
+    ("safety/double-spend", "src/judge/tests/workload.rs", "a_nonce_succeeds_once_with_the_acknowledged_transfer"),
+    ("safety/balance", "src/judge/tests/workload.rs", "balances_must_match_the_ledger_and_each_other"),
+    ("safety/assertion", "src/judge/tests/assertions.rs", "assertions_need_a_report_a_complete_log_and_no_failure"),
+    ("expect/twin-exit", "src/judge/tests/twins.rs", "a_refusing_twin_must_exit_with_the_expected_error"),
     ("safety/escrow", "src/judge/tests/escrow.rs", "escrowed_and_minted_amounts_must_be_equal"),
     ("liveness/packet", "src/judge/tests/escrow.rs", "a_pending_packet_is_named_and_explains_only_missing_vouchers"),
     ("expect/packet", "src/judge/tests/escrow.rs", "a_packet_must_be_seen_in_its_state"),

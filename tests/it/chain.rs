@@ -207,6 +207,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
     let full = (0..full).map(|index| ("full", Role::Full, index, 0));
     let nodes: Vec<Node> = validators.chain(full).map(node).collect();
     Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "real-programs".into(),
         description: None,
@@ -239,6 +240,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             settle: Ms::secs(30),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(10),
             max_lag: 5,
             max_finality_stall: None,

@@ -70,6 +70,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         action,
     };
     Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "double".to_owned(),
         description: None,
@@ -104,6 +105,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             settle: Ms::secs(5),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(3),
             max_lag: 20,
             max_finality_stall: None,
@@ -502,6 +504,7 @@ async fn a_fault_masked_for_its_whole_duration_is_an_infra_error() {
 async fn the_run_wide_load_lasts_as_long_as_the_steps() {
     let steps = |first| {
         let load = Action::Load(Load {
+            checked: false,
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
             duration: None,

@@ -15,6 +15,7 @@ mod containers;
 mod created_cluster;
 mod deployed;
 mod existing_cluster;
+mod explore;
 mod fail_fast;
 mod harness;
 mod image;

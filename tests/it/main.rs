@@ -16,6 +16,7 @@ mod detection;
 mod devnode;
 mod docs;
 mod engine;
+mod explore;
 mod facade;
 mod host;
 mod hostile;

@@ -260,9 +260,13 @@ fn shipped_scenarios_and_templates_are_valid() {
             assert!(warnings.is_empty(), "{warnings}");
             // `description` explains why a scenario passes. One that must fail describes what is caught, and has an
             // `outcome`.
-            let fails = ["scenarios/expected-failures", "fixtures/scenarios"]
-                .iter()
-                .any(|dir| path.starts_with(root().join(dir)));
+            let fails = [
+                "scenarios/expected-failures",
+                "scenarios/known-bugs",
+                "fixtures/scenarios",
+            ]
+            .iter()
+            .any(|dir| path.starts_with(root().join(dir)));
             let begin = if fails { "Caught" } else { "Passes because" };
             let description = plan.first().description.as_deref().unwrap_or_default();
             assert!(

@@ -165,7 +165,7 @@ const KUBERNETES_LAYERS: [&[&str]; 10] = [
     &["credentials", "lifecycle"],
     &["faults"],
     &["run", "router"],
-    &["attach"],
+    &["attach", "workers"],
     &["managed"],
     &["clusters"],
 ];

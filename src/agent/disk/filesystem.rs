@@ -112,9 +112,16 @@ impl Passthrough {
     /// Injects the faults of an operation, and returns the file on which to perform it.
     fn begin(&self, request: &Request, operation: DiskOperation, handle: FileHandle) -> io::Result<Arc<File>> {
         let (file, origin) = lock(&self.files).get(&handle).cloned().ok_or(nix::Error::EBADF)?;
-        if self.exempt != Some(request.pid()) {
-            self.disk.inject(operation, origin)?;
+        if self.exempt == Some(request.pid()) {
+            return Ok(file);
         }
+        if origin == Origin::Node && operation != DiskOperation::Read {
+            if operation == DiskOperation::Sync {
+                self.disk.hold.count_sync(|| read_file_name(&file));
+            }
+            self.disk.hold.wait_for_release(request.pid())?;
+        }
+        self.disk.inject(operation, origin)?;
         Ok(file)
     }
 
@@ -131,11 +138,16 @@ impl Passthrough {
 
 /// Returns the origin of the operations on a file. Its name decides, because a write from the page cache has no PID.
 fn find_origin(file: &File) -> Origin {
-    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
-    match path.file_name().and_then(OsStr::to_str) {
-        Some(name) if name.starts_with(PROBE_FILE_PREFIX) => Origin::Probe,
-        _ => Origin::Node,
+    if read_file_name(file).starts_with(PROBE_FILE_PREFIX) {
+        Origin::Probe
+    } else {
+        Origin::Node
     }
+}
+
+fn read_file_name(file: &File) -> String {
+    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn to_attributes(metadata: &fs::Metadata) -> io::Result<FileAttr> {

@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 /// The unit in which replaced content is saved, in bytes.
 const PAGE: u64 = 4096;
+/// The unit that a disk writes atomically, in bytes.
+const SECTOR: u64 = 512;
 
 /// The files with unsynced writes, by inode number.
 #[derive(Default)]
@@ -24,6 +27,21 @@ struct Unsynced {
     size: u64,
     /// The synced content of each overwritten page, by offset.
     pages: BTreeMap<u64, Vec<u8>>,
+    /// The smallest range of offsets that contains all unsynced writes.
+    written: Range<u64>,
+}
+
+impl Unsynced {
+    /// Undoes the writes from the offset `from` on.
+    fn roll_back_from(&self, from: u64) -> io::Result<()> {
+        let size = self.size.max(from.min(self.file.metadata()?.len()));
+        for (offset, content) in &self.pages {
+            let kept = from.saturating_sub(*offset);
+            self.file
+                .write_all_at(content.get(kept as usize..).unwrap_or_default(), offset + kept)?;
+        }
+        self.file.set_len(size)
+    }
 }
 
 impl Journal {
@@ -35,8 +53,10 @@ impl Journal {
                 file: Arc::clone(file),
                 size: file.metadata()?.len(),
                 pages: BTreeMap::new(),
+                written: offset..offset,
             }),
         };
+        unsynced.written = unsynced.written.start.min(offset)..unsynced.written.end.max(offset + data.len() as u64);
         let end = unsynced.size.min(offset + data.len() as u64);
         for start in (offset / PAGE * PAGE..end)
             .step_by(PAGE as usize)
@@ -67,11 +87,18 @@ impl Journal {
 
     /// Undoes all unsynced writes.
     pub(super) fn roll_back(&mut self) -> io::Result<()> {
-        for Unsynced { file, size, pages } in std::mem::take(&mut self.0).into_values() {
-            for (offset, content) in pages {
-                file.write_all_at(&content, offset)?;
-            }
-            file.set_len(size)?;
+        std::mem::take(&mut self.0)
+            .values()
+            .try_for_each(|unsynced| unsynced.roll_back_from(0))
+    }
+
+    /// Undoes each file's unsynced writes from one sector on, which `choose` selects from a non-empty range of sector
+    /// numbers. Writes within a single sector are undone completely.
+    pub(super) fn tear(&mut self, choose: impl Fn(Range<u64>) -> u64) -> io::Result<()> {
+        for unsynced in std::mem::take(&mut self.0).values() {
+            let sectors = unsynced.written.start / SECTOR + 1..unsynced.written.end.div_ceil(SECTOR);
+            let first_lost = if sectors.is_empty() { 0 } else { choose(sectors) };
+            unsynced.roll_back_from(first_lost * SECTOR)?;
         }
         Ok(())
     }
@@ -83,6 +110,23 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+
+    #[test]
+    fn a_torn_write_ends_at_a_sector_boundary() {
+        // The synced size, the length of a write at offset 100, and the new and total bytes that remain.
+        for (synced, length, new, total) in [(100, 2000, 412, 512), (3000, 2000, 412, 3000), (100, 400, 0, 100)] {
+            let named = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&named, vec![1; synced]).unwrap();
+            let mut journal = Journal::default();
+            journal
+                .write(1, &named.reopen().unwrap().into(), 100, &vec![2; length])
+                .unwrap();
+            journal.tear(|sectors| sectors.start).unwrap();
+            let mut expected = vec![1; total];
+            expected[100..100 + new].fill(2);
+            assert_eq!(std::fs::read(&named).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn a_rollback_restores_exactly_the_synced_content() {

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{getgid, getuid};
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
@@ -34,8 +34,8 @@ pub struct DiskArgs {
 pub enum DiskRequest {
     /// Replaces the faults, which end after this lease unless they are set again.
     SetFaults(Vec<DiskFault>, Ms),
-    /// Keeps or discards all unsynced writes.
-    FlushCache(CacheFlush),
+    /// Runs a command on the file system.
+    ControlDisk(DiskCommand),
     /// Returns the [`DiskActivity`](trialnet_model::disk::DiskActivity) of the node.
     ReadActivity,
 }
@@ -84,9 +84,9 @@ async fn serve(disk: Result<Arc<Disk>, InfraError>) -> io::Result<()> {
                     disk.set_faults(faults, lease);
                     encode(())
                 }
-                DiskRequest::FlushCache(flush) => disk
-                    .flush_cache(flush)
-                    .context(InfraCode::Home, "cannot flush unsynced writes")
+                DiskRequest::ControlDisk(command) => disk
+                    .control_disk(command)
+                    .context(InfraCode::Home, "cannot control the disk")
                     .and_then(encode),
                 DiskRequest::ReadActivity => encode(disk.activity()),
             }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::DiskFault;
 use trialnet_model::dns::DnsFault;
 use trialnet_model::{Ms, PacketAnomaly};
@@ -80,12 +80,12 @@ pub enum AgentRequest {
         /// The name, without the search domain.
         name: String,
     },
-    /// Keeps or discards the writes that a pod has not synced to the file system of its [`DiskRule`].
-    FlushCache {
+    /// Sends a command to the file system of a pod's [`DiskRule`].
+    ControlDisk {
         /// The UID of the pod.
         pod: String,
-        /// What happens to the writes.
-        flush: CacheFlush,
+        /// The command.
+        command: DiskCommand,
     },
     /// Returns the [`DiskActivity`](trialnet_model::disk::DiskActivity) of a pod.
     ReadDiskActivity {
@@ -127,7 +127,7 @@ impl AgentRequest {
             | Self::Mount { pod, .. }
             | Self::Resolve { pod, .. }
             | Self::ReadDiskActivity { pod }
-            | Self::FlushCache { pod, .. } => (vec![pod], Vec::new()),
+            | Self::ControlDisk { pod, .. } => (vec![pod], Vec::new()),
         }
     }
 }

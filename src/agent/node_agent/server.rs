@@ -177,11 +177,11 @@ impl Agent {
                 };
                 reply(blocking(remount).await, failure)
             }
-            AgentRequest::FlushCache { pod, flush } => {
+            AgentRequest::ControlDisk { pod, command } => {
                 let agent = Arc::clone(self);
                 reply(
-                    blocking(move || agent.disks.get(&pod)?.flush_cache(flush)).await,
-                    "cannot flush unsynced writes",
+                    blocking(move || agent.disks.get(&pod)?.control_disk(command)).await,
+                    "cannot control the disk",
                 )
             }
             AgentRequest::ReadDiskActivity { pod } => {

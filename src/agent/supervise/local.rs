@@ -208,16 +208,11 @@ impl Platform for Host {
                 self.masked_logs.insert(path, copied);
                 pipe.into()
             };
-            command
-                .current_dir(&node.home)
-                .stdout(output.try_clone()?)
-                .stderr(output)
-                .spawn()
+            self.children
+                .spawn_leader(command.current_dir(&node.home), &self.setup.run_dir, output)
         };
         let failure = format!("cannot start {}", component.binary.display());
-        let pid = spawn().context(InfraCode::StartFailed, failure)?.id();
-        self.children.add_leader(pid);
-        Ok(pid)
+        spawn().context(InfraCode::StartFailed, failure)
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {

@@ -20,7 +20,7 @@ pub(crate) fn rewrite(request: &impl Serialize) -> Value {
         "pause-nothing" if request["Node"]["request"] == "Pause" => json!("Renew"),
         "resume-nothing" if request["Node"]["request"] == "Resume" => json!("Renew"),
         "skew-nothing" if request["Node"]["request"].get("SkewClock").is_some() => json!("Renew"),
-        "disk-nothing" if has("SetFaults") || has("FlushCache") => json!({ "SetFaults": [[], 1] }),
+        "disk-nothing" if has("SetFaults") || has("ControlDisk") => json!({ "SetFaults": [[], 1] }),
         _ => request,
     }
 }

@@ -16,7 +16,7 @@ pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Bala
     let request = proto::QuerySupplyOfRequest { denom: denom() };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
     let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
-    let supply = parse_supply(&response).ok_or_else(|| unreadable("the supply cannot be decoded"))?;
+    let supply = parse_amount(&response).ok_or_else(|| unreadable("the supply cannot be decoded"))?;
     let mut sum: u128 = 0;
     let mut next = Vec::new();
     loop {
@@ -38,6 +38,23 @@ pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Bala
     }
 }
 
+/// Returns the balance of one account after the block at `height`.
+pub(super) async fn balance(rpc: &Rpc, address: String, denom: &str, height: u64) -> Result<u128, RpcError> {
+    let request = proto::QueryBalanceRequest {
+        address,
+        denom: denom.to_owned(),
+    };
+    let client = CometClient::new(rpc.connection());
+    let response = client
+        .query(
+            "/cosmos.bank.v1beta1.Query/Balance",
+            &request.encode_to_vec(),
+            Some(height),
+        )
+        .await?;
+    parse_amount(&response).ok_or_else(|| unreadable("the balance cannot be decoded"))
+}
+
 fn unreadable(what: &str) -> RpcError {
     RpcError::invalid_response(format!("the bank module sent an invalid response: {what}"))
 }
@@ -52,7 +69,7 @@ fn parse_holders_page(response: &[u8]) -> Option<(u128, Vec<u8>)> {
     Some((sum, page.pagination.next_key))
 }
 
-fn parse_supply(response: &[u8]) -> Option<u128> {
+fn parse_amount(response: &[u8]) -> Option<u128> {
     let supply = proto::QuerySupplyOfResponse::decode(response).ok()?.amount;
     supply.amount.parse().ok()
 }

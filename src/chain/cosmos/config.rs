@@ -10,8 +10,6 @@ pub(super) const GOV_VERSION: &str = "gov_version";
 pub(super) const GAS_PRICE: &str = "gas_price";
 /// The configuration key for whether trialnet pays more than [`GAS_PRICE`] when the `feemarket` module requires it.
 pub(super) const FEE_MARKET: &str = "fee_market";
-/// The configuration key for the type of a node's consensus key.
-pub(super) const KEY_TYPE: &str = "key_type";
 /// The prefix of the keys of `config.toml` that only the chain's own fork of CometBFT has.
 pub(super) const CORE: &str = "core.";
 

@@ -9,11 +9,11 @@ use trialnet_model::{Ms, Plan};
 
 use super::accounts::{account, account_number, accounts, denom, operator};
 use super::config::BOND_DENOM;
-use super::consensus_key;
 use super::fee::{GasPrices, is_denom};
 use super::import;
 use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
 use crate::accounts::key_name;
+use crate::cometbft::consensus_key;
 use crate::render::{GENESIS_TIME, genesis_validators};
 use crate::template::PLACEHOLDER;
 use crate::{ChainError, PathError, chain_id, genesis, path};
@@ -83,12 +83,7 @@ pub(super) fn check_paths(plan: &Plan) -> Vec<PathError> {
 /// set. `placeholder` means that `state` is an incomplete stand-in, so missing modules and lists are not errors.
 fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathError>) {
     let mut errors = Vec::new();
-    let key_types = plan
-        .network
-        .nodes
-        .iter()
-        .map(|node| consensus_key::type_of(plan, &node.name));
-    let key_types = std::collections::BTreeSet::from_iter(key_types.chain([consensus_key::ED25519]));
+    let key_types = consensus_key::allowed_types(plan);
     let mut document = json!({
         "genesis_time": GENESIS_TIME,
         "chain_id": chain_id(plan),

@@ -51,6 +51,8 @@ messages! {
     // cosmos.bank.v1beta1
     MsgSend { from: String = (string, 1), to: String = (string, 2), amount: Vec<Coin> = (message repeated, 3) }
     QuerySupplyOfRequest { denom: String = (string, 1) }
+    QueryBalanceRequest { address: String = (string, 1), denom: String = (string, 2) }
+    // Also `QueryBalanceResponse`.
     QuerySupplyOfResponse { amount: Coin = (message required, 1) }
     QueryDenomOwnersRequest { denom: String = (string, 1), pagination: PageRequest = (message required, 2) }
     QueryDenomOwnersResponse {

@@ -3,9 +3,10 @@
 use bech32::{Bech32, Hrp};
 use trialnet_model::Network;
 
+use super::proto;
 use super::query::decode;
 use super::tx::TOKENS_PER_POWER;
-use super::{consensus_key, proto};
+use crate::cometbft::consensus_key;
 use crate::rpc::{Rpc, RpcError};
 
 /// The number of decimal places with which the SDK encodes a `Dec`, as an integer.

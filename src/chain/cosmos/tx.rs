@@ -132,12 +132,12 @@ fn coin((denom, amount): (String, u128)) -> Coin {
     Coin { denom, amount }
 }
 
-/// Builds a message that transfers one token.
-pub(super) fn send(from: &Account, to: &Account) -> Any {
+/// Builds a message that transfers `amount` of the staking token.
+pub(super) fn send(from: &Account, to: &Account, amount: u64) -> Any {
     let send = proto::MsgSend {
         from: from.address(),
         to: to.address(),
-        amount: vec![from.coins(1)],
+        amount: vec![from.coins(amount.into())],
     };
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
@@ -156,7 +156,7 @@ impl Candidate<'_> {
     fn key_type_url(&self) -> String {
         format!(
             "/cosmos.crypto.{}.PubKey",
-            super::consensus_key::type_of_public(self.key)
+            crate::cometbft::consensus_key::type_of_public(self.key)
         )
     }
 
@@ -281,8 +281,8 @@ pub(super) mod tests {
             power: 10,
         };
         let hashes = [
-            hash_signed(&send(&account, &receiver), "", 0),
-            hash_signed(&send(&account, &receiver), &"memo".repeat(50), 300),
+            hash_signed(&send(&account, &receiver, 1), "", 0),
+            hash_signed(&send(&account, &receiver, 1), &"memo".repeat(50), 300),
             hash_signed(&candidate.message(&account), "", 0),
             hash_signed(&restake(&account, 10, 25), "", 1),
             hash_signed(&restake(&account, 10, 0), "", 2),

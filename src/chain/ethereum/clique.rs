@@ -33,6 +33,7 @@ use crate::keys::secp256k1::{self, Key};
 use crate::render::{genesis_validators, json_file, node_settings};
 use crate::rpc::{Connection, EthClient, NodeClient, Rpc, RpcError};
 use crate::tx::senders;
+use crate::workload::Workload;
 use crate::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, GenesisReports, JobOutputs, MembershipMethod, Queries, RpcFuture, ValidatorKey, ValidatorVotes,
@@ -117,6 +118,10 @@ impl Chain for Clique {
 
     fn configuration(&self) -> &dyn Configuration {
         self
+    }
+
+    fn workload(&self, _network: &Network) -> Option<Workload> {
+        Some(Workload::Transfers(&Signer))
     }
 
     fn capabilities(&self) -> ChainCapabilities {

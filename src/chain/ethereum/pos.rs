@@ -11,6 +11,7 @@ use trialnet_model::{Network, Plan, Version};
 use crate::config::ValueKind;
 use crate::declarative::CUSTOM;
 use crate::rpc::{Connection, NodeClient};
+use crate::workload::Workload;
 use crate::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Queries};
 
 /// The [`Chain`] of `chain = "ethereum"`, and of the definitions that extend it.
@@ -64,6 +65,10 @@ impl Chain for ProofOfStake {
 
     fn configuration(&self) -> &dyn Configuration {
         self
+    }
+
+    fn workload(&self, network: &Network) -> Option<Workload> {
+        CUSTOM.workload(network)
     }
 
     fn capabilities(&self) -> ChainCapabilities {

@@ -33,9 +33,9 @@ pub(super) struct Transaction<'a> {
 }
 
 impl Transaction<'_> {
-    /// Signs the transaction as a transfer of one wei.
-    pub(super) fn sign_transfer(&self, key: &Key) -> Vec<u8> {
-        self.sign(key, TRANSFER_GAS + GAS_PER_BYTE * self.data.len() as u64, 1)
+    /// Signs the transaction as a transfer of `value` wei.
+    pub(super) fn sign_transfer(&self, key: &Key, value: u64) -> Vec<u8> {
+        self.sign(key, TRANSFER_GAS + GAS_PER_BYTE * self.data.len() as u64, value)
     }
 
     /// Signs the transaction as a deployment or call with no value.
@@ -115,7 +115,7 @@ mod tests {
             chain_id: 1,
             is_legacy: false,
         };
-        let signed = transfer.sign_transfer(&secp256k1::from_private([0x46; 32]));
+        let signed = transfer.sign_transfer(&secp256k1::from_private([0x46; 32]), 1);
         // The chain ID, nonce, priority fee, maximum fee, gas, recipient, value, data and access list.
         let fields = format!(
             "0109847735940086{:012x}82520894{}0180c0",

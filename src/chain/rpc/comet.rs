@@ -289,6 +289,10 @@ impl NodeClient for CometClient {
         })
     }
 
+    fn read_key<'a>(&'a self, key: &'a str) -> RpcFuture<'a, String> {
+        Box::pin(async { Ok(String::from_utf8_lossy(&self.query("", key.as_bytes(), None).await?).into_owned()) })
+    }
+
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> RpcFuture<'a, String> {
         Box::pin(async { self.send_txs(&[bytes.to_vec()]).await.remove(0) })
     }

@@ -76,6 +76,17 @@ impl EthClient {
         Ok(sum)
     }
 
+    /// Returns the fee in wei that the committed transaction with this `hash` has paid, according to its receipt.
+    pub(crate) async fn paid_fee(&self, hash: &str) -> Result<u128, RpcError> {
+        let gas: PaidGas = self
+            .call("eth_getTransactionReceipt", json!([format!("0x{hash}")]))
+            .await?;
+        gas.gas_used
+            .0
+            .checked_mul(gas.effective_gas_price.0)
+            .ok_or_else(overflow_error)
+    }
+
     /// Sends one JSON-RPC call and decodes its result.
     pub(crate) async fn call<T: DeserializeOwned>(&self, method: &str, params: Value) -> Result<T, RpcError> {
         let received = self.connection.post_json(&request(0, method, &params)).await?;
@@ -326,6 +337,13 @@ struct Fees {
     number: Quantity,
     gas_used: Amount,
     base_fee_per_gas: Option<Amount>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PaidGas {
+    gas_used: Amount,
+    effective_gas_price: Amount,
 }
 
 #[derive(Deserialize)]

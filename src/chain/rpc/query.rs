@@ -328,8 +328,32 @@ impl NodeClient for QueryClient {
                 return self.builtin("send_tx")?.send_tx(bytes).await;
             };
             let sent = self.connection.client.transactions.fetch_add(1, Ordering::Relaxed);
-            let tx = json!({ "text": String::from_utf8_lossy(bytes), "number": sent });
+            let tx = SendTxQuery::describe_tx(&String::from_utf8_lossy(bytes), sent);
             self.submit(send, ("tx", tx)).await
+        })
+    }
+
+    fn read_key<'a>(&'a self, key: &'a str) -> RpcFuture<'a, String> {
+        Box::pin(async move {
+            let query = self
+                .queries
+                .read_key
+                .as_ref()
+                .ok_or_else(|| RpcError::unsupported("read_key"))?;
+            let decode = |value: &Value| {
+                let text = value.as_str().map(str::to_owned);
+                text.ok_or_else(|| RpcError::invalid_value(value, "a string"))
+            };
+            match self.look_up(query, ("key", key.into()), decode).await {
+                // A server error, such as "leader not found", says nothing about the key. 14 is gRPC's UNAVAILABLE.
+                Err(
+                    error @ RpcError::Refused {
+                        code: 14 | 500..600, ..
+                    },
+                ) => Err(error),
+                Err(error) if is_not_found(&error) => Ok(String::new()),
+                found => Ok(found?.unwrap_or_default()),
+            }
         })
     }
 

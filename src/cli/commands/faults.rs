@@ -67,7 +67,7 @@ impl ClusterFeature {
                 Impairment::OneWayCut | Impairment::Loss { .. } | Impairment::Rate(_) | Impairment::Anomaly { .. },
             )
             | Disruption::DiskIo(_)
-            | Disruption::DiscardWrites
+            | Disruption::DiscardWrites { .. }
             | Disruption::Dns(_)
             | Disruption::Volume(VolumeCondition::ReadOnly) => Self::Agents,
             Disruption::KubeNode(KubeNodeAction::Drain | KubeNodeAction::Cordon) => Self::Drains,
@@ -237,7 +237,7 @@ fn entry_for(step: &'static str, disruption: &Disruption) -> FaultEntry {
             FUSE,
             "a separate process times reads, writes and syncs, and counts their errors",
         ),
-        Disruption::DiscardWrites => (
+        Disruption::DiscardWrites { .. } => (
             FUSE,
             "the process is gone, and of two test files only the synced one has its content",
         ),

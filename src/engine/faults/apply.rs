@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use trialnet_chain::rpc::RpcError;
 use trialnet_model::clock::ClockSkew;
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::record::NodeEvent;
@@ -91,11 +91,12 @@ impl Injector {
                 Disruption::Misbehave { behavior, .. } => {
                     for_each(targets, |node| self.set_misbehavior(node, Some(behavior))).await?
                 }
-                Disruption::Twin { copy } => for_each(targets, |node| self.start_twin(node, copy)).await?,
-                Disruption::DiscardWrites => {
+                Disruption::Twin { copy, .. } => for_each(targets, |node| self.start_twin(node, copy)).await?,
+                Disruption::DiscardWrites { torn } => {
+                    let command = if *torn { DiskCommand::Tear } else { DiskCommand::Discard };
                     let disks = ops.disks()?;
                     for_each(targets, |node| disks.write_markers(node)).await?;
-                    for_each(targets, |node| disks.flush_cache(node, CacheFlush::Discard)).await?;
+                    for_each(targets, |node| disks.control_disk(node, command)).await?;
                 }
                 // Applied above.
                 Disruption::Link(..)
@@ -142,7 +143,7 @@ impl Injector {
                         .await?
                 }
                 Disruption::Twin { .. } => self.control(&fault.fault.twins(), ProcessOp::Kill(None)).await?,
-                Disruption::DiscardWrites => {}
+                Disruption::DiscardWrites { .. } => {}
                 // Restored above.
                 Disruption::Link(..)
                 | Disruption::Stress { .. }
@@ -296,7 +297,11 @@ impl FaultController {
         let targets = &targets | &self.plan.network.preparation.disks;
         let running = Vec::from_iter(&targets & &lock(&self.state).present);
         for_each(&running, |node| async move {
-            self.prober.ops.disks()?.flush_cache(node, CacheFlush::WriteBack).await
+            self.prober
+                .ops
+                .disks()?
+                .control_disk(node, DiskCommand::WriteBack)
+                .await
         })
         .await
     }

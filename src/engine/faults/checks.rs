@@ -84,6 +84,8 @@ pub(super) enum NodeCheck {
     Dns(DnsFault, bool),
     /// The node's twin runs with the node's key.
     Twinned,
+    /// The node's twin has the node's key, but need not run.
+    TwinHasKey,
     /// The node's twin has reached this height.
     TwinCaughtUp(u64),
 }
@@ -190,7 +192,7 @@ impl<'a> Checks<'a> {
                 self.on(|_| is_injection, NodeCheck::Misbehaves(behavior.clone()))
             }
             Disruption::DiskIo(disk) => self.on(DesiredNode::has_containers, NodeCheck::DiskFaulty(disk.clone())),
-            Disruption::DiscardWrites => self.on(|_| is_injection, NodeCheck::WritesDiscarded),
+            Disruption::DiscardWrites { .. } => self.on(|_| is_injection, NodeCheck::WritesDiscarded),
             Disruption::Dns(dns) => self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), true)),
             Disruption::Clock(_) => {
                 let without = DesiredState::new(self.state, |other| other.id() != fault.id);
@@ -199,6 +201,7 @@ impl<'a> Checks<'a> {
                     previous: without.node(node).clock,
                 });
             }
+            Disruption::Twin { refusal: Some(_), .. } => self.on(|_| is_injection, NodeCheck::TwinHasKey),
             // The judge reports a twin that exits later.
             Disruption::Twin { .. } => match self.fault.twin_goal {
                 Some(goal) => self.on(|_| occasion == Occasion::Final, NodeCheck::TwinCaughtUp(goal)),
@@ -255,7 +258,7 @@ impl<'a> Checks<'a> {
                 NodeCheck::Clock { expected, previous }
             }),
             Disruption::Dns(dns) => vec![self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), false))],
-            Disruption::Link(..) | Disruption::DiscardWrites => Vec::new(),
+            Disruption::Link(..) | Disruption::DiscardWrites { .. } => Vec::new(),
         }
     }
 
@@ -435,13 +438,21 @@ impl FaultController {
         Ok(try_join_all(probes).await?.concat())
     }
 
-    /// Waits until a node responds, or until it has exited at an upgrade height: it then cannot start before its
-    /// upgrade. Calls `on_down` whenever a component is down.
+    /// Waits until a node responds, or until only a later step can make it respond: it has exited at an upgrade height,
+    /// or it waits for a quorum. Calls `on_down` whenever a component is down.
     async fn wait_for_start(&self, node: &str, on_down: impl Fn(&str)) -> Probed {
+        let lacks_quorum = async {
+            tokio::time::sleep(VERIFY_TIMEOUT.duration()).await;
+            let name = node.to_owned();
+            self.engine
+                .wait_for(move |judge| judge.view().awaits_quorum(&name).then_some(()))
+                .await;
+        };
         let name = node.to_owned();
         tokio::select! {
             biased;
             probed = self.prober.wait_for_rpc(node, self.plan.timeouts.start, on_down) => probed,
+            () = lacks_quorum => Ok(vec![Evidence::AwaitsQuorum { node: node.to_owned() }]),
             height = self.engine.wait_for(move |judge| judge.view().halted_at_start(&name)) => {
                 Ok(vec![Evidence::HaltedAtStart { node: node.to_owned(), height }])
             }
@@ -470,6 +481,7 @@ impl FaultController {
             }
             NodeCheck::WritesDiscarded => poll_probe(timeout, || prober.check_markers(node)).await,
             NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
+            NodeCheck::TwinHasKey => self.verify_twin_key(node).await.map(|_| Vec::new()),
             NodeCheck::Twinned => self.verify_twin(node).await,
             NodeCheck::TwinCaughtUp(goal) => self.verify_twin_height(node, *goal, timeout).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,

@@ -98,7 +98,7 @@ impl DesiredNode {
                 | Disruption::KubeNode(KubeNodeAction::Cordon)
                 | Disruption::Link(..)
                 | Disruption::Twin { .. }
-                | Disruption::DiscardWrites
+                | Disruption::DiscardWrites { .. }
                 | Disruption::Halt(_) => {}
             }
         }
@@ -152,8 +152,8 @@ impl DesiredState {
                 desired.node_mut(&name).add(&name, fault);
             }
             for twin in fault.fault.twins() {
-                // Link probes skip a twin that is still starting.
-                desired.node_mut(&twin).run = match fault.verified {
+                // Link probes skip a twin that is still starting, or that must exit.
+                desired.node_mut(&twin).run = match fault.verified && fault.fault.twin_refusal().is_none() {
                     true => DesiredRunState::Running,
                     false => DesiredRunState::Restarting,
                 };

@@ -19,13 +19,7 @@ impl FaultController {
         self.prober
             .wait_for_rpc(&twin, self.plan.timeouts.start, |_| {})
             .await?;
-        let keys = self.key_digests(validator).await?;
-        if keys.is_empty() || keys != self.key_digests(&twin).await? {
-            let files = self.key_files.join(", ");
-            return Err(ProbeFailure::certain(format!(
-                "{twin} does not have the key of {validator} in {files}"
-            )));
-        }
+        let key_files = self.verify_twin_key(validator).await?;
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
             let status = self.prober.rpc[&twin].status().await;
             let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
@@ -41,12 +35,25 @@ impl FaultController {
                 status.height
             ))
         });
-        let (height, key_files) = (height.await?, keys.len());
+        let height = height.await?;
         Ok(vec![Evidence::Twin {
             node: twin,
             height,
             key_files,
         }])
+    }
+
+    /// Verifies that the twin of `validator` has the validator's key files, and returns their number.
+    pub(super) async fn verify_twin_key(&self, validator: &str) -> Result<usize, ProbeFailure> {
+        let twin = Node::twin_name(validator);
+        let keys = self.key_digests(validator).await?;
+        if keys.is_empty() || keys != self.key_digests(&twin).await? {
+            let files = self.key_files.join(", ");
+            return Err(ProbeFailure::certain(format!(
+                "{twin} does not have the key of {validator} in {files}"
+            )));
+        }
+        Ok(keys.len())
     }
 
     /// Returns whether the active faults separate `twin` from a quorum. A step's twin must then reach the height `goal`

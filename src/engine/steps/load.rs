@@ -24,6 +24,7 @@ use trialnet_model::{Load, Ms};
 use self::blocks::{Uncommitted, start_counting_commits};
 use self::sample::LoadTracker;
 use super::tx_results::report_if_malformed;
+use super::workload::CheckedLoad;
 use crate::network::Network;
 
 /// How late a transaction may be sent. A later one is skipped, so that a slow period is not followed by a flood.
@@ -55,6 +56,8 @@ struct Generator<'a> {
 pub(crate) struct Loads {
     /// The commit-polling state of each load that has started.
     trackers: Mutex<Vec<LoadTracker>>,
+    /// The checked loads that have started and are not audited yet.
+    checked: Mutex<Vec<Arc<CheckedLoad>>>,
     /// Cancelled by [`Self::end_whole_run_load`].
     steps_done: CancellationToken,
 }
@@ -67,6 +70,11 @@ impl Loads {
 
     /// Runs a load step, until its duration is over or, if it has none, until all other steps have finished.
     pub(super) async fn run(&self, network: &Arc<Network>, load: &Load) {
+        if let Some(workload) = network.chain.workload(&network.plan.network).filter(|_| load.checked) {
+            let checked = Arc::new(CheckedLoad::new(network, load, workload).await);
+            lock(&self.checked).push(Arc::clone(&checked));
+            return Box::pin(checked.run(&self.steps_done)).await;
+        }
         let Some(transactions) = network.chain.capabilities().transactions else {
             return;
         };
@@ -96,6 +104,14 @@ impl Loads {
         }
         generator.record_counts();
         generator.uncommitted.close();
+    }
+
+    /// Reads the effects of each checked load from every node, unless that has been done.
+    pub(crate) async fn audit_checked(&self) {
+        let loads = std::mem::take(&mut *lock(&self.checked));
+        for load in loads {
+            Box::pin(load.audit()).await;
+        }
     }
 
     /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as

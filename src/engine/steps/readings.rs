@@ -94,7 +94,7 @@ async fn scrape_periodically(network: Arc<Network>, node: NodeName, connection: 
     }
 }
 
-async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
+pub(super) async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
     let reading = match source {
         ValueSource::Increase(metric) => scrape(connection, metric).await.map(|page| read_series(&page, metric)),
         ValueSource::Metric(metric) => scrape(connection, metric).await.map(|page| read_metric(&page, metric)),

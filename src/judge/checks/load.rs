@@ -52,7 +52,7 @@ impl Check for Loads {
             .plan
             .steps
             .iter()
-            .any(|step| matches!(step.action, Action::Load(_)));
+            .any(|step| matches!(&step.action, Action::Load(load) if !load.checked));
         let codes = &[FindingCode::ExpectLoad, FindingCode::EvidenceLoadShort];
         Vec::from_iter(has_load.then(|| Proof::new("load", codes, self.results.clone())))
     }

@@ -49,7 +49,7 @@ impl Check for Minority {
     }
 
     fn proofs(&self, view: &View) -> Vec<Proof> {
-        vec![Proof::of(Invariant::Minority, polled_throughout(view)).waived_for(&self.overruled_by)]
+        vec![Proof::of(Invariant::Minority, polled_throughout(view)).waived_for(view, &self.overruled_by)]
     }
 }
 

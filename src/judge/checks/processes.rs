@@ -1,7 +1,9 @@
 //! `restarts`: a step or a fault accounts for every exit and restart of a process.
 
 use trialnet_model::Invariant;
+use trialnet_model::NodeName;
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::record::NodeEvent;
 use trialnet_model::record::Record;
 
 use crate::check::Check;
@@ -16,9 +18,10 @@ use crate::view::nodes::MAX_GAP;
 pub(super) struct Restarts;
 
 impl Check for Restarts {
-    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
         let (i, draft) = match view.change {
             _ if view.run.infra_lost => return,
+            Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
             Some(Change::UnexpectedExit(i)) => (i, exit_draft(view, i)),
             Some(Change::UnexpectedRestart(i, generation)) => {
                 let code = if view.nodes.is_service(i) {
@@ -56,8 +59,35 @@ impl Check for Restarts {
     }
 }
 
+/// Returns the error with which the twin with this name must exit now, if any.
+fn find_twin_refusal<'a>(view: &'a View, twin: &NodeName) -> Option<&'a str> {
+    let mut active = view.faults.iter().filter(|tracked| tracked.is_declared());
+    active
+        .find(|tracked| tracked.fault.twins().contains(twin))?
+        .fault
+        .twin_refusal()
+}
+
+fn is_expected_refusal(view: &View, record: &Record) -> bool {
+    let Record::Node {
+        node,
+        event: NodeEvent::Exited { code, tail, cause, .. },
+    } = record
+    else {
+        return false;
+    };
+    let error = cause.as_ref().or(tail.last()).filter(|_| *code != Some(0));
+    error
+        .zip(find_twin_refusal(view, node))
+        .is_some_and(|(error, text)| error.contains(text))
+}
+
 fn exit_draft(view: &View, i: usize) -> DraftFinding {
     let exit = view.nodes[i].exit.clone().unwrap_or_default();
+    if let Some(text) = find_twin_refusal(view, &view.nodes[i].name) {
+        let expected = format!("the twin exits with \"{text}\"");
+        return DraftFinding::new(FindingCode::ExpectTwinExit, view.run.now, expected, exit);
+    }
     if view.run.plan.is_twin(i) {
         return DraftFinding::new(
             FindingCode::Infra(InfraCode::FaultNoEffect),

@@ -94,7 +94,7 @@ impl Check for Stall {
             );
         }
         let proof = Proof::of(Invariant::MaxStall, polled_throughout(view));
-        vec![proof.with_extent(extent).waived_for(&self.overruled_by)]
+        vec![proof.with_extent(extent).waived_for(view, &self.overruled_by)]
     }
 }
 
@@ -168,7 +168,10 @@ impl Check for FinalityStall {
     fn proofs(&self, view: &View) -> Vec<Proof> {
         match view.run.plan.invariants.max_finality_stall {
             Some(_) => {
-                vec![Proof::of(Invariant::MaxFinalityStall, polled_throughout(view)).waived_for(&self.overruled_by)]
+                vec![
+                    Proof::of(Invariant::MaxFinalityStall, polled_throughout(view))
+                        .waived_for(view, &self.overruled_by),
+                ]
             }
             // `recovery` still requires that the blocks of the steps become final.
             None if view.chain.finality.height.is_some() => {

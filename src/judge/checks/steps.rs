@@ -170,9 +170,10 @@ fn symptom_of(view: &View, code: FindingCode, since: Ms) -> Symptom {
             since,
             timeout: view.run.now.since(since),
         },
-        FindingCode::UpgradeVersion | FindingCode::UpgradeGenesis | FindingCode::ExpectNotBlocked => {
-            Symptom::WrongValue
-        }
+        FindingCode::UpgradeVersion
+        | FindingCode::UpgradeGenesis
+        | FindingCode::ExpectNotBlocked
+        | FindingCode::ExpectTwinExit => Symptom::WrongValue,
         _ => Symptom::Error,
     }
 }

@@ -121,3 +121,46 @@ fn a_pause_of_a_node_that_is_still_down_does_not_pass() {
         assert_eq!(sim.codes(), codes);
     }
 }
+
+#[test]
+fn a_fault_allows_a_stall_only_until_its_revert() {
+    let mut plan = plan(4);
+    let slow = plan.with_delay("slow", 10);
+    plan.steps[slow].allow.push("liveness/stall".to_owned());
+    let mut sim = Sim::up(&plan);
+    sim.inject(slow);
+    sim.live = false;
+    sim.run(20_000);
+    assert!(sim.codes().is_empty());
+    sim.revert("slow");
+    sim.run(20_000);
+    assert_eq!(sim.codes(), ["liveness/stall"]);
+}
+
+#[test]
+fn a_raft_member_that_starts_without_a_quorum_must_respond_once_it_has_one() {
+    for responds in [true, false] {
+        let mut plan = plan(2);
+        plan.network.consensus = ConsensusModel::Raft;
+        let first = plan.with_fault("first", sample::KILL, &[0], HELD);
+        let second = plan.with_fault("second", sample::KILL, &[1], HELD);
+        let longer_than_timeouts = 3 * plan.timeouts.settle.0;
+        let mut sim = Sim::up(&plan);
+        sim.kill(first, 0);
+        sim.live = false;
+        sim.kill(second, 1);
+        sim.restart("first", 0);
+        sim.mode[0] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.run(longer_than_timeouts);
+        assert!(sim.judge.view().awaits_quorum(&plan.network.nodes[0].name));
+        assert!(sim.codes().is_empty(), "{:?}", sim.codes());
+
+        sim.restart("second", 1);
+        if responds {
+            sim.mode[0] = Mode::Follows;
+            sim.live = true;
+        }
+        sim.run(longer_than_timeouts);
+        assert_eq!(sim.codes().is_empty(), responds, "{:?}", sim.codes());
+    }
+}

@@ -9,7 +9,10 @@ fn with_twin() -> Plan {
     (twin.role, twin.power, twin.start, twin.twin_of) = (Role::Full, 0, Start::Manual, names(&[0]).pop());
     plan.with_fault(
         "twin",
-        Disruption::Twin { copy: Vec::new() },
+        Disruption::Twin {
+            copy: Vec::new(),
+            refusal: None,
+        },
         &[0],
         FaultDuration::UntilHealed,
     );
@@ -243,4 +246,36 @@ fn a_fault_on_a_twin_alone_ends_with_the_progress_of_the_other_nodes() {
     sim.revert("f");
     sim.run(1000);
     assert_eq!(sim.report().faults[1].recovery_ms, Some(600));
+}
+
+#[test]
+fn a_refusing_twin_must_exit_with_the_expected_error() {
+    for (cause, codes) in [
+        ("panic: key in use", &[][..]),
+        ("panic: nil map", &["expect/twin-exit"]),
+    ] {
+        let mut plan = with_twin();
+        plan.network.nodes[4].name = trialnet_model::Node::twin_name(&plan.network.nodes[0].name);
+        plan.fault_mut(0).disruptions = vec![Disruption::Twin {
+            copy: Vec::new(),
+            refusal: Some("key in use".into()),
+        }];
+        let mut sim = Sim::up(&plan);
+        sim.inject(0);
+        let exit = NodeEvent::Exited {
+            component: "node".into(),
+            pid: 1,
+            generation: 1,
+            code: Some(2),
+            signal: None,
+            requested: false,
+            tail: vec!["checking for a key in use".into()],
+            cause: Some(cause.into()),
+        };
+        sim.push(Record::Node {
+            node: plan.network.nodes[4].name.clone(),
+            event: exit,
+        });
+        assert_eq!(sim.codes(), codes);
+    }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::quorum::{Effect, ExpectedLiveness};
+use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
 use trialnet_model::{Ms, Targets, quorum};
 
 use crate::effects::{Side, effects_of, grant_quorum, sides};
@@ -64,7 +64,8 @@ impl Calculator<'_> {
             recovery_needs_finality = self.analyze(&remaining).0 == ExpectedLiveness::MustProgress;
         }
         let overruled_by = self.find_declared_halt(&active);
-        if overruled_by.is_some_and(|step| self.run.plan.steps[step].expected_halt().is_some()) {
+        let overruling = overruled_by.map(|step| &self.run.plan.steps[step]);
+        if overruling.is_some_and(|step| step.expected_halt().or(step.stalling_fault()).is_some()) {
             required = ExpectedLiveness::Undetermined;
         }
         let same = set == previous.set && absent == previous.absent;
@@ -139,6 +140,25 @@ impl Calculator<'_> {
             required = ExpectedLiveness::Undetermined;
         }
         (required, self.members(&sides(&self.chain.net, &effects), true))
+    }
+
+    /// Returns whether node `i` is a Raft member that has not responded since its start, and that faults may separate
+    /// from a quorum. Such a member may wait for a leader before it serves clients, as etcd does.
+    pub(super) fn awaits_quorum(&self, i: usize) -> bool {
+        if !matches!(self.chain.net.consensus, ConsensusModel::Raft)
+            || self.nodes.find_hung_at_start(&[i], Ms(0)).is_none()
+        {
+            return false;
+        }
+        // A restart or a revert that is in progress waits for this very start, and so cannot explain its delay.
+        let remains = |tracked: &FaultTrack| {
+            let is_restart = tracked.impact.terminates_processes && !tracked.impact.stops_running;
+            tracked.is_declared() && !is_restart && tracked.ending.or(tracked.reverted).is_none()
+        };
+        let set = Vec::from_iter((0..self.faults.len()).filter(|at| remains(&self.faults[*at])));
+        let absent = self.nodes.indices_where(|i| self.nodes.awaits_start(self.run, i));
+        let (liveness, has_quorum) = self.analyze_without(&set, &absent);
+        liveness != ExpectedLiveness::MustProgress || !has_quorum[i]
     }
 
     /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.

@@ -165,6 +165,19 @@ impl View {
         self.upgrade_halts().halted_at_start(node)
     }
 
+    /// Returns whether the chain must make blocks under the current faults.
+    #[must_use]
+    pub const fn must_progress(&self) -> bool {
+        self.quorum.liveness.live_since.is_some()
+    }
+
+    /// Returns whether `node` runs, but need not respond until the faults let it reach a quorum.
+    #[must_use]
+    pub fn awaits_quorum(&self, node: &str) -> bool {
+        let index = self.nodes.index_of(node);
+        index.is_some_and(|i| self.nodes[i].join_by.is_some() && self.calculator().awaits_quorum(i))
+    }
+
     /// Returns the height that a quorum of nodes has reached.
     #[must_use]
     pub const fn quorum_height(&self) -> u64 {
@@ -257,6 +270,48 @@ impl View {
         self.nodes
             .index_of(node)
             .is_some_and(|i| self.nodes[i].alive == Some(false))
+    }
+
+    /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
+    #[must_use]
+    pub fn is_catching_up(&self, node: &str) -> bool {
+        let track = self
+            .nodes
+            .index_of(node)
+            .map(|i| &self.nodes[i])
+            .filter(|track| track.is_responding());
+        let sample = track.and_then(|track| track.sample_since(track.process_started));
+        sample.is_some_and(|sample| sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
+    }
+
+    /// Returns the highest height that is final on every responding node that is not catching up; 0 if there is none.
+    #[must_use]
+    pub fn lowest_final_height(&self) -> u64 {
+        let is_current = |i: usize| self.nodes[i].is_responding() && !self.is_catching_up(&self.nodes[i].name);
+        let nodes = self.nodes.indices_where(|i| self.nodes[i].started && is_current(i));
+        nodes
+            .into_iter()
+            .map(|i| self.chain.final_height_of(&self.nodes, i))
+            .min()
+            .unwrap_or(0)
+    }
+
+    /// Returns the running nodes that must follow the chain: all but twins, seed nodes and disconnected nodes.
+    #[must_use]
+    pub fn following_nodes(&self) -> Vec<NodeName> {
+        let is_running = |i: usize| self.nodes[i].started && self.nodes[i].alive != Some(false);
+        let nodes = self
+            .nodes
+            .indices_where(|i| is_running(i) && !self.quorum.liveness.disconnected.contains(&i));
+        self.run.plan.node_names(&nodes)
+    }
+
+    /// Whether the backend has finished injecting the fault `id`.
+    #[must_use]
+    pub fn is_injected(&self, id: &str) -> bool {
+        self.faults
+            .index_of(id)
+            .is_some_and(|at| self.faults[at].injected.is_some())
     }
 
     /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.

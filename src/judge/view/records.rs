@@ -91,6 +91,10 @@ impl View {
             Record::RpcFailure {
                 sent, cause, detail, ..
             } => {
+                if self.calculator().awaits_quorum(i) {
+                    self.nodes[i].join_by = Some(self.run.now + self.run.plan.timeouts.settle);
+                    self.quorum.is_stale = true;
+                }
                 let excused = self.symptoms().is_rpc_excused(i) || self.run.infra_lost;
                 self.change = self.nodes.on_rpc_failure(&self.run, i, *sent, *cause, detail, excused);
             }

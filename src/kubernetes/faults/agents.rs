@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
 use trialnet_engine::backend::{Dns, async_trait, unsupported};
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::{DiskActivity, DiskFault};
 use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -294,10 +294,10 @@ impl NodeAgents {
             .await
     }
 
-    /// Keeps or discards the writes that a node has not synced to the file system of [`Self::set_disk`].
-    pub(crate) async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
+    /// Sends a command to the file system of [`Self::set_disk`].
+    pub(crate) async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError> {
         let Target { host, pod, .. } = self.target(node, None)?;
-        self.request(&host, &AgentRequest::FlushCache { pod, flush }).await
+        self.request(&host, &AgentRequest::ControlDisk { pod, command }).await
     }
 
     /// Returns how a node has used the file system of [`Self::set_disk`].

@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_engine::backend::{Clocks, Disks, Mounts, Pods, Stressors, Volumes, async_trait, unsupported};
 use trialnet_model::clock::ClockSkew;
-use trialnet_model::disk::CacheFlush;
+use trialnet_model::disk::DiskCommand;
 use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::StressEvidence;
@@ -85,8 +85,8 @@ impl Disks for Network {
         self.disk_agents()?.set_disk(node, home, faults).await
     }
 
-    async fn flush_cache(&self, node: &str, flush: CacheFlush) -> Result<(), InfraError> {
-        self.disk_agents()?.flush_cache(node, flush).await
+    async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError> {
+        self.disk_agents()?.control_disk(node, command).await
     }
 
     async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {

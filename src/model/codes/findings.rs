@@ -125,6 +125,18 @@ finding_codes! {
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
          the other network. More vouchers mean that tokens were created; fewer, that a sender was not refunded.";
+    SafetyDoubleSpend = "safety/double-spend",
+        "two transfers with one nonce succeeded, or one transfer succeeded twice",
+        "The clients of a checked load sign two transfers for each nonce, send them to different nodes, and send them \
+         again after the commit. Only one may succeed, and only once. The `workload` records list every operation.";
+    SafetyBalance = "safety/balance",
+        "a balance does not match the committed transfers",
+        "At the end of a checked load, trialnet adds up the transfers and fees in the final blocks, and compares each \
+         test account on each node with the result. The `workload` records have both.";
+    SafetyAssertion = "safety/assertion",
+        "an assertion in a node or a service failed",
+        "With `invariants.assertions`, processes report assertions in the format of the Antithesis SDK. An `always` \
+         assertion was false, or an `unreachable` one was reached. The process's log has the details.";
     SafetyDoubleSign = "safety/double-sign",
         "a validator signed conflicting votes",
         "A block holds evidence of a double sign, although no step gave the validator a twin, reset or corrupted its \
@@ -245,6 +257,10 @@ finding_codes! {
         "a rollout made too many nodes unavailable",
         "More nodes than `rollout.max_unavailable` failed their RPC polls at the same time, for at least a second. \
          Check the workload's update strategy, and that its readiness probe passes only when the node serves RPC.";
+    ExpectTwinExit = "expect/twin-exit",
+        "a twin did not refuse to start",
+        "A `twin` with `expect_exit` must exit with the given error. It followed the chain instead, so the node does \
+         not protect its key against a second instance; or it exited with another error.";
     ExpectNotBlocked = "expect/not-blocked",
         "the disruption budget did not block an eviction",
         "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \

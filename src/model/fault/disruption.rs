@@ -29,7 +29,10 @@ pub enum Disruption {
     /// Delays or fails operations on each target's home volume.
     DiskIo(DiskFault),
     /// Discards the writes to each target's home volume that were not synced. The targets must be down.
-    DiscardWrites,
+    DiscardWrites {
+        /// Whether a random first part of each file's unsynced data survives.
+        torn: bool,
+    },
     /// Skews the wall clock of the targets' processes.
     Clock(ClockSkew),
     /// Replaces the responses to the targets' DNS queries.
@@ -47,6 +50,9 @@ pub enum Disruption {
     Twin {
         /// The files and directories, relative to the home, that the twin gets from its validator.
         copy: Vec<String>,
+        /// The text of the error with which the twin must exit instead of taking part; `None` if it must run.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        refusal: Option<String>,
     },
     /// Passes a governance proposal for an upgrade that no node's binary supports. The nodes halt at the upgrade
     /// height, but still respond to RPC.

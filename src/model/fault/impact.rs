@@ -153,7 +153,7 @@ impl Impact {
                     self.consumes_disk |= error == DiskError::NoSpace;
                 }
             }
-            Disruption::DiscardWrites => self.discards_writes = true,
+            Disruption::DiscardWrites { .. } => self.discards_writes = true,
             // The node may reject every proposal as untimely.
             Disruption::Clock(_) => {
                 (self.offline, self.may_stay_online) = (true, true);

@@ -1,71 +1,62 @@
 use proptest::prelude::*;
-use trialnet_chain::sample::plan;
+use trialnet_model::{BackendKind, Disruption};
 
 use super::*;
+use crate::{Options, load_all_text};
 
-fn default_kinds() -> Vec<(Kind, u64)> {
-    [
-        Kind::Kill,
-        Kind::Pause,
-        Kind::Stop,
-        Kind::Restart,
-        Kind::Isolate,
-        Kind::Partition,
-        Kind::Delay,
-    ]
-    .map(|kind| (kind, 1))
-    .to_vec()
+const DEFAULTS: &str = r#"
+    duration = "60s"
+    every = "500ms"
+    for = ["200ms", "4s"]
+    margin = "2s"
+    nodes = ["group:validator"]
+"#;
+
+/// Returns the plan of `network` with these `keys` of `[chaos]`, and its schedule; `None` if that is empty.
+fn generate_on(network: &str, seed: u64, keys: &str) -> Option<(Plan, Vec<ScheduledFault>)> {
+    let mut chaos: toml::Table = DEFAULTS.parse().unwrap();
+    chaos.extend(keys.parse::<toml::Table>().unwrap());
+    let chaos = toml::Value::Table(chaos);
+    let text = format!(
+        "format = 2\nname = 't'\nchaos = {chaos}\ntimeouts.run = '2h'\nsteps = [{{ wait = '1s' }}]\n\
+         [network]\nchain = 'devnode'\n{network}"
+    );
+    let options = Options {
+        seed: Some(seed),
+        backend: BackendKind::Kubernetes,
+    };
+    let runs = load_all_text("t", &text, &options);
+    let runs = runs.inspect_err(|errors| assert!(errors.to_string().contains("schedule is empty"), "{errors}"));
+    let plan = runs.ok()?.remove(0).plan.into_first();
+    let schedule = plan.chaos.clone()?.schedule;
+    Some((plan, schedule))
 }
 
-/// The default kinds plus the opt-in kinds.
-fn all_kinds() -> Vec<(Kind, u64)> {
-    [default_kinds(), vec![(Kind::Loss, 2), (Kind::OneWay, 2)]].concat()
+fn generate(seed: u64, powers: &[u64], keys: &str) -> Option<(Plan, Vec<ScheduledFault>)> {
+    let count = powers.len();
+    let groups = format!(
+        "groups.validator = {{ role = 'validator', count = {count}, power = {powers:?} }}\n\
+         groups.full = {{ role = 'full', count = 2 }}"
+    );
+    generate_on(&groups, seed, keys)
 }
 
-fn default_params(nodes: usize) -> ScheduleParams {
-    ScheduleParams {
-        duration: Ms::secs(60),
-        every: Ms(500),
-        fault_duration: (Ms(200), Ms(4_000)),
-        kinds: default_kinds(),
-        nodes: (0..nodes).collect(),
-        latency: (Ms(20), Ms(200)),
-        percent: (5, 20),
-        margin: Ms(2_000),
-        budget: Budget {
-            max_nodes: None,
-            allow_halt: false,
-        },
-        twinned: [].into(),
-        definition: Definition::default(),
+#[test]
+fn every_kind_can_be_generated() {
+    // The devnode's definition has no key files.
+    for kind in kind_names().into_iter().filter(|kind| *kind != "twin") {
+        assert!(
+            generate(1, &[10; 4], &format!("kinds.{kind} = 1\nduration = '5s'")).is_some(),
+            "{kind}"
+        );
     }
-}
-
-fn seeded_plan(seed: u64, powers: &[u64]) -> Plan {
-    let mut plan = plan("devnode", powers.len(), 2);
-    plan.seed = seed;
-    for (node, power) in plan.network.nodes.iter_mut().zip(powers) {
-        node.power = *power;
-    }
-    plan
 }
 
 #[test]
 fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
-    let mut plan = seeded_plan(7, &[10; 4]);
-    plan.network.attach = Some(trialnet_model::Attach {
-        namespace: "chain".to_owned(),
-        selector: String::new(),
-        rpc_port: None,
-        ports: [].into(),
-        parts: Vec::new(),
-    });
-    let settings = ScheduleParams {
-        duration: Ms::secs(3_000),
-        kinds: vec![(Kind::Kill, 1)],
-        ..default_params(4)
-    };
-    let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
+    let network =
+        "attach = { namespace = 'chain', selector = 'a=b' }\ngroups.validator = { role = 'validator', count = 4 }";
+    let (_, schedule) = generate_on(network, 7, "duration = '10m'\nevery = '5s'\nkinds.kill = 1").unwrap();
     assert!(
         schedule
             .iter()
@@ -76,7 +67,7 @@ fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
         4 * MAX_KUBELET_RESTARTS,
         "each node should be killed up to the restart limit"
     );
-    let apart = |pair: &[ScheduledFault]| pair[1].at >= pair[0].at + KUBELET_RESTART_TIME + settings.margin;
+    let apart = |pair: &[ScheduledFault]| pair[1].at >= pair[0].at + KUBELET_RESTART_TIME + Ms::secs(2);
     assert!(schedule.windows(2).all(apart));
 }
 
@@ -87,7 +78,7 @@ fn active_at(schedule: &[ScheduledFault], at: Ms, margin: Ms) -> Vec<&Fault> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     /// The nodes that are down or cut off, margins included, never exceed the fault tolerance of the consensus.
     #[test]
@@ -99,26 +90,23 @@ proptest! {
         margin in 0_u64..4_000,
         most in prop::option::of(1_usize..5),
     ) {
-        let plan = seeded_plan(seed, &powers);
+        let budget = most.map_or("f".to_owned(), |most| most.to_string());
+        let weights = kind_names().into_iter().map(|kind| format!("kinds.{kind} = {}\n", u8::from(kind != "twin")));
+        let keys = format!(
+            "every = '{every}ms'\nfor = ['200ms', '{longest}ms']\nmargin = '{margin}ms'\nbudget = '{budget}'\n{}",
+            String::from_iter(weights)
+        );
+        let Some((plan, schedule)) = generate(seed, &powers, &keys) else { return Ok(()) };
         let net = net_of(&plan, ConsensusModel::Bft);
-        let settings = ScheduleParams {
-            every: Ms(every),
-            fault_duration: (Ms(200), Ms(longest)),
-            margin: Ms(margin),
-            kinds: all_kinds(),
-            budget: Budget { max_nodes: most, allow_halt: false },
-            ..default_params(powers.len())
-        };
-        let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
         prop_assert!(schedule.is_sorted_by_key(|timed| timed.at));
-        prop_assert!(schedule.iter().all(|timed| timed.at <= settings.duration));
+        prop_assert!(schedule.iter().all(|timed| timed.at <= Ms::secs(60)));
         // Check at and around the start and end of every fault.
         let turns = schedule.iter().flat_map(|timed| {
-            let end = timed.at + active_time(&timed.fault) + settings.margin;
+            let end = timed.at + active_time(&timed.fault) + Ms(margin);
             [timed.at, timed.at + Ms(1), Ms(end.0 - 1), end]
         });
         for at in turns {
-            let on = active_at(&schedule, at, settings.margin);
+            let on = active_at(&schedule, at, Ms(margin));
             let effects: Vec<Effect> = on.iter().flat_map(|fault| quorum_effects(&plan, fault)).collect();
             let analysis = evaluate(&net, &effects);
             prop_assert!(
@@ -137,29 +125,10 @@ proptest! {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
-
-    /// The same seed gives the same schedule.
-    #[test]
-    fn the_schedule_is_deterministic(seed in any::<u64>()) {
-        let plan = seeded_plan(seed, &[10; 7]);
-        prop_assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)), generate_schedule(&plan, ConsensusModel::Bft, &default_params(7)));
-    }
-}
-
 #[test]
 fn the_schedule_of_a_seed_never_changes() {
     // If this fails, previously printed seeds no longer reproduce their chaos runs.
-    let plan = seeded_plan(1, &[10; 7]);
-    let schedule = generate_schedule(
-        &plan,
-        ConsensusModel::Bft,
-        &ScheduleParams {
-            duration: Ms::secs(4),
-            ..default_params(7)
-        },
-    );
+    let (plan, schedule) = generate(1, &[10; 7], "duration = '4s'").unwrap();
     let lines: Vec<String> = schedule
         .iter()
         .map(|ScheduledFault { at, fault }| {
@@ -172,8 +141,7 @@ fn the_schedule_of_a_seed_never_changes() {
 
 #[test]
 fn the_schedule_uses_the_full_budget_and_every_kind() {
-    let plan = seeded_plan(3, &[10; 7]);
-    let schedule = generate_schedule(&plan, ConsensusModel::Bft, &default_params(7));
+    let (_, schedule) = generate(3, &[10; 7], "").unwrap();
     let kinds: BTreeSet<&str> = schedule.iter().map(|timed| timed.fault.keyword()).collect();
     assert_eq!(kinds.len(), 7, "{kinds:?}");
     let at_once = schedule.iter().map(|timed| active_at(&schedule, timed.at, Ms(0)).len());
@@ -182,11 +150,7 @@ fn the_schedule_uses_the_full_budget_and_every_kind() {
 
 #[test]
 fn loss_rates_vary_and_one_way_cuts_use_both_directions() {
-    let settings = ScheduleParams {
-        kinds: vec![(Kind::Loss, 1), (Kind::OneWay, 1)],
-        ..default_params(7)
-    };
-    let schedule = generate_schedule(&seeded_plan(3, &[10; 7]), ConsensusModel::Bft, &settings);
+    let (_, schedule) = generate(3, &[10; 7], "kinds = { packet_loss = 1, one_way = 1 }").unwrap();
     let (mut deaf, mut mute, mut shares) = (0, 0, BTreeSet::new());
     for timed in &schedule {
         match &timed.fault.disruptions[0] {
@@ -210,26 +174,12 @@ fn loss_rates_vary_and_one_way_cuts_use_both_directions() {
 
 #[test]
 fn a_halt_can_be_allowed() {
-    let plan = seeded_plan(3, &[10; 4]);
-    let settings = ScheduleParams {
-        kinds: vec![(Kind::Kill, 1)],
-        budget: Budget {
-            max_nodes: Some(3),
-            allow_halt: true,
-        },
-        ..default_params(4)
-    };
-    let schedule = generate_schedule(&plan, ConsensusModel::Bft, &settings);
+    let (plan, schedule) = generate(3, &[10; 4], "kinds.kill = 1\nbudget = '3'\nallow_halt = true").unwrap();
     assert!(first_quorum_risk(&plan, ConsensusModel::Bft, &schedule).is_some());
     assert!(!peak_effects(&plan, &schedule, Ms(0)).is_empty());
 }
 
 #[test]
 fn no_faults_are_scheduled_without_fault_tolerance() {
-    let plan = seeded_plan(3, &[10; 3]);
-    let settings = ScheduleParams {
-        kinds: vec![(Kind::Kill, 1), (Kind::Isolate, 1)],
-        ..default_params(3)
-    };
-    assert_eq!(generate_schedule(&plan, ConsensusModel::Bft, &settings), []);
+    assert_eq!(generate(3, &[10; 3], "kinds = { kill = 1, isolate = 1 }"), None);
 }

@@ -1,16 +1,22 @@
 //! The `power_loss` fault.
 
 use super::prelude::*;
+use crate::raw::OptionalKey as _;
 
 tables! {
     /// Kills nodes, and discards what they wrote to their home directory without syncing it. They stay down until the
     /// fault ends or a `start` step names them.
-    PowerLoss "`power_loss`" {}
+    PowerLoss "`power_loss`" {
+        /// Whether each file keeps a random first part of its unsynced data, up to a multiple of 512 bytes. Default:
+        /// false.
+        torn: bool,
+    }
 }
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
     examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    variants: &["torn = true"],
     ..FaultType::new::<PowerLoss>()
 });
 
@@ -26,9 +32,14 @@ impl FaultTable for PowerLoss {
                 "remove `persistence`",
             );
         }
+        let torn = self.torn.value().unwrap_or_default();
+        let manner = if torn { ", with torn writes" } else { "" };
         Some(Lowered {
-            disruptions: vec![Disruption::Process(ProcessAction::Kill), Disruption::DiscardWrites],
-            description: "cut the power of {targets}".to_owned(),
+            disruptions: vec![
+                Disruption::Process(ProcessAction::Kill),
+                Disruption::DiscardWrites { torn },
+            ],
+            description: format!("cut the power of {{targets}}{manner}"),
             ..Lowered::default()
         })
     }

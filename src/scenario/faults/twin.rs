@@ -1,5 +1,6 @@
 //! The `twin` fault.
 
+use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Definition;
 
 use super::prelude::*;
@@ -17,6 +18,9 @@ tables! {
         from: TwinSource,
         /// The twin's peers for the whole run. Default: the validator's peers and their twins.
         peers: Selectors,
+        /// Expects each twin to refuse to start: it must exit with an error that contains this text. The step fails
+        /// if a twin follows the chain instead.
+        expect_exit: String,
     }
 }
 
@@ -43,7 +47,12 @@ impl FaultTable for Twin {
             let help = "add `data_files` to the chain's definition, or use `from = \"genesis\"`";
             return out.reject_on_chain(&from.at, "it is unknown which files hold a node's data", help);
         }
-        Some(lower(&definition, self.from.value()))
+        out.require_non_empty(&[&self.expect_exit]);
+        if let Some(key) = self.expect_exit.key_span().filter(|_| step.has("for")) {
+            let message = "`for` could end the fault before the twin exits";
+            return out.reject(code::TWIN, key, message, "waits for the exit", "remove `for`");
+        }
+        Some(lower(&definition, self.from.value(), self.expect_exit.value()))
     }
 
     fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
@@ -52,7 +61,7 @@ impl FaultTable for Twin {
 }
 
 /// Returns a fault that starts a twin of each target.
-pub(crate) fn lower(definition: &Definition, from: Option<TwinSource>) -> Lowered {
+fn lower(definition: &Definition, from: Option<TwinSource>, refusal: Option<String>) -> Lowered {
     let mut copy = definition.key_files.clone();
     let description = if from == Some(TwinSource::Genesis) || definition.data_files.is_empty() {
         "twin {targets} from genesis"
@@ -60,7 +69,7 @@ pub(crate) fn lower(definition: &Definition, from: Option<TwinSource>) -> Lowere
         copy.extend(definition.data_files.iter().cloned());
         "twin {targets} from a copy of the data"
     };
-    Lowered::new(Disruption::Twin { copy }, description)
+    Lowered::new(Disruption::Twin { copy, refusal }, description)
 }
 
 keywords! {

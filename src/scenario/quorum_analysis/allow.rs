@@ -1,5 +1,6 @@
 //! The `allow` key, with which a step overrules the quorum analysis.
 
+use trialnet_model::codes::FindingCode;
 use trialnet_model::codes::scenario as code;
 
 use crate::diag::{Problem, did_you_mean};
@@ -23,7 +24,14 @@ pub(super) const CODES: [&str; 10] = [
 pub(crate) fn read_allowed_codes(step: &raw::Step, problems: &mut impl Extend<Problem>) -> Vec<String> {
     let mut allowed = Vec::new();
     for name in step.allow.iter().flat_map(|list| &list.value) {
-        if CODES.contains(&name.as_str()) {
+        let is_stall = name.value == FindingCode::LivenessStall.as_str();
+        if is_stall && step.fault.0.is_none() {
+            let problem = Problem::new(code::NO_EFFECT, &name.at, "only a fault can allow a stall");
+            problems.extend([problem
+                .label("no effect")
+                .help("move this code to the step that injects the fault")]);
+        }
+        if is_stall || CODES.contains(&name.as_str()) {
             allowed.push(name.value.clone());
             continue;
         }

@@ -13,7 +13,7 @@ use super::sums::Outlook;
 impl Analyzer<'_> {
     /// Warns if, after step `index`, the chain halts without an `expect.halt`, or if its progress cannot be predicted.
     pub(super) fn check_state_change(&mut self, index: usize) {
-        if !self.model_known {
+        if !self.model_known || self.plan.steps[index].stalling_fault().is_some() {
             return;
         }
         let before = self.sums.before(index);

@@ -31,6 +31,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         .flat_map(|a| (a + 1..powers.len()).map(move |b| (b, a)))
         .collect();
     PlanBuilder(Plan {
+        explore: trialnet_model::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "test".into(),
         description: None,
@@ -63,6 +64,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             settle: Ms::secs(30),
         },
         invariants: Invariants {
+            assertions: false,
             max_stall: Ms::secs(8),
             max_lag: 5,
             max_finality_stall: None,

@@ -10,6 +10,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::query::BuiltinClient;
 
+use super::explore::Explore;
 use super::network::Consensus;
 use super::query::{Queries, Query};
 use super::read::{At, Input, Read, unknown_value};
@@ -94,6 +95,8 @@ tables! {
         on_demand: bool,
         /// Whether a node may lose recent blocks in a crash. It must get the same blocks again. Default: false.
         may_lose_blocks: bool,
+        /// What `trialnet explore` may vary on this chain.
+        explore: Explore,
     }
 
     /// A binary on the host, a program in a container image, or both.

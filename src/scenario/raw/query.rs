@@ -91,10 +91,14 @@ tables! {
         validators: ValidatorsQuery,
         /// Query for the list of validators that signed the block at `{{ height }}`. Requires `validator_id`.
         signers: SignersQuery,
-        /// Request that submits a transaction, built from `{{ tx.text }}` or `{{ tx.number }}`.
+        /// Request that submits a transaction, built from `{{ tx.text }}` or `{{ tx.number }}`. The text has the form
+        /// `{{ tx.key }}={{ tx.value }}`.
         send_tx: SendTxQuery,
         /// Query for the transaction with the hash `{{ hash }}`.
         tx: TxQuery,
+        /// Query for the text that this node stores for `{{ key }}`, for a checked load. `null`, an empty text, or an
+        /// error that says "not found" means that the key does not exist.
+        read_key: Query,
         /// Request that submits a transaction which gives the validator `{{ validator.id }}` the voting power
         /// `{{ validator.power }}`, of which 0 removes it. Requires `validator_id`.
         set_validator: SendTxQuery,
@@ -142,6 +146,8 @@ tables! {
     SendTxQuery "`send_tx` or `set_validator`" {
         /// JSON pointer into the whole response, to a number that is 0 if the node accepted the transaction.
         code: String,
+        /// Whether a successful response means that the transaction is committed, as in a database. Default: false.
+        commits: bool,
         ..query: QueryKeys,
     }
 

@@ -4,6 +4,7 @@ use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
 use super::expect::Expect;
+use super::expect::PredicateKeys;
 use super::objects::{Apply, Patch};
 use super::read::At;
 use super::run::Run;
@@ -30,7 +31,8 @@ tables! {
         /// `patch`, `run` and `expect` steps.
         background: bool,
         /// Codes that the quorum analysis does not report for this step, such as "quorum/undetermined". Allowing
-        /// "quorum/contradiction" also makes the judge trust this step over its own quorum calculation.
+        /// "quorum/contradiction" also makes the judge trust this step over its own quorum calculation. On a
+        /// fault, "liveness/stall" lets the chain stall until the fault is reverted.
         allow: Vec<At<String>>,
         /// Makes the Kubernetes API server unresponsive for this duration, from 2s to 45s. Requires a kind cluster
         /// and an in-cluster observer.
@@ -75,11 +77,11 @@ tables! {
         ..fault: AnyFault<false>,
     }
 
-    /// Delays a step until a height, a time, or a point in an upgrade.
+    /// Delays a step until a height, a time, a point in an upgrade, or an event.
     When "`when`" {
         /// Waits until a quorum of the validators has reached this block height.
         height: u64,
-        /// Maximum time to wait for `height` or `progress_of`.
+        /// Maximum time to wait. Required, except with `after`.
         within: Ms,
         /// Delays the step by this duration.
         after: Ms,
@@ -88,6 +90,31 @@ tables! {
         /// Number of nodes that must have been upgraded and have passed the upgrade's health check. Requires
         /// `progress_of`.
         nodes_done: u64,
+        /// Waits until a node has logged a line that matches this regular expression, since the last step other than
+        /// an expectation began.
+        log: String,
+        /// Waits until a metric of a node passes a test.
+        metric: WhenMetric,
+        /// If true, waits until a node reports that it is syncing, or is at least two blocks behind the quorum.
+        catching_up: bool,
+        /// Waits until the chain has made no block for this long.
+        halted: Ms,
+        /// Waits for this many calls of `fsync` or `fdatasync` by one node, and holds the last call until the step's
+        /// fault is injected. The node runs on a FUSE file system.
+        fsync: u64,
+        /// The nodes on any of which the event of `log`, `metric`, `catching_up` or `fsync` may occur. Default: all.
+        nodes: Selectors,
+        /// If true, the step starts after `within` even if its event has not occurred. By default, it then fails.
+        optional: bool,
+    }
+
+    /// A test of a metric that nodes serve at `/metrics` on their port `metrics`.
+    WhenMetric "`when.metric`" {
+        /// Name of the metric, including a suffix such as `_count`.
+        name: String = required,
+        /// Labels that a series must have, for example { step = "Commit" }.
+        labels: Named<String>,
+        ..predicate: PredicateKeys,
     }
 
     /// A chaos schedule: faults that run concurrently with the steps, either generated from the seed (`every`,
@@ -101,8 +128,10 @@ tables! {
         every: Ms,
         /// Minimum and maximum duration of each fault. Default: ["500ms", "3s"].
         r#for: Vec<At<Ms>>,
-        /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. Default: equal weights.
-        kinds: Kinds,
+        /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. A kind is any fault that `schedule`
+        /// accepts, or "one_way" for a one-way partition. Default: equal weights for `kill`, `pause`, `stop`, `restart`,
+        /// `isolate`, `partition` and `delay`.
+        kinds: Named<u64>,
         /// Nodes that generated faults may target. Default: all nodes that start with the network.
         nodes: Selectors,
         /// How many nodes may have a fault at the same time: "f" (default) for as many as can fail without halting the
@@ -123,34 +152,6 @@ tables! {
         recovery: Ms,
         /// An explicit schedule, used instead of generating one.
         schedule: Vec<At<Scheduled>>,
-    }
-
-    /// Relative weights of the fault kinds in a generated schedule.
-    Kinds "`kinds`" {
-        /// Kills nodes (SIGKILL) and keeps them down.
-        kill: u64,
-        /// Pauses nodes (SIGSTOP).
-        pause: u64,
-        /// Stops nodes (SIGTERM) and keeps them down.
-        stop: u64,
-        /// Restarts nodes.
-        restart: u64,
-        /// Isolates each target from all other nodes.
-        isolate: u64,
-        /// Partitions the targets from the other nodes.
-        partition: u64,
-        /// Adds latency to the targets' links.
-        delay: u64,
-        /// Drops packets on the targets' links. Only generated if `kinds` lists it. Requires a backend with
-        /// packet-level faults.
-        packet_loss: u64,
-        /// Partitions the targets from the other nodes in one direction. Only generated if `kinds` lists it. Requires a
-        /// backend with packet-level faults.
-        one_way: u64,
-        /// Starts twins of validators that together have less than a third of the voting power. A twin lasts five times
-        /// as long as other faults, and each `partition` separates it from its validator. Only generated if `kinds`
-        /// lists it.
-        twin: u64,
     }
 
     /// An entry of `chaos.schedule`: exactly one fault, which must end on its own and cannot use `pick = "leader"`.
@@ -322,6 +323,9 @@ tables! {
         rate: f64 = required,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,
+        /// If true, clients record their writes or transfers, and every node is checked against them at the end of the
+        /// run. `rate` is then an upper limit. Default: false.
+        checked: bool,
         /// Nodes that receive the transactions, round-robin. Default: all nodes that are started and have no active
         /// fault when the load begins.
         nodes: Selectors,
@@ -384,6 +388,14 @@ tables! {
         id: String = required,
         /// Maximum time to wait for the background step.
         within: Ms = required,
+    }
+}
+
+impl Chaos {
+    /// Returns the entry of `kinds` for the fault kind with this name.
+    pub(crate) fn weight_of(&self, kind: &str) -> Option<&At<u64>> {
+        let mut weights = self.kinds.as_ref()?.value.0.iter();
+        weights.find(|(name, _)| name.value == kind).map(|(_, weight)| weight)
     }
 }
 

@@ -2,9 +2,8 @@
 
 use std::fmt::Display;
 
-use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, NodeName, ScheduledFault, Targets};
+use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::{CheckedSteps, StepContext};
@@ -12,15 +11,16 @@ use super::fault::validate_fault;
 use super::references::{id_span, report_duplicate_id};
 use super::reporter::Reporter;
 use super::select::{Selectable, select_started};
-use super::support::require_of_nodes;
 use super::timeline::Timeline;
 use super::twins::{chaos_twin_validators, require_key_files, require_unsafe_double_sign};
 use super::values::MAX_DURATION;
 use crate::chaos;
-use crate::chaos::{Budget, Kind, ScheduleParams};
-use crate::diag::Span;
+use crate::chaos::{Budget, Drawn, ScheduleParams};
+use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::{AnyFault, ParsedFault};
+use crate::random::SeededRng;
 use crate::raw::{self, At, OptionalKey as _};
+use crate::source::Source;
 
 /// Default minimum and maximum duration of a generated fault.
 const DEFAULT_DURATION: (Ms, Ms) = (Ms(500), Ms(3_000));
@@ -125,28 +125,48 @@ fn generated_schedule(
         Some(selectors) => select_started(ctx, timeline, selectors, Selectable::NODES, out),
         None => Some(timeline.started.clone()),
     };
-    let kinds = weighted_kinds(ctx.net, raw, &ctx.net.names(&nodes.clone().unwrap_or_default()), out);
-    let draw = ScheduleParams {
+    let mut draw = ScheduleParams {
         duration: duration?,
         every: every?,
         fault_duration: lasts?,
-        kinds: kinds?,
+        kinds: Vec::new(),
         nodes: nodes?.into_iter().collect(),
         latency: latency?,
         percent: percent?,
         margin: margin?,
         twinned: twinned?,
-        definition: ctx.net.chain?.definition(&ctx.plan.network),
         budget: budget?,
     };
     (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
-    Some(chaos::generate_schedule(ctx.plan, ctx.plan.network.consensus, &draw))
+    draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
+    Some(chaos::generate_schedule(ctx.plan, &draw, |id, text| {
+        validate_generated(ctx, timeline, id, text, out).ok()
+    }))
+}
+
+/// Validates the TOML `text` of a generated fault. The problems have no valid location, so they are not reported.
+fn validate_generated(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    id: &str,
+    text: &str,
+    out: &Reporter<'_>,
+) -> Result<Fault, Vec<Problem>> {
+    let source = Source::new("a generated fault", &format!("at = \"0s\"\nid = \"{id}\"\n{text}"));
+    let mut problems = Vec::new();
+    let entry = raw::parse_document(source.text(), &mut problems).and_then(|root| raw::read(root, &mut problems));
+    let entry = At::new(&(0..0), entry.ok_or(problems)?);
+    let mut unreported = Reporter::new(&source, out.options);
+    let scheduled = validate_scheduled_fault(ctx, timeline, 0, &entry, &mut unreported);
+    scheduled
+        .map(|scheduled| scheduled.fault)
+        .ok_or_else(|| unreported.into_problems())
 }
 
 /// Validates `kinds.twin` and `unsafe_double_sign`, and returns the validators that the schedule may twin.
 fn check_generated_twins(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut Reporter<'_>) -> Option<Nodes> {
     let validators = chaos_twin_validators(net, raw, out);
-    let weight = raw.kinds.as_ref().and_then(|kinds| kinds.twin.as_ref());
+    let weight = raw.weight_of("twin");
     let Some(At { key, .. }) = weight.filter(|weight| weight.value > 0) else {
         let Some(key) = raw.unsafe_double_sign.key_span() else {
             return Some(validators);
@@ -202,51 +222,47 @@ fn validate_range<T: Copy + PartialOrd + Display>(
     Some((min, max))
 }
 
-/// Returns the enabled fault kinds with their weights. `nodes` are the possible targets.
+/// Returns the enabled fault kinds with their weights. A default kind that the nodes do not support is left out.
 fn weighted_kinds(
-    net: &CheckedNetwork,
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
     raw: &At<raw::Chaos>,
-    nodes: &[NodeName],
+    draw: &ScheduleParams,
     out: &mut Reporter<'_>,
-) -> Option<Vec<(Kind, u64)>> {
-    let no_weights = raw::Kinds::default();
-    let of = raw.kinds.as_deref().unwrap_or(&no_weights);
-    let kinds = [
-        (Kind::Kill, of.kill.as_ref()),
-        (Kind::Pause, of.pause.as_ref()),
-        (Kind::Stop, of.stop.as_ref()),
-        (Kind::Restart, of.restart.as_ref()),
-        (Kind::Isolate, of.isolate.as_ref()),
-        (Kind::Partition, of.partition.as_ref()),
-        (Kind::Delay, of.delay.as_ref()),
-        (Kind::Loss, of.packet_loss.as_ref()),
-        (Kind::OneWay, of.one_way.as_ref()),
-        (Kind::Twin, of.twin.as_ref()),
-    ];
-    let attached = net.plan.has_attached_nodes();
+) -> Option<Vec<(&'static str, u64)>> {
+    let known = chaos::kind_names();
+    let mut names = raw.kinds.iter().flat_map(|kinds| &kinds.value.0).map(|(name, _)| name);
+    if let Some(name) = names.find(|name| !known.contains(&name.as_str())) {
+        let message = format!("`{name}` is not a fault that `[chaos]` can generate");
+        return out.reject(
+            code::UNKNOWN_KEY,
+            &name.at,
+            message,
+            "unknown kind",
+            did_you_mean(name, known),
+        );
+    }
     let mut weighted = Vec::new();
-    for (kind, weight) in kinds {
-        let needs: &[Need] = match kind {
-            Kind::Stop => &[need::KEEP_DOWN],
-            Kind::Restart => &[need::RESTART],
-            Kind::Loss | Kind::OneWay => &[need::PACKETS],
-            Kind::Twin => &[need::TWIN],
-            Kind::Kill | Kind::Pause | Kind::Isolate | Kind::Partition | Kind::Delay => &[],
-        };
-        if let Some(weight) = weight.filter(|weight| weight.value > 0) {
-            let feature = format!("a generated `{}`", out.text(&weight.key));
-            require_of_nodes(net, nodes, needs, &feature, &weight.key, out)?;
-        }
-        let is_supported = nodes.iter().all(|node| net.plan.node_kind(node).check(needs).is_ok());
-        // Kinds with extra requirements on the cluster are opt-in.
-        let opt_in =
-            !is_supported || matches!(kind, Kind::Loss | Kind::OneWay | Kind::Twin) || attached && kind == Kind::Kill;
-        let weight = match weight {
+    for kind in known {
+        let given = raw.weight_of(kind);
+        // The kubelet may take minutes to restart the container of an attached pod.
+        let opt_in = !chaos::DEFAULT_KINDS.contains(&kind) || ctx.plan.has_attached_nodes() && kind == "kill";
+        let weight = match given {
             Some(weight) => out.number_in_range(weight, "weight", 0, 1_000_000)?,
             None => u64::from(raw.kinds.is_none() && !opt_in),
         };
-        if weight > 0 {
-            weighted.push((kind, weight));
+        if weight == 0 {
+            continue;
+        }
+        match (find_unsupported(ctx, timeline, draw, kind, out), given) {
+            (None, _) => weighted.push((kind, weight)),
+            (Some(mut problem), Some(given)) => {
+                problem.span = given.key.clone();
+                problem.related.clear();
+                out.push(problem);
+                return None;
+            }
+            (Some(_), None) => {}
         }
     }
     let at = raw.kinds.as_ref().map_or(&raw.key, |kinds| &kinds.at);
@@ -254,8 +270,8 @@ fn weighted_kinds(
         let message = "no fault kind has a weight above 0";
         return reject_chaos(at, message, "for example `kinds = { kill = 1 }`", out);
     }
-    let loses = |kind: &Kind| matches!(kind, Kind::Kill | Kind::Stop | Kind::Restart);
-    let ephemeral = net.plan.network.persistence.is_lost(false);
+    let loses = |kind: &str| matches!(kind, "kill" | "stop" | "restart" | "power_loss");
+    let ephemeral = ctx.plan.network.persistence.is_lost(false);
     if ephemeral && weighted.iter().any(|(kind, _)| loses(kind)) {
         let message = "`kill`, `stop` and `restart` would delete the nodes' data with `persistence = \"ephemeral\"`";
         let help = "use `persistence = \"volume\"`, or only kinds that keep the processes alive: pause, isolate, \
@@ -263,6 +279,26 @@ fn weighted_kinds(
         return reject_chaos(at, message, help, out);
     }
     Some(weighted)
+}
+
+/// Returns the reason why one of the possible targets does not support the fault `kind`, if there is one.
+fn find_unsupported(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    draw: &ScheduleParams,
+    kind: &str,
+    out: &Reporter<'_>,
+) -> Option<Problem> {
+    let drawn = Drawn::new(ctx.plan, draw, kind, &mut SeededRng::new(0, kind));
+    let mut one_per_group = draw.nodes.clone();
+    one_per_group.dedup_by_key(|node| &ctx.plan.network.nodes[*node].group);
+    let validate =
+        |node| validate_generated(ctx, timeline, "chaos", &drawn.to_toml(ctx.plan, &[node].into()), out).err();
+    one_per_group
+        .into_iter()
+        .filter_map(validate)
+        .flatten()
+        .find(|problem| problem.code == code::UNSUPPORTED)
 }
 
 /// Validates `chaos.budget`. Its default, "f", allows as many concurrent targets as consensus tolerates.

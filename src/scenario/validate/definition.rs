@@ -201,6 +201,7 @@ fn validate_definition(
         genesis: keys.genesis.value(),
         blocks_need_txs: keys.empty_blocks.value() == Some(false),
         on_demand: keys.on_demand.value().unwrap_or_default(),
+        explore: super::explore::validate_explore(keys.explore.as_deref(), out),
         may_lose_blocks: keys.may_lose_blocks.value().unwrap_or_default(),
         vars: Named::to_map(keys.vars.as_ref()),
         validator_id: keys.validator_id.value(),

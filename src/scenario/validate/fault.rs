@@ -393,7 +393,7 @@ const fn applies_to_services(disruption: &Disruption) -> bool {
             | Disruption::Stress { .. }
             | Disruption::Volume(_)
             | Disruption::DiskIo(_)
-            | Disruption::DiscardWrites
+            | Disruption::DiscardWrites { .. }
             | Disruption::Dns(_)
     )
 }
@@ -411,7 +411,7 @@ const fn leader_restriction(disruption: &Disruption) -> Option<(&'static str, &'
         | Disruption::Link(..)
         | Disruption::Misbehave { .. }
         | Disruption::DiskIo(_)
-        | Disruption::DiscardWrites
+        | Disruption::DiscardWrites { .. }
         | Disruption::Clock(_)
         | Disruption::Dns(_)
         | Disruption::Halt(_) => None,

@@ -82,7 +82,7 @@ fn resolve_measured_load(
         return out.reject(code::BOUNDS, &raw.r#for.as_ref()?.at, message, &label, help);
     }
     let Some(of) = &raw.of else {
-        let help = "add a top-level `[load]`, or name a background `load` step in `of`";
+        let help = "add a top-level `[load]` without `checked`, or name a background `load` step in `of`";
         let rate = ctx.steps.settings.steady_rate.or_else(|| {
             out.reject(
                 code::UNKNOWN_ID,
@@ -95,6 +95,16 @@ fn resolve_measured_load(
         return Some((Load::WHOLE_RUN_ID.to_owned(), rate, time));
     };
     resolve_ref(ctx, of, RefKind::BackgroundLoad, out)?;
+    if ctx.plan.checked_loads().any(|(_, load)| load.id == of.value) {
+        let message = "the clients of a checked load wait for each response, so it measures no performance";
+        return out.reject(
+            code::BOUNDS,
+            &of.at,
+            message,
+            "a checked load",
+            "measure a load without `checked`",
+        );
+    }
     let rate = ctx.unjoined_steps().find_map(|step| match &step.action {
         Action::Load(load) if load.id == of.value && load.duration > Some(time) => Some(load.rate),
         _ => None,

@@ -143,11 +143,10 @@ pub(super) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
             add_version(net, version);
         }
     }
-    if let Some(expect) = &step.expect
-        && let Some(metric) = &expect.metric
-        && metric.port.as_ref().is_none_or(|port| port.value == METRICS)
-        && let Some(key) = net.chain.and_then(|chain| chain.info().metrics_key)
-    {
+    let expected = step.expect.as_ref().and_then(|expect| expect.metric.as_ref());
+    let reads_metrics = expected.is_some_and(|metric| metric.port.as_ref().is_none_or(|port| port.value == METRICS))
+        || step.when.as_ref().is_some_and(|when| when.metric.is_some());
+    if reads_metrics && let Some(key) = net.chain.and_then(|chain| chain.info().metrics_key) {
         net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
     }
 }

@@ -133,9 +133,13 @@ pub(super) fn validate_queries(
             })
         }),
         send_tx: raw.send_tx.as_ref().and_then(|send| {
-            let examples = [0, 1].map(|number| json!({ "text": format!("key{number}=value"), "number": number }));
+            let examples = [0, 1].map(|number| SendTxQuery::describe_tx(&format!("key{number}=value"), number));
             validate_submission(net, send, scope, "tx", examples, out)
         }),
+        read_key: raw
+            .read_key
+            .as_ref()
+            .and_then(|read| validate_lookup(net, &read.0, &read.at, scope, "key", ["a", "b"].map(Value::from), out)),
         set_validator: raw.set_validator.as_ref().and_then(|send| {
             let examples = [0, 1].map(|power| json!({ "id": PLACEHOLDER, "power": power }));
             validate_submission(net, send, scope, "validator", examples, out)
@@ -205,6 +209,7 @@ fn validate_submission(
     out: &mut Reporter<'_>,
 ) -> Option<SendTxQuery> {
     Some(SendTxQuery {
+        commits: send.commits.value().unwrap_or_default(),
         code: validate_pointer(send.code.as_ref(), out),
         query: validate_lookup(net, &send.query, &send.at, scope, name, examples, out)?,
     })
@@ -489,6 +494,8 @@ fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<
     let read = match (&keys.proto, &keys.descriptor_set) {
         (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
         (Some(_), None) if path.is_file() => {
+            // Lists the file among those that the scenario needs. The compiler reports an unreadable one.
+            drop(out.source.include(path));
             compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}"))
         }
         _ => std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}")),

@@ -4,6 +4,7 @@ use trialnet_chain::prometheus::METRICS;
 use trialnet_chain::template::PLACEHOLDER;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::reading::{MetricSelector, Predicate, ValueSource, compile_regex, parse_number, text_of};
+use trialnet_model::trigger::TriggerEvent;
 use trialnet_model::{Condition, Expect, Window};
 
 use super::context::StepContext;
@@ -26,10 +27,7 @@ pub(super) fn expect_metric(
     let name = raw.name.as_ref()?;
     let port = raw.port.clone().unwrap_or_else(|| At::new(&raw.key, METRICS.into()));
     let path = raw.path.value().unwrap_or_else(|| "/metrics".into());
-    if name.is_empty() || name.contains(['{', ' ']) {
-        let help = "write only the name here, and select series with `labels = { key = \"value\" }`";
-        out.report(code::QUERY, &name.at, "invalid metric name", "not a name", help);
-    }
+    check_metric_name(name, out);
     let layout = common_layout(ctx.net, raw.test.nodes.as_ref())?;
     let port = find_port(&port, &layout, out)?;
     let metric = MetricSelector {
@@ -42,6 +40,36 @@ pub(super) fn expect_metric(
         _ => ValueSource::Metric(metric),
     };
     expect_value(ctx, timeline, Some(source), &raw.test, out)
+}
+
+fn check_metric_name(name: &At<String>, out: &mut Reporter<'_>) {
+    if name.is_empty() || name.contains(['{', ' ']) {
+        let help = "write only the name here, and select series with `labels = { key = \"value\" }`";
+        out.report(code::QUERY, &name.at, "invalid metric name", "not a name", help);
+    }
+}
+
+/// Validates a `when.metric` on these `nodes`.
+pub(super) fn validate_metric_event(
+    ctx: &StepContext<'_>,
+    raw: &At<raw::WhenMetric>,
+    nodes: Option<&At<raw::Selectors>>,
+    out: &mut Reporter<'_>,
+) -> Option<TriggerEvent> {
+    let name = raw.name.as_ref()?;
+    check_metric_name(name, out);
+    let port = find_port(&At::new(&raw.key, METRICS.into()), &common_layout(ctx.net, nodes)?, out)?;
+    let test = validate_predicate(ctx, &raw.predicate, out)?;
+    if test == Predicate::default() {
+        let help = "add a test, such as `at_least = 1`";
+        return out.reject(code::BOUNDS, &raw.key, "the value is not tested", "no test", help);
+    }
+    let metric = MetricSelector {
+        name: name.value.clone(),
+        labels: Named::to_map(raw.labels.as_ref()),
+        endpoint: (port, "/metrics".into()),
+    };
+    Some(TriggerEvent::Metric(metric, test.into()))
 }
 
 pub(super) fn expect_rpc(

@@ -39,7 +39,11 @@ pub(super) fn validate_settings(net: &CheckedNetwork, raw: &raw::Scenario, out: 
         observe: validate_observe(net, raw, out),
         outcome: validate_outcome(net, raw.outcome.as_ref(), out),
         directory,
-        steady_rate: raw.load.as_ref().map(|load| load.rate.value().unwrap_or(f64::INFINITY)),
+        steady_rate: raw
+            .load
+            .as_ref()
+            .filter(|load| load.checked.value() != Some(true))
+            .map(|load| load.rate.value().unwrap_or(f64::INFINITY)),
         can_analyze,
     }
 }
@@ -85,6 +89,21 @@ fn validate_invariants(net: &CheckedNetwork, raw: Option<&At<raw::Invariants>>, 
         invariants.max_lag = lag;
     }
     invariants.disabled = raw::values(raw.disabled.as_ref()).into_iter().collect();
+    invariants.assertions = raw.assertions.value() == Some(true);
+    if let Some(key) = raw
+        .assertions
+        .key_span()
+        .filter(|_| invariants.assertions && net.plan.network.attach.is_some())
+    {
+        let message = "trialnet does not start the processes of attached pods, so it cannot collect their assertions";
+        out.report(
+            code::UNSUPPORTED,
+            key,
+            message,
+            "not supported with `attach`",
+            "remove `assertions`",
+        );
+    }
     invariants.continue_on_failure = raw.r#continue.value() == Some(true);
     invariants.max_finality_stall = validate_max_finality_stall(net, raw.max_finality_stall.as_ref(), &invariants, out);
     invariants.disabled.extend(net.plan.network.uncheckable_invariants());

@@ -22,6 +22,7 @@ use super::step_keys::action_key;
 use super::support::{require_of_network, require_of_nodes};
 use super::timeline::Timeline;
 use super::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
+use super::trigger;
 use super::upgrade::{validate_rollback, validate_upgrade};
 use crate::fault_type::FaultType;
 use crate::quorum_analysis::read_allowed_codes;
@@ -176,6 +177,11 @@ fn validate_when(
     when: &At<raw::When>,
     out: &mut Reporter<'_>,
 ) -> Option<StartCondition> {
+    if when.present.has_any(&trigger::EVENTS) || when.present.has_any(&["nodes", "optional"]) {
+        return Some(StartCondition::Trigger(
+            trigger::validate_trigger(ctx, timeline, when, out)?.into(),
+        ));
+    }
     let has = |key: &str| when.present.has(key);
     let on_upgrade = when.present.has_any(&["progress_of", "nodes_done"]);
     let message = match (has("height"), has("within"), has("after")) {
@@ -197,7 +203,7 @@ fn validate_when(
             return Some(StartCondition::After(after));
         }
         (true, false, false) => "`when.height` requires a timeout in `within`",
-        (false, true, _) => "`within` requires `height` or `progress_of`",
+        (false, true, _) => "`within` requires `height`, `progress_of` or an event such as `log`",
         (false, false, false) if when.present.0.is_empty() => "this `when` has no condition",
         (false, false, false) => return None,
         (true, _, true) => "`height` and `after` are mutually exclusive",

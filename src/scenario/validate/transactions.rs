@@ -18,6 +18,7 @@ use super::template::check_template;
 use super::timeline::Timeline;
 use super::values::MAX_POWER;
 use crate::diag::{Problem, Span};
+use crate::raw::OptionalKey as _;
 use crate::raw::{self, At, PresentKeys};
 
 /// Maximum size of Ethereum init code (EIP-3860), in bytes.
@@ -39,6 +40,16 @@ pub(super) fn validate_load(
             let problem = out.report(code::TX, &size.key, message, "no effect", "remove `size`");
             problem.add_related(&call.key, "call set here");
             return None;
+        }
+        (Some(call), None) if raw.common.checked.value() == Some(true) => {
+            let message = "a checked load sends transfers, because the effect of a call is unknown";
+            return out.reject(
+                code::TX,
+                &call.key,
+                message,
+                "cannot be checked",
+                "remove `call` or `checked`",
+            );
         }
         (Some(call), None) => Some(validate_contract_call(ctx, call, raw.input.as_ref(), out)?),
         (None, _) => None,
@@ -83,7 +94,20 @@ fn validate_common_load(
     });
     let size = out.number_or(&raw.size, "size", 32..=65_536, 64);
     let nodes = select_recipients(ctx, timeline, raw.nodes.as_ref(), key, out)?;
+    let checked = raw.checked.as_ref().filter(|checked| checked.value);
+    if let Some(checked) = checked
+        && ctx.net.chain?.workload(&ctx.plan.network).is_none()
+    {
+        let help =
+            "remove `checked`; a chain definition needs the query `read_key`, and either `tx` or `send_tx.commits`";
+        return out.reject_on_chain(
+            &checked.key,
+            "trialnet can read neither keys nor balances from this chain",
+            help,
+        );
+    }
     Some(Load {
+        checked: checked.is_some(),
         id: Load::WHOLE_RUN_ID.to_owned(),
         rate: rate?,
         duration: None,

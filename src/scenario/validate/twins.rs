@@ -17,7 +17,7 @@ use super::timeline::Timeline;
 use crate::diag::Span;
 use crate::fault_type::FaultStep;
 use crate::random::SeededRng;
-use crate::raw::{self, At, OptionalKey as _, Selectors};
+use crate::raw::{self, At, Selectors};
 
 /// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
 pub(super) fn twin_candidates(net: &CheckedNetwork, selectors: Option<&At<Selectors>>, out: &Reporter<'_>) -> Nodes {
@@ -30,7 +30,7 @@ pub(super) fn twin_candidates(net: &CheckedNetwork, selectors: Option<&At<Select
 /// Returns the validators that a generated schedule may twin. They are the same for the whole run, because a
 /// validator that has double-signed still counts against the fault tolerance after its twin has stopped.
 pub(super) fn chaos_twin_validators(net: &CheckedNetwork, chaos: &raw::Chaos, out: &Reporter<'_>) -> Nodes {
-    if chaos.kinds.as_ref().and_then(|kinds| kinds.twin.value()).unwrap_or(0) == 0 {
+    if chaos.weight_of("twin").is_none_or(|weight| weight.value == 0) {
         return Nodes::new();
     }
     let voting = net.nodes_where(|node| node.power > 0 && node.start == Start::Auto);

@@ -23,6 +23,7 @@ fn step(index: usize, action: Action) -> Step {
 
 fn load() -> Load {
     Load {
+        checked: false,
         id: "load".into(),
         rate: 10.0,
         duration: Some(Ms::secs(1)),

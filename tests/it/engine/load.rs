@@ -8,6 +8,7 @@ use super::*;
 fn load() -> Action {
     let nodes = (0..4).map(|index| format!("validator-{index}")).collect();
     Action::Load(Load {
+        checked: false,
         id: "l".to_owned(),
         rate: 400.0,
         duration: Some(Ms::secs(9)),

@@ -35,7 +35,11 @@ async fn run_defined_change(with_keys: bool) -> EndedRun {
     plan.network.definition = Some(Definition {
         validator_id: Some("{{ node.name }}".to_owned()),
         queries: Queries {
-            set_validator: Some(SendTxQuery { query, code: None }),
+            set_validator: Some(SendTxQuery {
+                query,
+                code: None,
+                commits: false,
+            }),
             ..trialnet_chain::BuiltinClient::Cometbft.into()
         },
         ..trialnet_chain::chain_by_name("devnode").definition(&plan.network)

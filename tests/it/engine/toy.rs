@@ -120,6 +120,7 @@ async fn a_new_chain_needs_only_the_chain_trait() {
 #[tokio::test(start_paused = true)]
 async fn load_is_sent_through_the_chain_and_must_be_committed() {
     let load = Action::Load(Load {
+        checked: false,
         id: "load".to_owned(),
         rate: 10.0,
         duration: Some(Ms(1000)),

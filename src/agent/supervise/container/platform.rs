@@ -172,10 +172,12 @@ impl Platform for Container {
             if !mask.is_empty() {
                 (writer, _) = mask.pipe_to(writer)?;
             }
-            let child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+            // Unlike /tmp, /dev/shm is writable in every container.
+            let pid = self
+                .children
+                .spawn_leader(&mut command, "/dev/shm".as_ref(), writer.into())?;
             self.output = Some(output);
-            self.children.add_leader(child.id());
-            Ok(child.id())
+            Ok(pid)
         };
         let failure = format!("cannot start {}", component.binary.display());
         spawn().context(InfraCode::StartFailed, failure)

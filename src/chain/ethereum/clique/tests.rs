@@ -150,6 +150,7 @@ fn senders_are_funded_in_the_genesis() {
             node: "validator-0".into(),
         }),
         Action::Load(Load {
+            checked: false,
             id: "many".into(),
             rate: 10.0,
             duration: Some(Ms::secs(5)),

@@ -173,6 +173,7 @@ async fn transactions_are_numbered_and_count_once_finalized() {
     let queries = Queries {
         finalized: Some(get("/tip", "/final")),
         send_tx: Some(SendTxQuery {
+            commits: false,
             query: query(Operation::Http { path, body }, "/hash"),
             code: Some("/code".into()),
         }),
@@ -285,6 +286,7 @@ async fn a_validator_change_is_built_from_the_id_and_the_power() {
     );
     let queries = Queries {
         set_validator: Some(SendTxQuery {
+            commits: false,
             query: query(Operation::Http { path, body }, "/hash"),
             code: None,
         }),

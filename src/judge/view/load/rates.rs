@@ -64,7 +64,7 @@ impl<'a> LoadView<'a> {
             .iter()
             .zip(view.steps.iter())
             .filter_map(move |(Step { action, .. }, step)| match action {
-                Action::Load(load) => Some(Self {
+                Action::Load(load) if !load.checked => Some(Self {
                     view,
                     load,
                     step,

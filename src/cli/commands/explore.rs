@@ -1,0 +1,150 @@
+//! `trialnet explore`: runs generated scenarios, and shrinks those that fail.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::{Args, ValueHint};
+use trialnet_model::Ms;
+use trialnet_report::describe::table;
+use trialnet_report::run_dir::{HOME, create_git_ignored};
+use trialnet_scenario::explore::Generator;
+
+use super::context::Context;
+use super::load::LoadArgs;
+use super::options::{Backend, ClusterArgs};
+use super::session::parse_duration;
+use crate::error::{CommandError, Result};
+use crate::exit;
+use crate::explore::search::{Limits, Search};
+use crate::explore::store::Store;
+use crate::explore::{pods, trial::Runner};
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExploreArgs {
+    /// The scenario whose network, load and `[explore]` table all candidates start from. Its steps are ignored.
+    #[arg(value_name = "BASE", value_hint = ValueHint::FilePath)]
+    base: PathBuf,
+
+    /// For how long to start new runs.
+    #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    duration: Ms,
+
+    /// Stop earlier, after this many further candidates.
+    #[arg(long, value_name = "N")]
+    candidates: Option<NonZeroUsize>,
+
+    /// The directory of the results. An existing exploration is resumed [default: .trialnet/explore/SCENARIO].
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    dir: Option<PathBuf>,
+
+    /// Number of concurrent runs; with --pods, in each pod.
+    #[arg(long, short, value_name = "N", default_value = "2")]
+    jobs: NonZeroUsize,
+
+    /// Maximum number of runs to spend on shrinking one failure; 0 also skips the reruns that measure its rate.
+    #[arg(long, value_name = "N", default_value = "40")]
+    shrink_runs: usize,
+
+    /// The seed of the first run, which each further candidate increments [default: random].
+    #[arg(long, value_name = "N", conflicts_with = "pods")]
+    seed: Option<u32>,
+
+    /// Print the faults, actions, triggers and settings that candidates can use, and run nothing.
+    #[arg(long)]
+    list: bool,
+
+    /// Where the networks run.
+    #[arg(long, value_enum, value_name = "BACKEND", default_value_t, conflicts_with = "pods")]
+    backend: Backend,
+
+    #[command(flatten)]
+    load: LoadArgs,
+
+    /// Explore in an Indexed Job of N pods, each of which runs its networks as processes, and merge the results.
+    #[arg(long, value_name = "N", help_heading = "Cluster")]
+    pods: Option<NonZeroUsize>,
+
+    /// The image of the pods, with `trialnet` and the chain's binaries on its PATH [default: built from those of this
+    /// host, on kind and minikube].
+    #[arg(long, value_name = "IMAGE", requires = "pods", help_heading = "Cluster")]
+    image: Option<String>,
+
+    /// Run as a pod of --pods until this Unix time: print each result as JSON, and do not fail on a signature.
+    #[arg(long, hide = true)]
+    worker_until: Option<u32>,
+
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
+    let ui = context.ui;
+    let generator = Arc::new(create_generator(args, context)?);
+    if args.list {
+        let rows = generator.features().iter().map(|feature| {
+            let state = feature
+                .unavailable
+                .as_ref()
+                .map_or("yes".to_owned(), |reason| format!("no: {reason}"));
+            [feature.kind.as_str().to_owned(), feature.name.clone(), state]
+        });
+        ui.out(&table("", &Vec::from_iter(rows)));
+        return Ok(exit::PASSED);
+    }
+    let dir = match &args.dir {
+        Some(dir) => dir.clone(),
+        None => {
+            create_git_ignored(Path::new(HOME))?;
+            Path::new(HOME).join("explore").join(&generator.base().plan().scenario)
+        }
+    };
+    let store = Store::open(&dir, Arc::clone(&generator), ui.clone(), args.worker_until.is_some())?;
+    let limits = Limits {
+        deadline: match args.worker_until {
+            Some(seconds) => UNIX_EPOCH + Duration::from_secs(seconds.into()),
+            None => SystemTime::now() + args.duration.duration(),
+        },
+        candidates: args.candidates.map_or(usize::MAX, NonZeroUsize::get),
+        jobs: args.jobs.get(),
+        shrink_runs: args.shrink_runs,
+    };
+    let runner = Runner {
+        generator,
+        options: context.run_options(None, args.cluster.flags()),
+    };
+    let ended = match args.pods {
+        Some(count) => Box::pin(pods::explore(&runner, &store, limits, count.get(), args.image.clone())).await,
+        None => Box::pin(Search::new(&runner, &store, limits, args.seed).run()).await,
+    };
+    if ended.is_err() && store.results().candidates() == 0 {
+        return ended.map(|()| exit::PASSED);
+    }
+    let mut codes = vec![ended.map_or_else(|error| error.print(ui), |()| exit::PASSED)];
+    codes.extend(context.cancel.stop.is_cancelled().then_some(exit::INTERRUPTED));
+    if args.worker_until.is_none() {
+        let results = store.results();
+        ui.out(&format!("\n{}", results.summary(&dir)));
+        codes.extend(results.new_groups().map(|_| exit::SCENARIO_FAILED));
+        if results.judged() <= results.unjudged() {
+            ui.err("too few candidates were judged for the exploration to pass");
+            codes.push(exit::INCONCLUSIVE);
+        }
+    }
+    Ok(exit::worst(codes))
+}
+
+fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
+    let scenario = args
+        .load
+        .load_without_steps(&args.base, args.backend.into(), None, context.ui)?;
+    let has_device = || std::fs::File::options().write(true).open("/dev/fuse").is_ok();
+    let has_fuse = args.backend == Backend::Kubernetes || args.pods.is_none() && has_device();
+    Generator::new(&scenario, has_fuse).map_err(|reason| {
+        CommandError::new(
+            exit::SCENARIO_INVALID,
+            format!("cannot explore {}: {reason}", args.base.display()),
+        )
+    })
+}

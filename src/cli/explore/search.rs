@@ -1,0 +1,276 @@
+//! Divides the time of an exploration between new candidates and the shrinking of failures.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::future::join_all;
+use trialnet_model::explore::{Candidate, CandidateResult, Entry, Failure, Reproducer};
+use trialnet_report::exploration::run_path;
+
+use super::shrink::shrink;
+use super::store::Store;
+use super::trial::Runner;
+use crate::error::{CommandError, Result};
+use crate::exit;
+
+/// How often a failure is run again to measure its rate.
+const RERUNS: usize = 5;
+/// How many run directories are kept for each signature.
+const KEPT_RUNS: usize = 3;
+/// No further failure is shrunk once shrinking has taken one part in this many of all jobs' time.
+const SHRINKING_SHARE: u32 = 4;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// The time after which no run starts.
+    pub(crate) deadline: SystemTime,
+    /// The most candidates to generate.
+    pub(crate) candidates: usize,
+    pub(crate) jobs: usize,
+    /// The most runs for shrinking one failure.
+    pub(crate) shrink_runs: usize,
+}
+
+/// An exploration on this host. Its jobs share one task.
+pub(crate) struct Search<'a> {
+    runner: &'a Runner,
+    store: &'a Store,
+    limits: Limits,
+    next_seed: Cell<u64>,
+    generated: Cell<usize>,
+    has_error: Cell<bool>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(runner: &'a Runner, store: &'a Store, limits: Limits, first_seed: Option<u32>) -> Self {
+        let next_seed = Cell::new(first_seed.unwrap_or_else(rand::random).into());
+        Self {
+            runner,
+            store,
+            limits,
+            next_seed,
+            generated: Cell::new(0),
+            has_error: Cell::new(false),
+        }
+    }
+
+    /// Runs the base, and then candidates until a limit is reached.
+    pub(crate) async fn run(self) -> Result<()> {
+        self.run_base().await?;
+        let total = self
+            .limits
+            .deadline
+            .duration_since(SystemTime::now())
+            .unwrap_or_default()
+            * self.limits.jobs as u32;
+        let run_job = async |number| {
+            let shrinking_time = if number == 0 && self.limits.shrink_runs > 0 {
+                total / SHRINKING_SHARE
+            } else {
+                Duration::ZERO
+            };
+            Box::pin(self.run_job(shrinking_time))
+                .await
+                .inspect_err(|_| self.has_error.set(true))
+        };
+        join_all((0..self.limits.jobs).map(run_job))
+            .await
+            .into_iter()
+            .collect::<Result<()>>()?;
+        // With --candidates, time may be left.
+        while let Some(failure) = self
+            .find_unshrunk()
+            .filter(|_| self.limits.shrink_runs > 0 && !self.is_over())
+        {
+            self.shrink_failure(failure).await?;
+        }
+        Ok(())
+    }
+
+    fn is_over(&self) -> bool {
+        self.runner.is_cancelled() || self.has_error.get() || SystemTime::now() >= self.limits.deadline
+    }
+
+    fn take_seed(&self) -> u64 {
+        let seed = (self.next_seed.get()..u64::MAX)
+            .find(|seed| !self.store.results().has_seed(*seed))
+            .unwrap_or_default();
+        self.next_seed.set(seed + 1);
+        seed
+    }
+
+    fn find_unshrunk(&self) -> Option<Failure> {
+        Some(
+            self.store
+                .results()
+                .new_groups()
+                .find(|group| group.rate.is_none())?
+                .example
+                .clone(),
+        )
+    }
+
+    async fn run_job(&self, mut shrinking_time: Duration) -> Result<()> {
+        while !self.is_over() && self.generated.get() < self.limits.candidates {
+            if let Some(failure) = self.find_unshrunk().filter(|_| !shrinking_time.is_zero()) {
+                let begun = Instant::now();
+                self.shrink_failure(failure).await?;
+                shrinking_time = shrinking_time.saturating_sub(begun.elapsed());
+                continue;
+            }
+            self.generated.update(|count| count + 1);
+            let generator = Arc::clone(&self.runner.generator);
+            let seed = self.take_seed();
+            let candidate = tokio::task::spawn_blocking(move || generator.generate(seed)).await;
+            self.run_candidate(&candidate.map_err(|panic| CommandError::wrap(exit::INTERNAL_ERROR, &panic))?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the base without faults. Its failure is not stored, so that a corrected base can use the same directory.
+    async fn run_base(&self) -> Result<()> {
+        let run_dir = self.store.scratch_dir();
+        let base = self.runner.generator.baseline(self.take_seed());
+        let Some(result) = self.runner.run(&base, &run_dir).await? else {
+            return Ok(());
+        };
+        let Some(failure) = &result.failure else {
+            return self.store_result(result, &run_dir);
+        };
+        let kept = self.keep_run(&run_dir, result.seed);
+        let code = if failure.blames_chain {
+            exit::SCENARIO_FAILED
+        } else {
+            exit::INFRASTRUCTURE
+        };
+        let error = CommandError::new(
+            code,
+            format!("the base does not pass without faults: {}", failure.message),
+        );
+        Err(error.with_help(format!("see the report and the logs in {}", kept.display())))
+    }
+
+    async fn run_candidate(&self, candidate: &Candidate) -> Result<()> {
+        let run_dir = self.store.scratch_dir();
+        let result = self.runner.run(candidate, &run_dir).await?;
+        result.map_or(Ok(()), |result| self.store_result(result, &run_dir))
+    }
+
+    /// Stores a result. Keeps its run directory if it is one of the first of its signature.
+    fn store_result(&self, result: CandidateResult, run_dir: &Path) -> Result<()> {
+        if result
+            .failure
+            .as_ref()
+            .is_some_and(|failure| self.count_runs(failure) < KEPT_RUNS)
+        {
+            self.keep_run(run_dir, result.seed);
+        }
+        // The store deletes what remains.
+        drop(fs_err::remove_dir_all(run_dir));
+        self.store.add(&Entry::Candidate(result))
+    }
+
+    /// Returns how many stored results have the signature of `failure`.
+    fn count_runs(&self, failure: &Failure) -> usize {
+        self.store
+            .results()
+            .group(&failure.id)
+            .map_or(0, |group| group.seeds.len())
+    }
+
+    /// Moves a run directory to its permanent path, and returns that.
+    fn keep_run(&self, run_dir: &Path, seed: u64) -> PathBuf {
+        let kept = self.store.dir.join(run_path(seed));
+        // A failed base may have had the same seed.
+        drop(fs_err::remove_dir_all(&kept));
+        if let Err(error) = fs_err::create_dir_all(&kept).and_then(|()| fs_err::rename(run_dir, &kept)) {
+            tracing::warn!("{error}");
+        }
+        kept
+    }
+
+    /// Runs a candidate, and returns its failure if that has the signature `id`. A failure of the chain with an unseen
+    /// signature is stored as a further candidate.
+    async fn reproduce(&self, candidate: &Candidate, id: &str) -> Result<Option<Failure>> {
+        let run_dir = self.store.scratch_dir();
+        let Some(result) = self.runner.run(candidate, &run_dir).await? else {
+            return Ok(None);
+        };
+        if result
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.blames_chain && self.count_runs(failure) == 0)
+        {
+            let seed = self.take_seed();
+            return self
+                .store_result(CandidateResult { seed, ..result }, &run_dir)
+                .map(|()| None);
+        }
+        drop(fs_err::remove_dir_all(&run_dir));
+        Ok(result.failure.filter(|failure| failure.id == id))
+    }
+
+    /// Reruns a failure [`RERUNS`] times, or until the exploration is over.
+    async fn measure_rate(&self, failure: Failure) -> Result<Reproducer> {
+        let mut rate = Reproducer {
+            failure,
+            reproduced: 0,
+            reruns: 0,
+        };
+        while rate.reruns < RERUNS && !self.is_over() {
+            rate.reproduced += usize::from(
+                self.reproduce(&rate.failure.candidate, &rate.failure.id)
+                    .await?
+                    .is_some(),
+            );
+            rate.reruns += usize::from(!self.runner.is_cancelled());
+        }
+        Ok(rate)
+    }
+
+    /// Measures the rate of a failure, shrinks it, and stores the result.
+    async fn shrink_failure(&self, mut failure: Failure) -> Result<()> {
+        let id = failure.id.clone();
+        self.store.print_progress(&format!("rerunning and shrinking {id}"));
+        let mut best = self.measure_rate(failure.clone()).await?;
+        // Enough attempts for a candidate with the same rate to fail more often than not.
+        let attempts = if best.reproduced == 0 {
+            0
+        } else {
+            RERUNS.div_ceil(best.reproduced)
+        };
+        let mut remaining = self.limits.shrink_runs;
+        let mut error = None;
+        let fails = async |candidate: &Candidate| {
+            let is_valid = self.runner.generator.base().load(candidate, None).is_ok();
+            for _ in 0..attempts.min(remaining) {
+                if !is_valid || self.is_over() || error.is_some() {
+                    break;
+                }
+                remaining -= 1;
+                match self.reproduce(candidate, &id).await {
+                    Ok(Some(smaller)) => {
+                        failure = smaller;
+                        return true;
+                    }
+                    result => error = result.err(),
+                }
+            }
+            false
+        };
+        let smallest = shrink(best.failure.candidate.clone(), fails).await;
+        error.map_or(Ok(()), Err)?;
+        let is_incomplete = self.is_over();
+        if smallest != best.failure.candidate {
+            best = self.measure_rate(failure).await?;
+        }
+        if is_incomplete || best.reruns < RERUNS {
+            // A resumed exploration continues from the smallest candidate.
+            (best.reproduced, best.reruns) = (0, 0);
+        }
+        self.store.add(&Entry::Reproducer(best))
+    }
+}

@@ -1,0 +1,196 @@
+//! The directory of an exploration.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+use trialnet_model::explore::{Entry, Failure, Reproducer};
+use trialnet_model::record::json_line;
+use trialnet_model::sync::lock;
+use trialnet_model::{Ms, count};
+use trialnet_report::describe::{format_duration, strip_controls};
+use trialnet_report::exploration::{PAGE, Results, scenario_path};
+use trialnet_report::run_dir::write_atomically;
+use trialnet_report::ui::Ui;
+use trialnet_scenario::explore::Generator;
+
+use crate::error::{CommandError, Result, UsageContext as _};
+use crate::exit;
+
+const BASE: &str = "base.toml";
+const RESULTS: &str = "results.jsonl";
+/// The directory of the runs in progress.
+const SCRATCH: &str = "scratch";
+const HELP: &str = "choose another directory with --dir, or delete this one";
+
+/// Stores the entries of an exploration, and shows its progress.
+pub(crate) struct Store {
+    pub(super) dir: PathBuf,
+    pub(super) ui: Ui,
+    generator: Arc<Generator>,
+    /// [`RESULTS`], which is locked against other processes.
+    log: fs_err::File,
+    results: Mutex<Results>,
+    /// Whether each entry is also printed as JSON.
+    prints_entries: bool,
+    opened: Instant,
+}
+
+impl Store {
+    /// Creates the directory, or reads the results that it has for the same base.
+    pub(crate) fn open(dir: &Path, generator: Arc<Generator>, ui: Ui, prints_entries: bool) -> Result<Self> {
+        let reject = |problem: &str| CommandError::usage(format!("{} {problem}", dir.display())).with_help(HELP);
+        let base = generator.base();
+        fs_err::create_dir_all(dir).usage_error(HELP)?;
+        if !dir.join(RESULTS).exists() && fs_err::read_dir(dir).usage_error(HELP)?.next().is_some() {
+            return Err(reject("is not empty, and has no exploration"));
+        }
+        let log = fs_err::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(dir.join(RESULTS))
+            .usage_error(HELP)?;
+        log.file()
+            .try_lock()
+            .map_err(|_| reject("is in use by another exploration"))?;
+
+        let mut results = Results::new(base.known_signatures().to_vec());
+        for entry in read_entries(&log).usage_error(HELP)? {
+            results.add(&entry);
+        }
+        let identity = base.identity().to_string();
+        if results.candidates() > 0 {
+            if fs_err::read_to_string(dir.join(BASE)).usage_error(HELP)? != identity {
+                return Err(reject("has the results of another base scenario"));
+            }
+            ui.err(&format!("resuming after {}", results.totals()));
+        }
+        write_atomically(&dir.join(BASE), identity.as_bytes()).usage_error(HELP)?;
+        ui.err(&format!(
+            "exploring {}; the report is {}",
+            base.plan().scenario,
+            dir.join(PAGE).display()
+        ));
+        let store = Self {
+            dir: dir.to_owned(),
+            ui,
+            generator,
+            log,
+            results: results.into(),
+            prints_entries,
+            opened: Instant::now(),
+        };
+        store.write_page(&store.results()).usage_error(HELP)?;
+        Ok(store)
+    }
+
+    pub(crate) fn results(&self) -> MutexGuard<'_, Results> {
+        lock(&self.results)
+    }
+
+    /// Returns a new path for a run directory. It is deleted when the exploration ends.
+    pub(super) fn scratch_dir(&self) -> PathBuf {
+        self.dir.join(SCRATCH).join(crate::run::run_id())
+    }
+
+    /// Stores an entry unless it is a duplicate, and updates the page and the scenario of its signature.
+    pub(super) fn add(&self, entry: &Entry) -> Result<()> {
+        let mut results = self.results();
+        if !results.add(entry) {
+            return Ok(());
+        }
+        let failure = match entry {
+            Entry::Candidate(result) => result.failure.as_ref(),
+            Entry::Reproducer(reproducer) => Some(&reproducer.failure),
+        };
+        self.write(entry, failure, &results)
+            .map_err(|error| CommandError::wrap(exit::INFRASTRUCTURE, &error))?;
+        self.print_progress(&describe_entry(entry, &results));
+        Ok(())
+    }
+
+    pub(super) fn print_progress(&self, text: &str) {
+        self.ui.err(&format!(
+            "{:>8}  {}",
+            format_duration(Ms::from(self.opened.elapsed()).0),
+            strip_controls(text)
+        ));
+    }
+
+    fn write(&self, entry: &Entry, failure: Option<&Failure>, results: &Results) -> io::Result<()> {
+        if let Some(group) = failure.and_then(|failure| results.group(&failure.id)) {
+            let path = self.dir.join(scenario_path(&group.example.id));
+            path.parent().map(fs_err::create_dir_all).transpose()?;
+            write_atomically(&path, group.example.scenario.as_bytes())?;
+        }
+        let line = json_line(entry)?;
+        (&self.log).write_all(&line)?;
+        if self.prints_entries {
+            self.ui.out(&String::from_utf8_lossy(&line));
+        }
+        self.write_page(results)
+    }
+
+    fn write_page(&self, results: &Results) -> io::Result<()> {
+        let page = results.page(
+            &self.generator.base().plan().scenario,
+            self.generator.features(),
+            &self.dir,
+        );
+        write_atomically(&self.dir.join(PAGE), page.as_bytes())
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        // The directory does not exist if nothing has run.
+        drop(std::fs::remove_dir_all(self.dir.join(SCRATCH)));
+    }
+}
+
+/// Reads the entries of a log, and removes a last line that a killed process has left incomplete.
+fn read_entries(log: &fs_err::File) -> io::Result<Vec<Entry>> {
+    let bytes = fs_err::read(log.path())?;
+    let length = bytes
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |newline| newline + 1);
+    log.set_len(length as u64)?;
+    let entries: serde_json::Result<_> = serde_json::Deserializer::from_slice(&bytes[..length])
+        .into_iter()
+        .collect();
+    entries.map_err(|error| io::Error::other(format!("{} is invalid: {error}", log.path().display())))
+}
+
+fn describe_entry(entry: &Entry, results: &Results) -> String {
+    match entry {
+        Entry::Reproducer(Reproducer { failure, reruns: 0, .. }) => {
+            format!("{} is partly shrunk; resume to continue", failure.id)
+        }
+        Entry::Reproducer(Reproducer {
+            failure,
+            reproduced,
+            reruns,
+        }) => {
+            let steps = count(failure.candidate.steps.len(), "step");
+            format!(
+                "{} has {steps}, and was reproduced in {reproduced} of {reruns} reruns",
+                failure.id
+            )
+        }
+        Entry::Candidate(result) => {
+            let number = results.candidates();
+            match &result.failure {
+                Some(failure) => format!(
+                    "#{number} {} {}: {}",
+                    results.label(failure),
+                    failure.id,
+                    failure.signature
+                ),
+                None if result.features.is_empty() => format!("#{number} passed: the base"),
+                None => format!("#{number} passed: {}", itertools::join(&result.features, ", ")),
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs one candidate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use itertools::Itertools as _;
+use trialnet_model::assertions::{GOAL, REACHED};
+use trialnet_model::explore::{Candidate, CandidateResult, Failure};
+use trialnet_model::record::{Event, Phase, Record, StepState};
+use trialnet_model::verdict::Finding;
+use trialnet_report::finding::{blames_chain, message_rows};
+use trialnet_report::run_dir::LOGS;
+use trialnet_report::summary::format_leftovers;
+use trialnet_scenario::explore::Generator;
+
+use super::signature::{Symptoms, id_of};
+use crate::error::{CommandError, Result};
+use crate::exit;
+use crate::run::{self, RunOptions};
+
+pub(crate) struct Runner {
+    pub(crate) generator: Arc<Generator>,
+    pub(crate) options: RunOptions,
+}
+
+/// What the records of a run show besides its report.
+#[derive(Default)]
+struct Observations {
+    symptoms: Symptoms,
+    begun_steps: BTreeSet<usize>,
+    triggered_steps: BTreeSet<usize>,
+    is_tearing_down: bool,
+}
+
+impl Observations {
+    fn observe(&mut self, event: &Event) {
+        let Event::Record(timed) = event else { return };
+        match &timed.record {
+            _ if self.is_tearing_down => {}
+            Record::Phase(Phase::TearingDown) => self.is_tearing_down = true,
+            Record::Step {
+                step,
+                state: StepState::Began,
+            } => _ = self.begun_steps.insert(*step),
+            Record::Trigger { step, event: Some(_) } => _ = self.triggered_steps.insert(*step),
+            record => self.symptoms.observe(record),
+        }
+    }
+
+    fn used_features(&self, candidate: &Candidate) -> BTreeSet<String> {
+        let settings = candidate.settings.iter().filter_map(|setting| setting.feature.clone());
+        let actions = self
+            .begun_steps
+            .iter()
+            .filter_map(|step| candidate.steps.get(*step)?.feature.clone());
+        let triggers = self
+            .triggered_steps
+            .iter()
+            .filter_map(|step| Some(candidate.steps.get(*step)?.trigger.clone()?.0));
+        settings.chain(actions).chain(triggers).collect()
+    }
+}
+
+impl Runner {
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.options.cancel.stop.is_cancelled()
+    }
+
+    /// Runs a candidate in `run_dir`. Returns `None` if the candidate is invalid, or the run was interrupted.
+    pub(super) async fn run(&self, candidate: &Candidate, run_dir: &Path) -> Result<Option<CandidateResult>> {
+        let base = self.generator.base();
+        let Ok(scenario) = base.load(candidate, None) else {
+            return Ok(None);
+        };
+        let options = RunOptions {
+            run_dir: Some(run_dir.to_owned()),
+            ..self.options.clone()
+        };
+        let begun = Instant::now();
+        let running = tokio::spawn(Box::pin(async {
+            let mut observations = Observations::default();
+            let outcome = run::run(scenario, options, |_, event| observations.observe(event)).await;
+            (outcome, observations)
+        }));
+        let (outcome, observations) = running
+            .await
+            .map_err(|panic| CommandError::wrap(exit::INTERNAL_ERROR, &panic))?;
+        let outcome = outcome.map_err(CommandError::during_run)?;
+        if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
+            return Err(CommandError::new(exit::INFRASTRUCTURE, leftovers));
+        }
+        if self.is_cancelled() && !blames_chain(outcome.report.verdict) {
+            return Ok(None);
+        }
+        let to_failure = |finding| self.describe_failure(candidate, finding, &observations.symptoms);
+        Ok(Some(CandidateResult {
+            seed: candidate.seed,
+            took: begun.elapsed().into(),
+            features: observations.used_features(candidate),
+            goals: if base.plan().invariants.assertions {
+                read_goals(run_dir)
+            } else {
+                BTreeMap::new()
+            },
+            failure: outcome.report.findings.first().map(to_failure),
+        }))
+    }
+
+    fn describe_failure(&self, candidate: &Candidate, finding: &Finding, symptoms: &Symptoms) -> Failure {
+        let blames_chain = blames_chain(finding.class);
+        let signature = match blames_chain {
+            true => symptoms.signature(finding),
+            false => format!("{}: {}", finding.class, finding.code),
+        };
+        let subject = [finding.code.to_string()]
+            .into_iter()
+            .chain(finding.node.clone())
+            .join(" on ");
+        let rows = message_rows(finding)
+            .into_iter()
+            .map(|(label, text)| format!("{label}: {text}"));
+        let scenario = self.generator.base().load(candidate, blames_chain.then_some(finding));
+        Failure {
+            id: id_of(&signature),
+            signature,
+            blames_chain,
+            message: [subject]
+                .into_iter()
+                .chain(rows)
+                .chain(finding.diagnosis.clone())
+                .join("\n"),
+            candidate: candidate.clone(),
+            scenario: scenario.map_or_else(|error| format!("# {error}"), |scenario| scenario.text),
+        }
+    }
+}
+
+/// Returns whether the run has reached each assertion that its logs mention. An unreadable log has none.
+fn read_goals(run_dir: &Path) -> BTreeMap<String, bool> {
+    let entries = std::fs::read_dir(run_dir.join(LOGS)).into_iter().flatten().flatten();
+    let files = entries.filter_map(|entry| std::fs::File::open(entry.path()).ok());
+    let mut goals = BTreeMap::new();
+    for line in files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(std::io::Result::ok)) {
+        for prefix in [GOAL, REACHED] {
+            if let Some((_, message)) = String::from_utf8_lossy(&line).split_once(prefix) {
+                *goals.entry(message.to_owned()).or_default() |= prefix == REACHED;
+            }
+        }
+    }
+    goals
+}

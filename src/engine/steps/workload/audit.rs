@@ -1,0 +1,242 @@
+//! Reads the effects of a checked load at the end of a run. The judge compares them with the clients' records.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use tokio::time::{Instant, interval};
+use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::sender;
+use trialnet_chain::workload::{Bank, Workload};
+use trialnet_judge::Judge;
+use trialnet_model::NodeName;
+use trialnet_model::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
+
+use super::client::{Client, Shared};
+use crate::network::Network;
+use crate::probe::poll_until;
+use crate::steps::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
+
+/// How many keys are read from one node at once.
+const CONCURRENT_READS: usize = 8;
+
+pub(super) struct Audit<'a> {
+    shared: &'a Shared,
+    network: &'a Network,
+    clients: &'a [Client],
+    /// The nodes that run and follow the chain.
+    nodes: Vec<NodeName>,
+}
+
+impl<'a> Audit<'a> {
+    /// Audits the operations of `clients`, none of which is in a block below `first_height`.
+    pub(super) async fn run(shared: &'a Shared, clients: &'a mut [Client], first_height: u64) {
+        let network = &*shared.network;
+        let nodes = network.engine.query(|judge| judge.view().following_nodes()).await;
+        if let Err(event) = wait_for_commit(shared, clients, &nodes).await {
+            shared.observe(event);
+        }
+        if clients.iter().all(|client| client.acknowledged.is_empty()) {
+            return;
+        }
+        let audit = Self {
+            shared,
+            network,
+            clients,
+            nodes,
+        };
+        match shared.workload {
+            Workload::Writes => audit.read_each_node(|node| audit.read_writes(node)).await,
+            Workload::Transfers(bank) => audit.audit_transfers(bank, first_height).await,
+        }
+    }
+
+    async fn read_each_node<F>(&self, read: impl Fn(NodeName) -> F)
+    where
+        F: Future<Output = Result<WorkloadEvent, String>>,
+    {
+        let reads = self.nodes.iter().map(|node| async {
+            let event = read(node.clone()).await;
+            self.shared
+                .observe(event.unwrap_or_else(|reason| WorkloadEvent::Unread(Some(node.clone()), reason)));
+            self.shared.flush();
+        });
+        join_all(reads).await;
+    }
+
+    fn acknowledged(&self) -> impl Iterator<Item = &(Operation, u64)> {
+        self.clients.iter().flat_map(|client| &client.acknowledged)
+    }
+
+    async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
+        let written = self.acknowledged().map(|(write, _)| *write).collect();
+        let mut missing = self.find_missing(&node, written).await?;
+        if !missing.is_empty() {
+            // The node may only be behind.
+            let statuses = join_all(self.nodes.iter().map(|node| self.network.rpc[node].status())).await;
+            let tip = statuses.into_iter().flatten().map(|status| status.height).max();
+            let tip = tip.unwrap_or(0);
+            if self.wait_for_height(&node, tip + 1).await.is_err() {
+                // The chain has halted.
+                self.wait_for_height(&node, tip).await?;
+            }
+            missing = self.find_missing(&node, missing).await?;
+        }
+        let lost = missing.into_iter().map(|write| self.key_and_value(write).0).collect();
+        Ok(WorkloadEvent::ReadBack { node, lost })
+    }
+
+    fn key_and_value(&self, write: Operation) -> (String, String) {
+        let text = self.shared.write_text(write);
+        let (key, value) = text.split_once('=').expect("a write has the form KEY=VALUE");
+        (key.to_owned(), value.to_owned())
+    }
+
+    /// Returns those of `writes` whose value the node does not return. An unreadable key is an error only if no other
+    /// key is missing.
+    async fn find_missing(&self, node: &NodeName, writes: Vec<Operation>) -> Result<Vec<Operation>, String> {
+        let read = |write| async move {
+            let (key, value) = self.key_and_value(write);
+            let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
+            found
+                .map(|found| (found != value).then_some(write))
+                .map_err(|error| error.to_string())
+        };
+        let mut results = stream::iter(writes).map(read).buffered(CONCURRENT_READS);
+        let (mut missing, mut errors) = (Vec::new(), Vec::new());
+        // Each error takes a whole timeout.
+        while errors.len() < CONCURRENT_READS
+            && let Some(result) = results.next().await
+        {
+            match result {
+                Ok(write) => missing.extend(write),
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.pop().filter(|_| missing.is_empty()).map_or(Ok(missing), Err)
+    }
+
+    async fn wait_for_height(&self, node: &NodeName, height: u64) -> Result<(), String> {
+        let name = node.clone();
+        let is_reached = move |judge: &Judge| judge.view().height(&name) >= Some(height);
+        match self
+            .network
+            .engine
+            .wait_until(self.network.plan.timeouts.settle, is_reached)
+            .await
+        {
+            true => Ok(()),
+            false => Err(format!("the node did not reach height {height}")),
+        }
+    }
+
+    async fn audit_transfers(&self, bank: &dyn Bank, first_height: u64) {
+        let finalized = self
+            .network
+            .engine
+            .query(|judge| judge.view().lowest_final_height())
+            .await;
+        let height = self.acknowledged().map(|(_, height)| *height).fold(finalized, u64::max);
+        let mut reason = "no node is running".to_owned();
+        // A node may have pruned blocks or their results.
+        for node in &self.nodes {
+            let read = || self.read_ledger(bank, &self.network.rpc[node], first_height, height);
+            match poll_until(LOOKUP_TIMEOUT, read).await {
+                Ok(executions) => {
+                    self.shared.observe(WorkloadEvent::Ledger { height, executions });
+                    return self.read_each_node(|node| self.read_balances(bank, node, height)).await;
+                }
+                Err(error) => reason = format!("no node returned blocks {first_height} to {height}; {node}: {error}"),
+            }
+        }
+        self.shared.observe(WorkloadEvent::Unread(None, reason));
+    }
+
+    /// Returns every occurrence of the clients' transfers in the blocks `from..=to`.
+    async fn read_ledger(&self, bank: &dyn Bank, rpc: &Rpc, from: u64, to: u64) -> Result<Vec<Execution>, RpcError> {
+        let mut by_hash = BTreeMap::new();
+        for (operation, transfer) in self.clients.iter().flat_map(|client| &client.transfers) {
+            by_hash.insert(&transfer.hash, (*operation, transfer));
+        }
+        let mut executions = Vec::new();
+        for height in from.max(self.network.plan.network.initial_height.unwrap_or(1))..=to {
+            let block = rpc.block_txs(height).await?;
+            if block.txs.is_empty() {
+                continue;
+            }
+            let results = rpc.tx_results(height, &block).await?;
+            for (hash, succeeded) in block.txs.iter().zip(results) {
+                let Some(&(operation, transfer)) = by_hash.get(hash) else {
+                    continue;
+                };
+                let fee = bank.read_fee(&self.network.plan, transfer, rpc).await?;
+                let fee = (subtract(*fee.start(), 0), subtract(*fee.end(), 0));
+                executions.push(Execution {
+                    operation,
+                    height,
+                    succeeded,
+                    fee,
+                });
+            }
+        }
+        Ok(executions)
+    }
+
+    async fn read_balances(&self, bank: &dyn Bank, node: NodeName, height: u64) -> Result<WorkloadEvent, String> {
+        self.wait_for_height(&node, height).await?;
+        let mut changes = Vec::new();
+        for client in self.clients {
+            let Some(before) = client.initial_balances else {
+                continue;
+            };
+            let sender = sender(&self.shared.load, client.number);
+            let read = || bank.read_balances(&self.network.plan, &sender, &self.network.rpc[&node], height);
+            let after = poll_until(LOOKUP_TIMEOUT, read)
+                .await
+                .map_err(|error| error.to_string())?;
+            changes.push(BalanceChange {
+                client: client.number,
+                spent: subtract(before[0], after[0]),
+                received: subtract(after[1], before[1]),
+            });
+        }
+        Ok(WorkloadEvent::Balances(node, changes))
+    }
+}
+
+const fn subtract(minuend: u128, subtrahend: u128) -> Tokens {
+    Tokens(minuend.wrapping_sub(subtrahend).cast_signed())
+}
+
+/// Continues a load until it has an acknowledged operation, or `timeouts.settle` ends. If the load lasts for the whole
+/// run, a chain that has recovered must also commit one now: empty blocks do not show that it still accepts any.
+async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[NodeName]) -> Result<(), WorkloadEvent> {
+    let Shared { network, load, .. } = shared;
+    let plan = &network.plan;
+    let find_height = |judge: &Judge| {
+        let must_commit = judge.view().must_progress() && judge.view().is_settled();
+        must_commit.then(|| judge.view().lowest_final_height() + 1)
+    };
+    let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
+    let min_height = network.engine.query(find_height).await.filter(|_| is_active);
+    clients[0].highest_commit = None;
+    let deadline = Instant::now() + plan.timeouts.settle.duration();
+    let mut turns = interval(plan.network.block_time.duration());
+    let mut was_answered = false;
+    while clients[0].highest_commit < min_height || clients.iter().all(|client| client.acknowledged.is_empty()) {
+        let client = &mut clients[0];
+        if Instant::now() > deadline {
+            return Err(match (&client.error, &client.rejection) {
+                (Some(error), _) if !was_answered => WorkloadEvent::Unread(None, error.to_string()),
+                (_, Some(reason)) if is_malformed(&shared.network, reason) && !client.was_accepted => {
+                    WorkloadEvent::Unread(None, with_advice(&shared.network, reason))
+                }
+                _ => WorkloadEvent::NothingCommitted(client.rejection.clone()),
+            });
+        }
+        turns.tick().await;
+        client.take_turn(shared).await;
+        was_answered |= client.error.is_none();
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! A client of a checked load.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use trialnet_chain::rpc::RpcError;
+use trialnet_chain::workload::{Bank, SignedTransfer, Workload};
+use trialnet_chain::{Queries, SENDERS, load_tx, sender};
+use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::sync::lock;
+use trialnet_model::workload::{Operation, Submission, WorkloadEvent};
+use trialnet_model::{Load, NodeName};
+
+use crate::network::Network;
+use crate::steps::tx_results::{is_final, with_current_fees};
+
+/// For how many uncommitted writes a client keeps asking.
+const MAX_PENDING_WRITES: usize = 8;
+
+/// What all clients of a load use.
+pub(super) struct Shared {
+    pub(super) network: Arc<Network>,
+    pub(super) load: Load,
+    pub(super) workload: Workload,
+    unrecorded: Mutex<Vec<WorkloadEvent>>,
+}
+
+impl Shared {
+    pub(super) fn new(network: Arc<Network>, load: Load, workload: Workload) -> Self {
+        Self {
+            network,
+            load,
+            workload,
+            unrecorded: Mutex::default(),
+        }
+    }
+
+    pub(super) fn observe(&self, event: WorkloadEvent) {
+        lock(&self.unrecorded).push(event);
+    }
+
+    /// Records the new observations.
+    pub(super) fn flush(&self) {
+        let events = std::mem::take(&mut *lock(&self.unrecorded));
+        if !events.is_empty() {
+            self.network.engine.record(Record::Workload {
+                id: self.load.id.clone(),
+                events,
+            });
+        }
+    }
+
+    /// Returns the transaction of a write, as `KEY=VALUE`.
+    pub(super) fn write_text(&self, write: Operation) -> String {
+        let number = write.number * SENDERS + write.client;
+        String::from_utf8_lossy(&load_tx(self.network.plan.seed, &self.load.id, number, self.load.size)).into_owned()
+    }
+
+    fn commits_on_send(&self) -> bool {
+        self.network
+            .plan
+            .network
+            .queries()
+            .is_some_and(Queries::commits_on_send)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) number: u64,
+    turns: u64,
+    /// The operations whose commit the client waits for, with their hashes.
+    pending: VecDeque<(Operation, String)>,
+    /// The acknowledged operations, each with the height of its block, or 0 if that is unknown.
+    pub(super) acknowledged: Vec<(Operation, u64)>,
+    /// The highest block in which an operation has succeeded, final or not. The maximum if sending commits at once.
+    pub(super) highest_commit: Option<u64>,
+    /// All transfers that the client has signed: two for each nonce.
+    pub(super) transfers: Vec<(Operation, SignedTransfer)>,
+    /// The balances of the sender and the recipient before the first transfer.
+    pub(super) initial_balances: Option<[u128; 2]>,
+    /// Whether a node has accepted any operation.
+    pub(super) was_accepted: bool,
+    /// Why the last operation was rejected, or failed in its block.
+    pub(super) rejection: Option<String>,
+    /// The error that kept the client from learning a result in its last turn.
+    pub(super) error: Option<RpcError>,
+}
+
+impl Client {
+    pub(super) fn new(number: u64) -> Self {
+        Self {
+            number,
+            ..Self::default()
+        }
+    }
+
+    /// Asks for the pending operations, and sends the next ones.
+    pub(super) async fn take_turn(&mut self, shared: &Shared) {
+        self.turns += 1;
+        self.error = self.look_up_pending(shared).await.err();
+        match shared.workload {
+            Workload::Writes => self.send_write(shared).await,
+            Workload::Transfers(bank) => {
+                if let Err(error) = self.send_transfers(shared, bank).await {
+                    self.error = Some(error);
+                }
+            }
+        }
+    }
+
+    /// Returns the node of this turn, or the one that is `offset` positions after it.
+    fn node<'a>(&self, shared: &'a Shared, offset: u64) -> &'a NodeName {
+        &shared.load.nodes[(self.number + self.turns + offset) as usize % shared.load.nodes.len()]
+    }
+
+    async fn look_up_pending(&mut self, shared: &Shared) -> Result<(), RpcError> {
+        let node = self.node(shared, 0);
+        for (operation, hash) in self.pending.clone() {
+            let found = shared.network.rpc[node].tx(&hash).await?;
+            let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
+            self.highest_commit = self.highest_commit.max(height);
+            match found.filter(|tx| is_final(&shared.network, tx)) {
+                Some(tx) if tx.code == 0 => self.acknowledge(shared, operation, tx.height),
+                Some(tx) => self.rejection = Some(format!("failed {}", tx.describe_failure())),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, shared: &Shared, operation: Operation, height: u64) {
+        self.pending.retain(|(other, _)| other.number != operation.number);
+        self.acknowledged.push((operation, height));
+        shared.observe(WorkloadEvent::Acknowledged(operation, self.node(shared, 0).clone()));
+    }
+
+    async fn send_write(&mut self, shared: &Shared) {
+        let write = Operation {
+            client: self.number,
+            number: self.turns - 1,
+            amount: 0,
+        };
+        match self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
+            Some(_) if shared.commits_on_send() => {
+                self.highest_commit = Some(u64::MAX);
+                self.acknowledge(shared, write, 0);
+            }
+            Some(hash) => self.pending.push_back((write, hash)),
+            None => {}
+        }
+        if self.pending.len() > MAX_PENDING_WRITES {
+            self.pending.pop_front();
+        }
+    }
+
+    /// Sends the two transfers of the current nonce to different nodes, and those of the previous nonce again.
+    async fn send_transfers(&mut self, shared: &Shared, bank: &dyn Bank) -> Result<(), RpcError> {
+        let is_new = self.pending.is_empty();
+        if is_new {
+            self.sign_conflicting_transfers(shared, bank).await?;
+        }
+        let first = self.transfers.len().saturating_sub(if is_new { 4 } else { 2 });
+        let transfers = self.transfers[first..].to_vec();
+        for (offset, (operation, transfer)) in (0..).zip(transfers) {
+            self.submit(shared, operation, &transfer.bytes, offset).await;
+        }
+        Ok(())
+    }
+
+    async fn sign_conflicting_transfers(&mut self, shared: &Shared, bank: &dyn Bank) -> Result<(), RpcError> {
+        let rpc = &shared.network.rpc[self.node(shared, 0)];
+        let sender = sender(&shared.load, self.number);
+        let plan = with_current_fees(&shared.network, rpc).await?;
+        if self.initial_balances.is_none() {
+            let height = rpc.status().await?.height;
+            self.initial_balances = Some(bank.read_balances(&plan, &sender, rpc, height).await?);
+        }
+        let nonce = self.transfers.len() as u64 / 2;
+        for amount in [1, 2] {
+            let operation = Operation {
+                client: self.number,
+                number: nonce,
+                amount,
+            };
+            let transfer = bank.sign_transfer(&plan, &sender, nonce, amount, shared.load.size);
+            self.pending.push_back((operation, transfer.hash.clone()));
+            self.transfers.push((operation, transfer));
+        }
+        Ok(())
+    }
+
+    /// Sends an operation to the node at `offset`, and returns its hash if the node accepts it.
+    async fn submit(&mut self, shared: &Shared, operation: Operation, bytes: &[u8], offset: u64) -> Option<String> {
+        let node = self.node(shared, offset);
+        let result = shared.network.rpc[node].send_tx(bytes).await;
+        let submission = match &result {
+            Ok(_) => Submission::Accepted,
+            Err(RpcError::Failed {
+                cause: RpcFailure::Refused,
+                ..
+            }) => Submission::Rejected,
+            // A node that waits for the commit also returns an error when that wait times out.
+            Err(RpcError::Refused { .. }) if !shared.commits_on_send() => Submission::Rejected,
+            Err(_) => Submission::Unknown,
+        };
+        shared.observe(WorkloadEvent::Sent(operation, node.clone(), submission));
+        match &result {
+            Err(error) if error.to_failure().0.is_infrastructure() => self.error = Some(error.clone()),
+            Err(error) => self.rejection = Some(format!("{node}: {error}")),
+            Ok(_) => self.was_accepted = true,
+        }
+        result.ok()
+    }
+}

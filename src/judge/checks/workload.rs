@@ -1,0 +1,217 @@
+//! `workload`: every node has the acknowledged writes of a checked load, or the balances that its transfers give.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::Record;
+use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, WorkloadEvent};
+use trialnet_model::{NodeName, count};
+
+use crate::check::Check;
+use crate::findings::{DraftFinding, Findings};
+use crate::obligations::{Proof, State, each_node};
+use crate::view::View;
+
+const VIOLATIONS: &[FindingCode] = &[
+    FindingCode::SafetyTxLost,
+    FindingCode::SafetyDoubleSpend,
+    FindingCode::SafetyBalance,
+    FindingCode::ExpectLoad,
+];
+
+/// The history of each checked load, by ID.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Workloads(BTreeMap<String, History>);
+
+#[derive(Clone, Debug, Default)]
+struct History {
+    submissions: BTreeMap<Submission, u64>,
+    /// The acknowledged operations, each with the node that acknowledged it.
+    acknowledged: BTreeMap<Operation, NodeName>,
+    /// The height up to which the audit has searched the chain, and the transfers that it has found.
+    ledger: Option<(u64, Vec<Execution>)>,
+    /// The first node whose balances match the ledger, and those balances.
+    reference: Option<(NodeName, Vec<BalanceChange>)>,
+    audited: BTreeSet<NodeName>,
+    /// Why the audit could not read a node, or any node.
+    unread: BTreeMap<Option<NodeName>, String>,
+}
+
+impl Check for Workloads {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        let Record::Workload { id, events } = record else {
+            return;
+        };
+        let history = self.0.entry(id.clone()).or_default();
+        for draft in events.iter().filter_map(|event| history.apply(view, event)) {
+            findings.add(view, draft);
+        }
+    }
+
+    fn proofs(&self, view: &View) -> Vec<Proof> {
+        let empty = History::default();
+        let histories = view
+            .run
+            .plan
+            .checked_loads()
+            .map(|(_, load)| self.0.get(&load.id).unwrap_or(&empty));
+        histories.map(|history| history.prove(view)).collect()
+    }
+}
+
+impl History {
+    /// Adds an observation, and returns the violation that it shows.
+    fn apply(&mut self, view: &View, event: &WorkloadEvent) -> Option<DraftFinding> {
+        match event {
+            WorkloadEvent::Sent(_, _, submission) => *self.submissions.entry(*submission).or_default() += 1,
+            WorkloadEvent::Acknowledged(operation, node) => drop(self.acknowledged.insert(*operation, node.clone())),
+            WorkloadEvent::Unread(node, reason) => drop(self.unread.insert(node.clone(), reason.clone())),
+            WorkloadEvent::NothingCommitted(rejection) => {
+                let timeout = view.run.plan.timeouts.settle;
+                let mut observed = self.describe();
+                observed.extend(rejection.iter().map(|reason| format!("; {reason}")));
+                let expected = "the chain commits an operation of the checked load after the last step";
+                let draft = DraftFinding::new(FindingCode::ExpectLoad, view.run.now.since(timeout), expected, observed);
+                return Some(draft.after_timeout(timeout));
+            }
+            WorkloadEvent::ReadBack { node, lost } => {
+                self.audited.insert(node.clone());
+                let writes = count(self.acknowledged.len(), "acknowledged write");
+                let observed = format!(
+                    "{} of {writes} missing or changed, such as {}",
+                    lost.len(),
+                    lost.first()?
+                );
+                let expected = "the node returns every acknowledged write";
+                let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now, expected, observed);
+                return Some(draft.on_node(view.nodes.index_of(node)));
+            }
+            WorkloadEvent::Ledger { height, executions } => {
+                self.ledger = Some((*height, executions.clone()));
+                return self.check_ledger(view, executions);
+            }
+            WorkloadEvent::Balances(node, changes) => return self.check_balances(view, node, changes),
+        }
+        None
+    }
+
+    /// Checks that each nonce succeeded at most once, and with the transfer that was acknowledged.
+    fn check_ledger(&self, view: &View, executions: &[Execution]) -> Option<DraftFinding> {
+        let mut by_nonce = BTreeMap::new();
+        for execution in executions.iter().filter(|execution| execution.succeeded) {
+            let Operation { client, number, .. } = execution.operation;
+            let Some(first) = by_nonce.insert((client, number), execution) else {
+                continue;
+            };
+            let subject = if first.operation == execution.operation {
+                "the same transfer"
+            } else {
+                "two transfers"
+            };
+            let expected = format!("nonce {number} of client {client} is used once");
+            let observed = format!(
+                "{subject} succeeded at heights {} and {}",
+                first.height, execution.height
+            );
+            let draft = DraftFinding::new(FindingCode::SafetyDoubleSpend, view.run.now, expected, observed);
+            return Some(draft.at_height(execution.height));
+        }
+        self.acknowledged.iter().find_map(|(operation, node)| {
+            let Operation { client, number, .. } = *operation;
+            let (code, observed) = match by_nonce.get(&(client, number)) {
+                Some(execution) if execution.operation == *operation => return None,
+                Some(_) => (
+                    FindingCode::SafetyDoubleSpend,
+                    "the final chain has the other transfer with that nonce",
+                ),
+                None => (
+                    FindingCode::SafetyTxLost,
+                    "the transfer has not succeeded in the final chain",
+                ),
+            };
+            let expected = format!("transfer {number} of client {client} stays committed, as {node} reported");
+            Some(DraftFinding::new(code, view.run.now, expected, observed).on_node(view.nodes.index_of(node)))
+        })
+    }
+
+    fn check_balances(&mut self, view: &View, node: &NodeName, changes: &[BalanceChange]) -> Option<DraftFinding> {
+        let (height, executions) = self.ledger.as_ref()?;
+        self.audited.insert(node.clone());
+        let (expected, change) = changes
+            .iter()
+            .find_map(|change| Some((find_mismatch(executions, change)?, change)))
+            .or_else(|| {
+                // The ledger allows a range of fees, but all nodes must have charged the same.
+                let (first, reference) = self.reference.get_or_insert_with(|| (node.clone(), changes.to_vec()));
+                let (other, change) = reference.iter().zip(changes).find(|(other, change)| other != change)?;
+                Some((
+                    format!("client {} has spent {}, as on {first}", other.client, other.spent.0),
+                    change,
+                ))
+            })?;
+        let observed = format!("{} spent and {} received", change.spent.0, change.received.0);
+        let draft = DraftFinding::new(FindingCode::SafetyBalance, view.run.now, expected, observed);
+        Some(draft.on_node(view.nodes.index_of(node)).at_height(*height))
+    }
+
+    fn prove(&self, view: &View) -> Proof {
+        let state = |i: usize| {
+            let node = &view.nodes[i].name;
+            if self.audited.contains(node) && !self.acknowledged.is_empty() && !self.unread.contains_key(&None) {
+                State::Held
+            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
+                State::Waived(reason)
+            } else if view.run.auditing.is_none() {
+                State::Unchecked(None)
+            } else if !self.audited.is_empty() && view.quorum.liveness.disconnected.contains(&i) {
+                State::waived("the node cannot follow the chain")
+            } else {
+                let reason = self.unread.get(&Some(node.clone())).or(self.unread.get(&None));
+                let observed = reason.map_or("the audit did not read this node", String::as_str);
+                let expected = "the node's state after the checked load";
+                State::unchecked(
+                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now, expected, observed).on_node(i),
+                )
+            }
+        };
+        Proof::new("workload", VIOLATIONS, each_node(view, state)).with_extent(self.describe())
+    }
+
+    fn describe(&self) -> String {
+        let [accepted, rejected, unknown] = [Submission::Accepted, Submission::Rejected, Submission::Unknown]
+            .map(|submission| self.submissions.get(&submission).copied().unwrap_or(0));
+        let acknowledged = count(self.acknowledged.len(), "acknowledged operation");
+        format!("{acknowledged} (requests: {accepted} accepted, {rejected} rejected, {unknown} unknown)")
+    }
+}
+
+/// Returns the change that `executions` cause, as text, if `change` differs from it.
+fn find_mismatch(executions: &[Execution], change: &BalanceChange) -> Option<String> {
+    let own = || {
+        executions
+            .iter()
+            .filter(|execution| execution.operation.client == change.client)
+    };
+    let paid: i128 = own()
+        .filter(|execution| execution.succeeded)
+        .map(|execution| i128::from(execution.operation.amount))
+        .sum();
+    let least = own()
+        .map(|execution| execution.fee.0.0)
+        .fold(paid, i128::saturating_add);
+    let most = own()
+        .map(|execution| execution.fee.1.0)
+        .fold(paid, i128::saturating_add);
+    if change.received.0 == paid && (least..=most).contains(&change.spent.0) {
+        return None;
+    }
+    let spent = if least == most {
+        least.to_string()
+    } else {
+        format!("{least} to {most}")
+    };
+    Some(format!(
+        "client {} has spent {spent}, and its recipient has received {paid}",
+        change.client
+    ))
+}

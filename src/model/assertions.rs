@@ -1,0 +1,119 @@
+//! Assertions in the local output format of the Antithesis SDK, and the log lines into which supervisors turn them.
+//!
+//! The format is described at <https://antithesis.com/docs/using_antithesis/sdk/fallback/assert/>.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The environment variable with the path of the file to which the SDK writes.
+pub const OUTPUT_VARIABLE: &str = "ANTITHESIS_SDK_LOCAL_OUTPUT";
+/// The value of [`OUTPUT_VARIABLE`] that the supervisor replaces with a file whose assertions it copies to the log.
+pub const TO_LOG: &str = "/dev/stdout";
+
+/// The start of every log line about an assertion.
+pub const PREFIX: &str = "trialnet: assertion ";
+/// Precedes the message, location and details of a violated assertion.
+pub const FAILED: &str = "trialnet: assertion failed: ";
+/// Precedes the reason why assertions may be missing, such as a line that is not in the SDK's format.
+pub const INVALID: &str = "trialnet: assertion invalid: ";
+/// Precedes the message of an assertion that some run should reach.
+pub const GOAL: &str = "trialnet: assertion is a goal: ";
+/// Precedes the message of an assertion that was evaluated and true.
+pub const REACHED: &str = "trialnet: assertion reached: ";
+
+#[derive(Deserialize)]
+struct Line {
+    antithesis_assert: Option<Assertion>,
+}
+
+#[derive(Deserialize)]
+struct Assertion {
+    assert_type: AssertType,
+    message: String,
+    condition: bool,
+    /// `false` only declares the assertion.
+    hit: bool,
+    must_hit: bool,
+    #[serde(default)]
+    location: Value,
+    #[serde(default)]
+    details: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum AssertType {
+    Always,
+    Sometimes,
+    Reachability,
+}
+
+/// Returns the log line for a line of the SDK's output; `None` for other events than assertions.
+#[must_use]
+pub fn to_log_line(json: &[u8]) -> Option<String> {
+    let assertion = match serde_json::from_slice::<Line>(json) {
+        Ok(line) => line.antithesis_assert?,
+        Err(error) => {
+            return Some(format!(
+                "{INVALID}{error}: {:.200}",
+                String::from_utf8_lossy(json).trim()
+            ));
+        }
+    };
+    let Assertion {
+        condition,
+        must_hit,
+        location,
+        details,
+        ..
+    } = &assertion;
+    let message = assertion.message.replace(char::is_control, " ");
+    let (is_true, is_required) = match assertion.assert_type {
+        AssertType::Always => (*condition, true),
+        AssertType::Sometimes => (*condition, false),
+        AssertType::Reachability => (*must_hit, true),
+    };
+    Some(if assertion.hit && is_true {
+        format!("{REACHED}{message}")
+    } else if assertion.hit && is_required {
+        let file = location["file"].as_str().unwrap_or("?");
+        format!(
+            "{FAILED}{message}; at {file}:{}; details: {details}",
+            location["begin_line"]
+        )
+    } else if *must_hit {
+        format!("{GOAL}{message}")
+    } else {
+        format!("{PREFIX}declared: {message}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_false_always_and_a_reached_unreachable_fail() {
+        for (kind, hit, must_hit, condition, prefix) in [
+            ("always", true, true, false, FAILED),
+            ("always", true, false, false, FAILED),
+            ("always", true, true, true, REACHED),
+            ("always", false, true, false, GOAL),
+            ("sometimes", true, true, false, GOAL),
+            ("sometimes", true, true, true, REACHED),
+            ("reachability", true, true, true, REACHED),
+            ("reachability", true, false, false, FAILED),
+            ("reachability", false, false, false, "trialnet: assertion declared"),
+            ("often", true, true, true, INVALID),
+        ] {
+            let json = serde_json::json!({ "antithesis_assert": {
+                "assert_type": kind, "hit": hit, "must_hit": must_hit, "condition": condition, "message": "m",
+            }});
+            assert!(
+                to_log_line(json.to_string().as_bytes()).unwrap().starts_with(prefix),
+                "{json}"
+            );
+        }
+        assert_eq!(to_log_line(br#"{"antithesis_setup": {}}"#), None);
+    }
+}

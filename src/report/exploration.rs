@@ -1,0 +1,304 @@
+//! The results of `trialnet explore`, grouped by signature, as text and as an HTML page.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use indexmap::IndexMap;
+use serde_json::{Value, json};
+use trialnet_model::count;
+use trialnet_model::explore::{CandidateResult, Entry, Failure, Feature};
+
+use crate::describe::strip_controls;
+
+/// The page of an exploration directory.
+pub const PAGE: &str = "index.html";
+
+/// The runs that have one signature.
+#[derive(Clone, Debug)]
+pub struct Group {
+    /// The failure of the smallest candidate.
+    pub example: Failure,
+    /// The seeds of the candidates that had this signature.
+    pub seeds: Vec<u64>,
+    /// How many reruns of `example` had the signature, and the number of reruns; `None` before it has been shrunk.
+    pub rate: Option<(usize, usize)>,
+}
+
+/// The sum of an exploration's entries.
+#[derive(Clone, Debug, Default)]
+pub struct Results {
+    known: Vec<String>,
+    seeds: BTreeSet<u64>,
+    /// How many candidates used a feature and had a verdict on the chain.
+    judged: usize,
+    /// The groups by signature ID, in the order in which they were found.
+    groups: IndexMap<String, Group>,
+    /// For each feature, how many of its candidates had a verdict on the chain, and how many of those failed.
+    uses: BTreeMap<String, (usize, usize)>,
+    goals: BTreeMap<String, bool>,
+}
+
+/// Returns the path of a signature's scenario in an exploration directory.
+#[must_use]
+pub fn scenario_path(id: &str) -> String {
+    format!("failures/{id}.toml")
+}
+
+/// Returns the path of a candidate's run directory in an exploration directory.
+#[must_use]
+pub fn run_path(seed: u64) -> String {
+    format!("runs/{seed}")
+}
+
+impl Results {
+    /// Creates empty results, in which the signatures with the `known` IDs are not new.
+    #[must_use]
+    pub fn new(known: Vec<String>) -> Self {
+        Self {
+            known,
+            ..Self::default()
+        }
+    }
+
+    /// Adds an entry. Returns `false` if it adds nothing, as when a pod's log is read again.
+    pub fn add(&mut self, entry: &Entry) -> bool {
+        match entry {
+            Entry::Candidate(result) if self.seeds.insert(result.seed) => self.add_candidate(result),
+            Entry::Reproducer(reproducer)
+                if let Some(group) = self
+                    .groups
+                    .get_mut(&reproducer.failure.id)
+                    .filter(|group| group.rate.is_none()) =>
+            {
+                if reproducer.reruns == 0 && group.example.scenario.len() <= reproducer.failure.scenario.len() {
+                    return false;
+                }
+                group.example = reproducer.failure.clone();
+                group.rate = (reproducer.reruns > 0).then_some((reproducer.reproduced, reproducer.reruns));
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn add_candidate(&mut self, result: &CandidateResult) {
+        for (goal, is_reached) in &result.goals {
+            *self.goals.entry(goal.clone()).or_default() |= is_reached;
+        }
+        if let Some(failure) = &result.failure {
+            let new = || Group {
+                example: failure.clone(),
+                seeds: Vec::new(),
+                rate: None,
+            };
+            let group = self.groups.entry(failure.id.clone()).or_insert_with(new);
+            group.seeds.push(result.seed);
+            if matches!(group.rate, Some((0, _))) {
+                // This candidate may fail more reliably.
+                (group.example, group.rate) = (failure.clone(), None);
+            }
+            if group.rate.is_none() && failure.candidate.parts().len() < group.example.candidate.parts().len() {
+                group.example = failure.clone();
+            }
+            if !failure.blames_chain {
+                return;
+            }
+        }
+        self.judged += usize::from(!result.features.is_empty());
+        for feature in &result.features {
+            let (judged, failed) = self.uses.entry(feature.clone()).or_default();
+            *judged += 1;
+            *failed += usize::from(result.failure.is_some());
+        }
+    }
+
+    /// Returns whether the candidate of this seed has run.
+    #[must_use]
+    pub fn has_seed(&self, seed: u64) -> bool {
+        self.seeds.contains(&seed)
+    }
+
+    /// Returns the number of candidates that have run.
+    #[must_use]
+    pub fn candidates(&self) -> usize {
+        self.seeds.len()
+    }
+
+    /// Returns the number of candidates that had a verdict on the chain, without the runs of the base itself.
+    #[must_use]
+    pub const fn judged(&self) -> usize {
+        self.judged
+    }
+
+    /// Returns the number of candidates that were inconclusive or had an infrastructure error.
+    #[must_use]
+    pub fn unjudged(&self) -> usize {
+        self.count_failures(false)
+    }
+
+    fn count_failures(&self, blames_chain: bool) -> usize {
+        let groups = self
+            .groups
+            .values()
+            .filter(|group| group.example.blames_chain == blames_chain);
+        groups.map(|group| group.seeds.len()).sum()
+    }
+
+    /// Returns the group of the signature with this ID.
+    #[must_use]
+    pub fn group(&self, id: &str) -> Option<&Group> {
+        self.groups.get(id)
+    }
+
+    /// Returns the failures of the chain whose signatures are not known.
+    pub fn new_groups(&self) -> impl Iterator<Item = &Group> {
+        self.groups
+            .values()
+            .filter(|group| group.example.blames_chain && !self.known.contains(&group.example.id))
+    }
+
+    /// Returns `new`, `known` or `not judged`.
+    #[must_use]
+    pub fn label(&self, failure: &Failure) -> &'static str {
+        match failure.blames_chain {
+            true if self.known.contains(&failure.id) => "known",
+            true => "new",
+            false => "not judged",
+        }
+    }
+
+    /// Returns the counts, such as `12 candidates: 10 passed, 2 failed, 0 not judged; 1 new signature`.
+    #[must_use]
+    pub fn totals(&self) -> String {
+        let failed = self.count_failures(true);
+        format!(
+            "{}: {} passed, {failed} failed, {} not judged; {}",
+            count(self.candidates(), "candidate"),
+            self.candidates() - failed - self.unjudged(),
+            self.unjudged(),
+            count(self.new_groups().count(), "new signature")
+        )
+    }
+
+    /// Returns the groups with the new ones first.
+    fn ranked_groups(&self) -> Vec<&Group> {
+        let mut groups = Vec::from_iter(self.groups.values());
+        groups.sort_by_key(|group| (!group.example.blames_chain, self.known.contains(&group.example.id)));
+        groups
+    }
+
+    /// Returns the summary for the terminal, of the exploration in `dir`.
+    #[must_use]
+    pub fn summary(&self, dir: &Path) -> String {
+        let mut paragraphs = vec![self.totals()];
+        for group in self.ranked_groups() {
+            let Failure { id, signature, .. } = &group.example;
+            paragraphs.push(format!(
+                "{} {id}: {}\n  {}; {}\n  trialnet run {}",
+                self.label(&group.example),
+                strip_controls(signature),
+                count(group.seeds.len(), "candidate"),
+                describe_rate(group),
+                dir.join(scenario_path(id)).display()
+            ));
+        }
+        paragraphs.push(format!("report: {}", dir.join(PAGE).display()));
+        paragraphs.join("\n\n")
+    }
+
+    /// Returns the HTML page of the exploration of the scenario `name` in `dir`.
+    ///
+    /// # Panics
+    /// If the template is invalid, which a unit test rules out.
+    #[must_use]
+    pub fn page(&self, name: &str, features: &[Feature], dir: &Path) -> String {
+        let describe_group = |group: &Group| {
+            let runs = group
+                .seeds
+                .iter()
+                .map(|seed| run_path(*seed))
+                .filter(|path| dir.join(path).exists());
+            json!({
+                "failure": group.example, "label": self.label(&group.example), "count": group.seeds.len(),
+                "rate": describe_rate(group), "file": scenario_path(&group.example.id), "runs": Vec::from_iter(runs),
+            })
+        };
+        let describe_feature = |feature: &Feature| {
+            let (judged, failed) = self.uses.get(&feature.name).copied().unwrap_or_default();
+            json!({ "name": feature.name, "kind": feature.kind, "reason": feature.unavailable, "judged": judged, "failed": failed })
+        };
+        let variables = json!({
+            "name": name,
+            "totals": self.totals(),
+            "groups": Value::from_iter(self.ranked_groups().into_iter().map(describe_group)),
+            "features": Value::from_iter(features.iter().map(describe_feature)),
+            "goals": self.goals,
+        });
+        // The name of the template turns HTML escaping on.
+        let page = minijinja::Environment::new().render_named_str(
+            PAGE,
+            include_str!("exploration.html"),
+            minijinja::value::Serde(variables),
+        );
+        page.expect("the template is valid")
+    }
+}
+
+fn describe_rate(group: &Group) -> String {
+    group
+        .rate
+        .map_or("rate not measured".to_owned(), |(reproduced, reruns)| {
+            format!("reproduced in {reproduced} of {reruns} reruns")
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::Ms;
+    use trialnet_model::explore::{Candidate, FeatureKind};
+
+    use super::*;
+
+    fn entry(seed: u64, feature: &str, failure: Option<(&str, bool)>) -> Entry {
+        let failure = failure.map(|(id, blames_chain)| Failure {
+            id: id.into(),
+            signature: "<script>".into(),
+            blames_chain,
+            message: String::new(),
+            candidate: Candidate::default(),
+            scenario: String::new(),
+        });
+        Entry::Candidate(CandidateResult {
+            seed,
+            took: Ms(1),
+            features: [feature.into()].into(),
+            goals: [].into(),
+            failure,
+        })
+    }
+
+    #[test]
+    fn groups_failures_and_counts_only_judged_features() {
+        let mut results = Results::new(vec!["old".into()]);
+        assert!(results.add(&entry(1, "kill", None)));
+        assert!(!results.add(&entry(1, "kill", None)));
+        results.add(&entry(2, "kill", Some(("bug", true))));
+        results.add(&entry(3, "kill", Some(("bug", true))));
+        results.add(&entry(4, "kill", Some(("old", true))));
+        results.add(&entry(5, "pause", Some(("host", false))));
+        assert_eq!(
+            results.totals(),
+            "5 candidates: 1 passed, 3 failed, 1 not judged; 1 new signature"
+        );
+
+        let features = ["kill", "pause"].map(|name| Feature {
+            name: name.into(),
+            kind: FeatureKind::Fault,
+            unavailable: None,
+        });
+        let page = results.page("base", &features, Path::new("missing"));
+        let (explored, unexplored) = page.split_once("Not explored").unwrap();
+        assert!(explored.contains("kill") && !explored.contains("pause") && unexplored.contains("pause"));
+        assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
+    }
+}

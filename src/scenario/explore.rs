@@ -1,0 +1,83 @@
+//! Generates the candidates of `trialnet explore`: ordinary scenarios with a random configuration and random steps.
+//!
+//! The generator proposes one change at a time, and keeps it only if the scenario is still valid and the module `rules`
+//! finds no legitimate reason for it to fail. So it needs no knowledge of chains or backends. Each candidate uses only
+//! a few features, which then meet more often (Groce et al., "Swarm Testing", ISSTA 2012).
+
+mod actions;
+mod base;
+mod builder;
+mod features;
+mod rules;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use trialnet_model::Plan;
+use trialnet_model::explore::{Candidate, Feature};
+
+pub use self::base::Base;
+use self::builder::Builder;
+use self::features::Features;
+use crate::LoadedScenario;
+
+/// The source of candidates for one base scenario.
+pub struct Generator {
+    base: Base,
+    features: Features,
+}
+
+impl Generator {
+    /// Creates the generator for the network and the load of `scenario`. Its steps and its `[chaos]` are ignored.
+    /// Without `has_fuse`, no candidate needs the FUSE file system.
+    ///
+    /// # Errors
+    /// The reason why this scenario cannot be explored, or what is wrong with its `[explore]`.
+    pub fn new(scenario: &LoadedScenario, has_fuse: bool) -> Result<Self, String> {
+        let base = Base::new(scenario, has_fuse)?;
+        let features = Features::find(&base)?;
+        Ok(Self { base, features })
+    }
+
+    /// Returns the scenario to which candidates apply.
+    #[must_use]
+    pub const fn base(&self) -> &Base {
+        &self.base
+    }
+
+    /// Returns all dimensions of the search space, including those that this network lacks.
+    #[must_use]
+    pub fn features(&self) -> &[Feature] {
+        &self.features.all
+    }
+
+    /// Returns the plan of the base, and one for each other version that a candidate may run.
+    #[must_use]
+    pub fn plans_of_all_versions(&self) -> Vec<Plan> {
+        let space = &self.base.space;
+        let upgrades = space.upgrades.iter().map(|version| version.as_str().into());
+        let versions = space.vary.get("version").into_iter().flatten().cloned().chain(upgrades);
+        let builder = Builder::new(&self.base, 0);
+        let plan_of = |version| {
+            builder
+                .preview(|draft| draft.set(None, base::path_of("version"), version))
+                .ok()
+        };
+        versions.filter_map(plan_of).chain([self.base.plan.clone()]).collect()
+    }
+
+    /// Returns the candidate that changes nothing, and only lets the chain run.
+    #[must_use]
+    pub fn baseline(&self, seed: u64) -> Candidate {
+        Builder::new(&self.base, seed).finish()
+    }
+
+    /// Returns the candidate of a seed.
+    #[must_use]
+    pub fn generate(&self, seed: u64) -> Candidate {
+        let mut builder = Builder::new(&self.base, seed);
+        settings::add_settings(&mut builder, &self.features);
+        actions::add_actions(&mut builder, &self.features);
+        builder.finish()
+    }
+}

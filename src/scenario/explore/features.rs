@@ -1,0 +1,179 @@
+//! Finds the dimensions of the search space that a base scenario supports.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::Fault;
+use trialnet_model::explore::{Feature, FeatureKind};
+
+use super::base::{Base, path_of};
+use super::builder::Builder;
+use crate::diag::did_you_mean;
+use crate::fault_draft::FaultDraft;
+use crate::fault_type::FaultType;
+
+pub(super) const WIPE: &str = "wipe";
+pub(super) const RESTORE: &str = "restore";
+pub(super) const VALIDATORS: &str = "validators";
+pub(super) const UPGRADE: &str = "upgrade";
+pub(super) const ROLLBACK: &str = "rollback";
+
+pub(super) const WHEN_FSYNC: &str = "when.fsync";
+pub(super) const WHEN_LOG: &str = "when.log";
+pub(super) const WHEN_CATCHING_UP: &str = "when.catching_up";
+pub(super) const WHEN_HALTED: &str = "when.halted";
+
+pub(super) const SIZE: &str = "size";
+pub(super) const POWER: &str = "power";
+pub(super) const TOPOLOGY: &str = "topology";
+pub(super) const FULL_NODE: &str = "full_node";
+pub(super) const LATE_JOIN: &str = "late_join";
+
+#[derive(Default)]
+pub(super) struct Features {
+    pub(super) all: Vec<Feature>,
+    /// The valid variants of each fault by keyword, each with the fault that it gives on some node.
+    pub(super) faults: BTreeMap<&'static str, Vec<(FaultDraft, Fault)>>,
+}
+
+impl Features {
+    /// Tries each feature on the base.
+    pub(super) fn find(base: &Base) -> Result<Self, String> {
+        let mut builder = Builder::new(base, 0);
+        builder.draft.recover();
+        builder.plan = base.check(&builder.draft.to_candidate())?;
+        let mut features = Self::default();
+        for kind in FaultType::all() {
+            features.add_fault(&builder, kind);
+        }
+        features.add_actions_and_triggers(&builder)?;
+        features.add_settings(&builder)?;
+        for name in &base.space.exclude {
+            match features.all.iter_mut().find(|feature| feature.name == *name) {
+                Some(feature) => feature.unavailable = Some("`explore.exclude` lists it".to_owned()),
+                None => {
+                    let help = did_you_mean(name, features.all.iter().map(|feature| feature.name.as_str()));
+                    return Err(format!("`explore.exclude` has the unknown feature `{name}`; {help}"));
+                }
+            }
+        }
+        Ok(features)
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.all
+            .iter()
+            .any(|feature| feature.name == name && feature.unavailable.is_none())
+    }
+
+    /// Returns the names of the available features of one kind.
+    pub(super) fn of_kind(&self, kind: FeatureKind) -> Vec<&str> {
+        let available = self
+            .all
+            .iter()
+            .filter(|feature| feature.kind == kind && feature.unavailable.is_none());
+        available.map(|feature| feature.name.as_str()).collect()
+    }
+
+    fn add(&mut self, kind: FeatureKind, name: &str, unavailable: Option<String>) {
+        self.all.push(Feature {
+            name: name.to_owned(),
+            kind,
+            unavailable,
+        });
+    }
+
+    fn add_fault(&mut self, builder: &Builder<'_>, kind: &'static FaultType) {
+        let nodes = builder.nodes();
+        let mut valid = Vec::new();
+        let mut reason = None;
+        for variant in FaultDraft::all_of(kind) {
+            match builder.preview(|draft| _ = draft.push(variant.to_toml(&nodes[..1], &nodes[1..]))) {
+                Ok(plan) => valid.extend(plan.faults().map(|(_, fault)| (variant.clone(), fault.clone()))),
+                Err(error) => reason = reason.or(Some(error)),
+            }
+        }
+        self.add(FeatureKind::Fault, kind.keyword, reason.filter(|_| valid.is_empty()));
+        self.faults.insert(kind.keyword, valid);
+    }
+
+    fn add_actions_and_triggers(&mut self, builder: &Builder<'_>) -> Result<(), String> {
+        let space = &builder.base.space;
+        let nodes = &builder.nodes()[..1];
+        let try_step = |keys: String| builder.preview(|draft| _ = draft.push(keys)).err();
+        // A full node can lose its data even if a validator cannot.
+        let data_loss =
+            try_step(format!("stop = {{ nodes = {nodes:?}, wipe = true }}")).filter(|_| space.gossip != Some(true));
+        self.add(FeatureKind::Action, WIPE, data_loss.clone());
+        self.add(FeatureKind::Action, RESTORE, data_loss);
+        self.add(
+            FeatureKind::Action,
+            VALIDATORS,
+            try_step(format!("validators.remove = {nodes:?}")),
+        );
+        if let Some(error) = space
+            .upgrades
+            .iter()
+            .find_map(|version| try_step(format!("upgrade.to = {version:?}")))
+        {
+            return Err(format!("`explore.upgrades` is invalid: {error}"));
+        }
+        for name in [UPGRADE, ROLLBACK] {
+            self.add(
+                FeatureKind::Action,
+                name,
+                space
+                    .upgrades
+                    .is_empty()
+                    .then(|| "`explore.upgrades` is empty".to_owned()),
+            );
+        }
+
+        let at_sync = format!("when = {{ fsync = 1, nodes = {nodes:?}, within = '1s' }}\nwait = '1s'");
+        self.add(FeatureKind::Trigger, WHEN_FSYNC, try_step(at_sync));
+        self.add(
+            FeatureKind::Trigger,
+            WHEN_LOG,
+            space
+                .log_triggers
+                .is_empty()
+                .then(|| "`explore.log_triggers` is empty".to_owned()),
+        );
+        self.add(FeatureKind::Trigger, WHEN_CATCHING_UP, None);
+        self.add(FeatureKind::Trigger, WHEN_HALTED, None);
+        Ok(())
+    }
+
+    fn add_settings(&mut self, builder: &Builder<'_>) -> Result<(), String> {
+        let base = builder.base;
+        let has_equal_votes = base.plan.network.consensus.has_equal_votes();
+        self.add(FeatureKind::Setting, SIZE, None);
+        self.add(
+            FeatureKind::Setting,
+            POWER,
+            has_equal_votes.then(|| "every validator has one vote".to_owned()),
+        );
+        for name in [TOPOLOGY, FULL_NODE] {
+            let reason = (base.space.gossip != Some(true)).then(|| "`explore.gossip` is not set".to_owned());
+            self.add(FeatureKind::Setting, name, reason);
+        }
+        self.add(FeatureKind::Setting, LATE_JOIN, None);
+        for (key, values) in &base.space.vary {
+            let try_value = |value: &serde_json::Value| {
+                builder
+                    .preview(|draft| draft.set(None, path_of(key), value.clone()))
+                    .err()
+            };
+            let errors = Vec::from_iter(values.iter().filter_map(try_value));
+            // A definition lists the settings of all releases.
+            if let Some(error) = errors.first().filter(|_| base.plan.explore.vary.contains_key(key)) {
+                return Err(format!("`{key}` in `explore.vary` is invalid: {error}"));
+            }
+            self.add(
+                FeatureKind::Setting,
+                key,
+                errors.first().filter(|_| errors.len() == values.len()).cloned(),
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! Rejects the valid scenarios that a correct chain may not pass.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::effects::{effects_of, nets_of};
+use trialnet_model::quorum::{Effect, ExpectedLiveness, evaluate, tolerates_byzantine};
+use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, Plan, Start};
+
+use crate::quorum_analysis::analyze_plan;
+
+/// Returns the reason why a correct chain may fail `plan`, if there is one.
+pub(super) fn check(plan: &Plan) -> Result<(), String> {
+    check_progress(plan)?;
+    check_links_in_use(plan)?;
+    check_fault_model(plan)
+}
+
+/// Returns whether a fault must begin on a healthy network, from which it must recover before the next fault. Either
+/// its probe needs a chain that makes blocks, or its targets cannot be relied on until they have recovered.
+pub(super) fn is_exclusive(fault: &Fault) -> bool {
+    let acts_on_io = fault
+        .disruptions
+        .iter()
+        .any(|disruption| matches!(disruption, Disruption::DiskIo(_)));
+    acts_on_io || makes_targets_faulty(fault) || fault.impact().drops_packets
+}
+
+/// Returns whether a fault goes beyond crashes and lost messages, from any number of which a chain must recover.
+fn makes_targets_faulty(fault: &Fault) -> bool {
+    let impact = fault.impact();
+    fault.wipe || impact.byzantine || impact.twins || impact.may_stay_online
+}
+
+/// Faults may halt the chain, but no step may need blocks while they do.
+fn check_progress(plan: &Plan) -> Result<(), String> {
+    for problem in analyze_plan(plan, plan.network.consensus).problems {
+        let may_halt = matches!(plan.steps[problem.step].action, Action::Fault(_) | Action::Heal { .. });
+        if !may_halt || ![code::UNDECLARED_HALT, code::UNDETERMINED].contains(&problem.code) {
+            return Err(problem.message);
+        }
+    }
+    for (step, quorum) in plan.steps.iter().zip(&plan.quorum) {
+        let needs_blocks = match &step.action {
+            Action::Expect(expect) => matches!(expect.condition, Condition::Progress { .. }),
+            action => matches!(action, Action::Membership(_)),
+        };
+        if needs_blocks
+            && (quorum.liveness != ExpectedLiveness::MustProgress
+                || plan.invariants.disabled.contains(&Invariant::MaxStall))
+        {
+            return Err("the chain need not make the blocks that a step waits for".to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// A link fault has an effect only if both ends of one of its links are running.
+fn check_links_in_use(plan: &Plan) -> Result<(), String> {
+    let manual = plan.network.nodes.iter().filter(|node| node.start == Start::Manual);
+    let mut absent = BTreeSet::from_iter(manual.map(|node| &node.name));
+    let mut stopped: Vec<&Fault> = Vec::new();
+    for step in &plan.steps {
+        match &step.action {
+            Action::Start { nodes } => absent.retain(|node| !nodes.contains(node)),
+            Action::Heal { faults } => stopped.retain(|fault| !faults.contains(&fault.id)),
+            Action::Fault(fault) if fault.impact().stops_running => stopped.push(fault),
+            Action::Fault(fault) => {
+                let targets = fault.targets.nodes();
+                let is_up =
+                    |node| !absent.contains(node) && !stopped.iter().any(|other| other.targets.nodes().contains(node));
+                let links = plan.links_of(&plan.node_indices(targets));
+                for (set, _) in fault.link_impairments() {
+                    if !links
+                        .iter()
+                        .any(|(one, other)| set.contains(targets, one, other) && is_up(one) && is_up(other))
+                    {
+                        return Err(format!("`{}` affects no link between running nodes", fault.id));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// In every validator set, the nodes that are never faulty and keep their data must be a quorum.
+fn check_fault_model(plan: &Plan) -> Result<(), String> {
+    let mut faulty = BTreeSet::new();
+    let mut byzantine = BTreeSet::new();
+    for step in &plan.steps {
+        match &step.action {
+            Action::Fault(fault) if makes_targets_faulty(fault) => {
+                let targets: Vec<usize> = plan.node_indices(fault.targets.nodes());
+                let effects = effects_of(plan, fault, &targets);
+                if effects
+                    .iter()
+                    .any(|effect| matches!(effect, Effect::Byzantine(_) | Effect::Twinned(_)))
+                {
+                    byzantine.extend(&targets);
+                }
+                faulty.extend(targets);
+            }
+            Action::Snapshot(snapshot) => faulty.extend(plan.node_indices::<Vec<_>>(&snapshot.nodes)),
+            _ => {}
+        }
+    }
+    if faulty.is_empty() {
+        return Ok(());
+    }
+    let nodes = plan.network.nodes.iter().enumerate();
+    faulty.extend(
+        nodes
+            .filter(|(_, node)| node.start == Start::Manual && !node.is_twin())
+            .map(|(index, _)| index),
+    );
+    let byzantine = Vec::from_iter(byzantine);
+    for net in nets_of(plan, plan.network.consensus) {
+        let analysis = evaluate(&net, &[Effect::Down(faulty.clone())]);
+        if analysis.liveness != ExpectedLiveness::MustProgress {
+            return Err(format!("too many nodes are faulty: {}", analysis.explanation));
+        }
+        if !byzantine.is_empty() && !tolerates_byzantine(&net, &byzantine) {
+            return Err("the consensus protocol does not tolerate these Byzantine validators".to_owned());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,110 @@
+use std::collections::BTreeSet;
+
+use trialnet_model::explore::CandidateStep;
+use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::{Action, BackendKind, FaultDuration};
+
+use super::*;
+use crate::{Options, load_all_text};
+
+fn create(backend: BackendKind, keys: &str) -> Result<Generator, String> {
+    let text = format!(
+        "format = 2\nname = 'base'\nsteps = [{{ wait = '1s' }}]\n\
+         [network]\nchain = 'cometbft'\ngroups.validator = {{ role = 'validator', count = 4 }}\n{keys}"
+    );
+    let runs = load_all_text("base", &text, &Options { seed: None, backend }).unwrap();
+    Generator::new(&runs[0], true)
+}
+
+fn with_steps(steps: &[&str]) -> Candidate {
+    let to_step = |keys: &&str| CandidateStep {
+        part: 0,
+        feature: None,
+        keys: (*keys).to_owned(),
+        trigger: None,
+    };
+    Candidate {
+        steps: steps.iter().map(to_step).collect(),
+        ..Candidate::default()
+    }
+}
+
+#[test]
+fn candidates_have_no_warnings_and_heal_their_faults() {
+    for backend in [BackendKind::Local, BackendKind::Kubernetes] {
+        let generator = create(backend, "[explore]\nupgrades = ['0.38.26']\nexclude = ['pause']").unwrap();
+        let mut features = BTreeSet::new();
+        let mut has_halt = false;
+        for seed in 0..20 {
+            let candidate = generator.generate(seed);
+            let scenario = generator.base().load(&candidate, None).unwrap();
+            assert!(scenario.warnings.is_empty(), "{}", scenario.warnings);
+            let plan = scenario.plan.first();
+            for (_, fault) in plan
+                .faults()
+                .filter(|(_, fault)| fault.duration == FaultDuration::UntilHealed)
+            {
+                let heal = Action::Heal {
+                    faults: vec![fault.id.clone()],
+                };
+                assert!(plan.steps.iter().any(|step| step.action == heal), "{}", scenario.text);
+            }
+            has_halt |= plan
+                .quorum
+                .iter()
+                .any(|quorum| quorum.liveness == ExpectedLiveness::MustHalt);
+            features.extend(candidate.steps.into_iter().filter_map(|step| step.feature));
+        }
+        assert!(
+            has_halt && features.len() >= 10 && !features.contains("pause"),
+            "{features:?}"
+        );
+        assert_eq!(generator.generate(7), generator.generate(7));
+    }
+}
+
+#[test]
+fn a_candidate_that_a_correct_chain_may_fail_is_rejected() {
+    let generator = create(BackendKind::Local, "").unwrap();
+    let wipe = "restart = { nodes = ['validator-0'], wipe = true }";
+    let halt = "kill.nodes = ['validator-0', 'validator-1']";
+    for steps in [[wipe], [halt]] {
+        generator.base().load(&with_steps(&steps), None).unwrap();
+    }
+    for steps in [
+        &["restart = { nodes = ['group:validator'], wipe = true }"][..],
+        &["twin = { nodes = ['validator-0', 'validator-1'], unsafe_double_sign = true }"],
+        &["clock_skew = { nodes = ['validator-0', 'validator-1'], offset = '1m' }"],
+        &["validators.powers.validator-0 = 100", wipe],
+        &[halt, "expect.progress = { blocks = 2, within = '9s' }"],
+        &[halt, "cut_link.between = [['validator-0'], ['validator-2']]"],
+        &[halt, "validators.remove = ['validator-0']"],
+    ] {
+        assert!(generator.base().load(&with_steps(steps), None).is_err(), "{steps:?}");
+    }
+}
+
+#[test]
+fn mistakes_in_the_search_space_are_reported() {
+    for (keys, message) in [
+        ("exclude = ['powerloss']", "power_loss"),
+        ("vary.'config.mempool.sise' = [1]", "mempool.sise"),
+        ("upgrades = ['next']", "next"),
+    ] {
+        let error = create(BackendKind::Local, &format!("[explore]\n{keys}")).err().unwrap();
+        assert!(error.contains(message), "{error}");
+    }
+}
+
+#[test]
+fn a_setting_of_the_base_is_not_varied() {
+    let varies = |keys| {
+        create(BackendKind::Local, keys)
+            .unwrap()
+            .features
+            .has("config.mempool.recheck")
+    };
+    assert!(varies(""));
+    assert!(!varies("config.mempool.recheck = true"));
+    assert!(!varies("config.'mempool.recheck' = true"));
+}
