@@ -20,14 +20,36 @@ pub(crate) fn target_dir() -> PathBuf {
 /// # Errors
 /// If it cannot be started or does not exit with code 0.
 pub(crate) fn run(command: &mut Command) -> Result<(), String> {
-    let args = std::iter::once(command.get_program()).chain(command.get_args());
-    let line = args.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let line = format_command(command);
     println!("+ {line}");
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{line}` failed ({status})")),
         Err(error) => Err(format!("could not start `{line}`: {error}")),
     }
+}
+
+/// Runs a command, and returns its standard output.
+///
+/// # Errors
+/// Like [`run`], with the command's standard error.
+pub(crate) fn read_output(command: &mut Command) -> Result<String, String> {
+    let line = format_command(command);
+    let output = command
+        .output()
+        .map_err(|error| format!("could not start `{line}`: {error}"))?;
+    if !output.status.success() {
+        return Err(format!(
+            "`{line}` failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn format_command(command: &Command) -> String {
+    let args = std::iter::once(command.get_program()).chain(command.get_args());
+    args.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
 /// Checks that a cargo subcommand such as `nextest` is installed.

@@ -1,159 +1,48 @@
 //! The full suite: everything that is too slow or too dependent on timing for the gate.
 //!
-//! It takes hours on two CPUs, so each part can run alone, and a part that fails does not stop the others.
+//! It takes hours, and its parts need different clusters. So each result is stored at once, and a later invocation on
+//! the same revision runs only the tests that have none.
 
-use std::hash::{BuildHasher as _, RandomState};
+mod parts;
+mod results;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Instant;
 
-use crate::nextest::{self, Nextest};
-use crate::{agent, bench, mutants, tiers};
+use self::parts::{PARTS, Part};
+use self::results::{Attempt, Outcome, SuiteResults};
+use crate::command::{read_output, target_dir};
 
-/// A part of the suite.
-struct Part {
-    name: &'static str,
-    description: &'static str,
-    /// Takes the seed. Returns the details for the summary table.
-    run: fn(&str) -> Result<String, String>,
-}
+/// The page of the book whose last section, from [`HEADING`], has the results.
+const PAGE: &str = "docs/tested.md";
+const HEADING: &str = "## The full suite";
 
-const PARTS: &[Part] = &[
-    Part {
-        name: "seeded",
-        description: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
-        run: |seed| {
-            // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are
-            // reused.
-            let crates = ["model", "judge", "engine", "scenario", "chain"];
-            let checks =
-                crates.map(|name| format!("--config=profile.release.package.trialnet-{name}.overflow-checks=true"));
-            run_tests(
-                seeded_tests(seed)
-                    .args(&["--release"])
-                    .args(&checks.each_ref().map(String::as_str)),
-            )
-        },
-    },
-    Part {
-        name: "local",
-        description: "all tests on real processes, including kill storms and the browser",
-        run: |seed| run_tests(ignored_tests(seed, "not test(/^kubernetes::/)")),
-    },
-    Part {
-        name: "local-scenarios",
-        description: "all scenarios on the local backend",
-        run: |_| run_tests(scenario_tests("local", "chains", "all()")),
-    },
-    Part {
-        name: "cluster",
-        description: "all tests on a cluster, except those of shared-cluster, multi-node and minikube",
-        run: |seed| {
-            let filter = "test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube|shared_cluster)::/)";
-            run_on_cluster(ignored_tests(seed, filter))
-        },
-    },
-    Part {
-        name: "cluster-scenarios",
-        description: "all scenarios on the Kubernetes backend, except those of the parts below",
-        // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
-        run: |_| {
-            let others = "test(scenarios/cluster/) | test(two-clusters) | test(scenarios/cosmos-operator/)";
-            let filter = format!("not ({others} | test(scenarios/own-chain/majority))");
-            run_on_cluster(scenario_tests("kubernetes", "chains,cluster", &filter))
-        },
-    },
-    Part {
-        name: "shared-cluster",
-        description: "tests with taints, admission policies and trialnet in a pod; they create kind clusters",
-        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::shared_cluster::/)")),
-    },
-    Part {
-        name: "two-clusters",
-        description: "scenarios that span clusters; needs the kind clusters trialnet and trialnet-b",
-        run: |_| run_on_cluster(scenario_tests("kubernetes", "chains,cluster", "test(two-clusters)")),
-    },
-    Part {
-        name: "cosmos-operator",
-        description: "the scenarios of cosmos-operator; needs the operator in the cluster",
-        run: |_| {
-            run_on_cluster(scenario_tests(
-                "kubernetes",
-                "cluster",
-                "test(scenarios/cosmos-operator/)",
-            ))
-        },
-    },
-    Part {
-        name: "multi-node",
-        description: "tests that drain and stop cluster nodes; needs three workers",
-        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::kube_nodes::/)")),
-    },
-    Part {
-        name: "multi-node-scenarios",
-        description: "scenarios that drain and stop cluster nodes; needs three workers",
-        run: |_| {
-            let filter = "test(scenarios/cluster/)";
-            run_on_cluster(scenario_tests("kubernetes", "chains,cluster,multi-node", filter))
-        },
-    },
-    Part {
-        name: "minikube",
-        description: "tests on minikube; needs a profile with at least two nodes",
-        run: |seed| run_on_cluster(ignored_tests(seed, "test(/^kubernetes::minikube::/)")),
-    },
-    Part {
-        name: "mutants",
-        description: "mutation testing of the judge and the quorum calculation",
-        run: |_| mutants::run(&[]),
-    },
-    Part {
-        name: "benchmarks",
-        description: "the benchmarks; those on Kubernetes only if a cluster is allowed",
-        run: |_| {
-            bench::run(&[])
-                .and(bench::run(&["logs", "records"]))
-                .map(|()| String::new())
-        },
-    },
-    Part {
-        name: "agent",
-        description: "build the static agents for x86-64 and arm64",
-        run: |_| agent::build(&[]).map(|()| String::new()),
-    },
-];
-
-/// Runs the named parts, or all of them, and prints a summary table.
-pub(crate) fn run_parts(names: &[&str]) -> Result<(), String> {
-    if let Some(unknown) = names.iter().find(|name| PARTS.iter().all(|part| part.name != **name)) {
-        return Err(format!("the full suite has no part `{unknown}`\n{}", list_parts()));
-    }
-    let seed = std::env::var("TRIALNET_SEED").unwrap_or_else(|_| (RandomState::new().hash_one(0) >> 32).to_string());
-    println!("TRIALNET_SEED={seed}");
-
-    let mut rows = vec![format!("{:<22} {:<7} {:>8}  details", "part", "result", "time")];
-    let mut failed = Vec::new();
-    for part in PARTS {
-        if !names.is_empty() && !names.contains(&part.name) {
-            continue;
-        }
+/// Runs the parts that the arguments select, and prints a table of their results.
+pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
+    let parts = select_parts(arguments)?;
+    let mut suite = Suite::open()?;
+    println!("TRIALNET_SEED={}", suite.results.seed);
+    for part in &parts {
         println!("\n=== {}: {}", part.name, part.description);
-        let start = Instant::now();
-        let (result, details) = match (part.run)(&seed) {
-            Ok(details) => ("passed", details),
-            Err(error) => {
-                failed.push(part.name);
-                ("FAILED", error)
-            }
-        };
-        let seconds = start.elapsed().as_secs();
-        rows.push(format!("{:<22} {result:<7} {seconds:>6} s  {details}", part.name));
+        if let Err(error) = suite.run_part(part, arguments.contains(&"--retry")) {
+            println!("cannot run {}: {error}", part.name);
+        }
     }
-    println!("\n{}", rows.join("\n"));
-    if failed.is_empty() {
+    println!("\n{}", suite.results.format_table(parts.iter().map(|part| part.name)));
+    if arguments.contains(&"--write") {
+        suite.write_page().map_err(|error| error.to_string())?;
+    }
+    if parts
+        .iter()
+        .all(|part| suite.results.outcome_of(part.name) == Outcome::Passed)
+    {
         return Ok(());
     }
     Err(format!(
-        "failed: {}. The tests ran with TRIALNET_SEED={seed}; a failed scenario prints its own seed.",
-        failed.join(", ")
+        "not every part has passed; {} has the output of each failure",
+        suite.path.display()
     ))
 }
 
@@ -165,35 +54,112 @@ pub(crate) fn list_parts() -> String {
     format!("Parts of the full suite:{}", rows.collect::<String>())
 }
 
-/// Returns a test run with this seed and the full number of repetitions.
-fn seeded_tests(seed: &str) -> Nextest {
-    Nextest::new("full")
-        .env("TRIALNET_TEST_FULL", "1")
-        .env("TRIALNET_SEED", seed)
-        .env("PROPTEST_RNG_SEED", seed)
+fn select_parts(arguments: &[&str]) -> Result<Vec<&'static Part>, String> {
+    let (mut parts, mut changes) = (Vec::new(), None);
+    for argument in arguments {
+        if let Some(part) = PARTS.iter().find(|part| part.name == *argument) {
+            parts.push(part);
+        } else if let Some(revision) = argument.strip_prefix("--since=") {
+            changes = Some(list_changed_files(revision)?);
+        } else if !["--retry", "--write"].contains(argument) {
+            return Err(format!(
+                "the full suite has no part or option `{argument}`\n{}",
+                list_parts()
+            ));
+        }
+    }
+    if parts.is_empty() {
+        parts.extend(PARTS);
+    }
+    if let Some(changes) = changes {
+        parts.retain(|part| changes.iter().any(|path| part.is_affected_by(path)));
+    }
+    Ok(parts)
 }
 
-/// Selects the `#[ignore]`d tests that match a filterset, to run one at a time.
-fn ignored_tests(seed: &str, filter: &str) -> Nextest {
-    seeded_tests(seed).args(&["--run-ignored=only", "--test-threads=1", "--filterset", filter])
+/// The suite on the revision in the working tree.
+struct Suite {
+    revision: String,
+    /// The file of the results.
+    path: PathBuf,
+    results: SuiteResults,
 }
 
-/// Selects the scenarios that match a filterset. Each run generates its own seed and prints it on failure. A scenario
-/// is skipped only if it is written for the other backend; a missing prerequisite listed in `required` is a failure.
-fn scenario_tests(backend: &str, required: &str, filter: &str) -> Nextest {
-    Nextest::new("full")
-        .args(&["--test=scenarios", "--filterset", filter])
-        .env("TRIALNET_BACKEND", backend)
-        .env("TRIALNET_REQUIRE", required)
+impl Suite {
+    fn open() -> Result<Self, String> {
+        let revision = identify_revision()?;
+        let path = target_dir().join(format!("full/{revision}.json"));
+        let results = SuiteResults::load(&path).map_err(|error| error.to_string())?;
+        Ok(Self {
+            revision,
+            path,
+            results,
+        })
+    }
+
+    /// Runs the tests of a part that have no result, and with `retry` also those that have failed.
+    fn run_part(&mut self, part: &Part, retry: bool) -> Result<(), String> {
+        if !self.results.parts.contains_key(part.name) {
+            part.check_cluster()?;
+            let tests = part
+                .list_tests(&self.results.seed)?
+                .into_iter()
+                .map(|name| (name, Vec::new()));
+            self.results.parts.insert(part.name.to_owned(), tests.collect());
+        }
+        let is_due = |outcome| outcome == Outcome::NotRun || retry && outcome == Outcome::Failed;
+        let tests = self.results.parts[part.name]
+            .iter()
+            .filter(|(_, attempts)| is_due(Outcome::of(attempts)));
+        for name in Vec::from_iter(tests.map(|(name, _)| name.clone())) {
+            part.check_cluster()?;
+            if identify_revision()? != self.revision {
+                return Err("the working tree has changed".to_owned());
+            }
+            let start = Instant::now();
+            let failure = part.run_test(&name, &self.results.seed)?;
+            let seconds = start.elapsed().as_secs();
+            let tests = self.results.parts.entry(part.name.to_owned()).or_default();
+            tests.entry(name).or_default().push(Attempt { seconds, failure });
+            self.results.save(&self.path).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    fn write_page(&self) -> std::io::Result<()> {
+        let page = fs_err::read_to_string(PAGE)?;
+        let kept = page.split(HEADING).next().unwrap_or_default().trim_end();
+        let source = format!(
+            "Written by `cargo xtask full --write` for commit `{}`, with the seed {}.",
+            self.revision, self.results.seed
+        );
+        let table = self.results.format_table(PARTS.iter().map(|part| part.name));
+        fs_err::write(PAGE, format!("{kept}\n\n{HEADING}\n\n{source}\n\n{table}"))
+    }
 }
 
-fn run_on_cluster(tests: Nextest) -> Result<String, String> {
-    tiers::require_cluster()?;
-    run_tests(tests)
+/// Returns the abbreviated commit, followed by a hash of the uncommitted changes that can affect a part.
+fn identify_revision() -> Result<String, String> {
+    let commit = read_git(&["rev-parse", "--short=10", "HEAD"])?.trim().to_owned();
+    let mut changes = list_changed_files("HEAD")?;
+    changes.retain(|path| PARTS.iter().any(|part| part.is_affected_by(path)));
+    if changes.is_empty() {
+        return Ok(commit);
+    }
+    let mut hasher = DefaultHasher::new();
+    for path in changes {
+        (std::fs::read(&path).ok(), path).hash(&mut hasher);
+    }
+    Ok(format!("{commit}-dirty-{:x}", hasher.finish()))
 }
 
-fn run_tests(tests: Nextest) -> Result<String, String> {
-    let results = tests.run()?;
-    nextest::require_success(&results)?;
-    Ok(format!("{} tests", results.len()))
+/// Returns the files of the working tree that have changed since it branched from `revision`, including new ones.
+fn list_changed_files(revision: &str) -> Result<Vec<String>, String> {
+    let tracked = read_git(&["diff", "--name-only", "--no-renames", "--merge-base", revision])?;
+    let untracked = read_git(&["ls-files", "--others", "--exclude-standard"])?;
+    Ok(tracked.lines().chain(untracked.lines()).map(str::to_owned).collect())
+}
+
+fn read_git(arguments: &[&str]) -> Result<String, String> {
+    read_output(Command::new("git").args(arguments))
 }

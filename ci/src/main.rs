@@ -26,7 +26,8 @@ Test tiers (see CONTRIBUTING.md). FILTER is a part of a test's name.
   unit [FILTER…]         the tests that need only Rust
   process [FILTER…]      the gate's tests on real processes
   cluster [FILTER…]      the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
-  full [PART…]           everything else
+  full [--since=REVISION] [--retry] [--write] [PART…]
+                         everything else; resumes where it stopped
 
 Other tasks:
   agent [DIR…]           build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
         ["unit", filters @ ..] => tiers::run_unit(filters),
         ["process", filters @ ..] => tiers::run_process(filters),
         ["cluster", filters @ ..] => tiers::run_cluster(filters),
-        ["full", parts @ ..] => full::run_parts(parts),
+        ["full", rest @ ..] => full::run(rest),
         ["agent", dirs @ ..] => agent::build(dirs),
         ["record", filters @ ..] => record(filters),
         ["mutants", rest @ ..] => mutants::run(rest).map(|totals| println!("{totals}")),

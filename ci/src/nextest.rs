@@ -1,7 +1,7 @@
 //! Runs a profile of `.config/nextest.toml` and reads the results from its JUnit report.
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::command::{self, cargo};
 
@@ -59,7 +59,7 @@ impl Nextest {
         }
         // Tests that call the library register their networks here instead of in the user's state directory.
         let state = tempfile::tempdir().map_err(|error| format!("create a state directory: {error}"))?;
-        let status = command::run(self.command().env("TRIALNET_STATE_DIR", state.path()));
+        let status = command::run(self.command("run").env("TRIALNET_STATE_DIR", state.path()));
         let results = std::fs::read_to_string(&report)
             .map_err(|error| format!("read {}: {error}", report.display()))
             .and_then(|xml| parse_junit(&xml));
@@ -67,6 +67,18 @@ impl Nextest {
             (Err(_), Ok(results)) if results.iter().any(|test| test.failure.is_some()) => Ok(results),
             (status, results) => status.and(results),
         }
+    }
+
+    /// Builds the tests, and returns the names of those that would run.
+    pub(crate) fn list(&self) -> Result<Vec<String>, String> {
+        command::require_subcommand("nextest")?;
+        let mut command = self.command("list");
+        let lines = command::read_output(command.arg("--message-format=oneline").stderr(Stdio::inherit()))?;
+        // Each line starts with the ID of the test's binary.
+        Ok(lines
+            .lines()
+            .filter_map(|line| Some(line.split_once(' ')?.1.to_owned()))
+            .collect())
     }
 
     /// Runs each failed test whose verdict was *infrastructure* or *inconclusive* once more, and replaces its result.
@@ -101,8 +113,8 @@ impl Nextest {
         }
     }
 
-    fn command(&self) -> Command {
-        let mut command = cargo(&["nextest", "run", "--workspace", "--profile", self.profile]);
+    fn command(&self, subcommand: &str) -> Command {
+        let mut command = cargo(&["nextest", subcommand, "--workspace", "--profile", self.profile]);
         command.args(&self.arguments).envs(self.env.iter().cloned());
         command
     }

@@ -25,15 +25,8 @@ pub(crate) fn run_static() -> Result<(), String> {
 
 /// Checks that no released binary has the `test-support` feature, which can disable fault injection.
 fn check_release_features() -> Result<(), String> {
-    let output = cargo(&["tree", "--package=trialnet", "--package=trialnet-pod"])
-        .args(["--edges=normal", "--prefix=none", "--format={lib} {f}"])
-        .output()
-        .map_err(|error| format!("could not start `cargo tree`: {error}"))?;
-    if !output.status.success() {
-        let reason = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("`cargo tree` failed: {reason}"));
-    }
-    let tree = String::from_utf8_lossy(&output.stdout);
+    let mut command = cargo(&["tree", "--package=trialnet", "--package=trialnet-pod"]);
+    let tree = command::read_output(command.args(["--edges=normal", "--prefix=none", "--format={lib} {f}"]))?;
     let has_feature = |line: &&str| line.starts_with("trialnet") && line.contains("test-support");
     match tree.lines().find(has_feature) {
         Some(line) => Err(format!(

@@ -48,7 +48,7 @@ pub struct Cometbft;
 pub(crate) enum Family {
     /// CometBFT 0.37.x.
     V0_37,
-    /// CometBFT 0.38.x.
+    /// CometBFT 0.38.x, and 0.39.x and 0.40.x, which descend from it.
     V0_38,
     /// CometBFT 1.x.
     V1,
@@ -60,7 +60,7 @@ impl Family {
         let mut parts = number.split('.').map(|part| part.parse::<u32>().ok());
         match (parts.next()??, parts.next()??, parts.next()??, parts.next()) {
             (0, 37, _, None) => Some(Self::V0_37),
-            (0, 38, _, None) => Some(Self::V0_38),
+            (0, 38..=40, _, None) => Some(Self::V0_38),
             (1, _, _, None) => Some(Self::V1),
             _ => None,
         }

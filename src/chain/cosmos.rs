@@ -61,7 +61,7 @@ use super::{
 };
 use crate::cometbft::consensus_key::{self, KEY_TYPE, KEY_TYPES};
 use crate::rpc::BatchFuture;
-use crate::workload::{Bank, SignedTransfer, Workload};
+use crate::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
@@ -315,9 +315,14 @@ impl Bank for CosmosSdk {
         sender: &'a str,
         rpc: &'a Rpc,
         height: u64,
-    ) -> RpcFuture<'a, [u128; 2]> {
+    ) -> RpcFuture<'a, TransferBalances> {
         let read = move |account: Account| bank::balance(rpc, account.address(), denom(plan), height);
-        Box::pin(async move { Ok([read(account(plan, sender)).await?, read(recipient(plan, sender)).await?]) })
+        Box::pin(async move {
+            Ok(TransferBalances {
+                sender: read(account(plan, sender)).await?,
+                recipient: read(recipient(plan, sender)).await?,
+            })
+        })
     }
 
     /// A chain may refund unused gas, and charges nothing for a transaction that fails before its execution.

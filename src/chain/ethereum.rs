@@ -24,7 +24,7 @@ use crate::rpc::BatchFuture;
 use crate::rpc::RpcFuture;
 use crate::rpc::{EthClient, Rpc};
 use crate::tx::{funded_name, sender, senders};
-use crate::workload::{Bank, SignedTransfer};
+use crate::workload::{Bank, SignedTransfer, TransferBalances};
 use crate::{Accounts, Contracts, Transactions};
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
@@ -84,10 +84,15 @@ impl Bank for Signer {
         sender: &'a str,
         rpc: &'a Rpc,
         height: u64,
-    ) -> RpcFuture<'a, [u128; 2]> {
+    ) -> RpcFuture<'a, TransferBalances> {
         let read =
             move |key: Key| async move { create_client(plan, rpc).total_balance(&[key.address()], height).await };
-        Box::pin(async move { Ok([read(account(plan, sender)).await?, read(receiver(plan, sender)).await?]) })
+        Box::pin(async move {
+            Ok(TransferBalances {
+                sender: read(account(plan, sender)).await?,
+                recipient: read(receiver(plan, sender)).await?,
+            })
+        })
     }
 
     fn read_fee<'a>(

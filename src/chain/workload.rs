@@ -26,6 +26,15 @@ pub struct SignedTransfer {
     pub stated_fee: u128,
 }
 
+/// The balances of the two accounts of a transfer, in the token's smallest unit.
+#[derive(Clone, Copy, Debug)]
+pub struct TransferBalances {
+    /// The account that pays the amount and the fee.
+    pub sender: u128,
+    /// The account that receives the amount.
+    pub recipient: u128,
+}
+
 /// Transfers from the funded account that is derived from the name `sender`, to an account that only it pays. Amounts
 /// are in the token's smallest unit.
 pub trait Bank: Send + Sync {
@@ -39,7 +48,7 @@ pub trait Bank: Send + Sync {
         sender: &'a str,
         rpc: &'a Rpc,
         height: u64,
-    ) -> RpcFuture<'a, [u128; 2]>;
+    ) -> RpcFuture<'a, TransferBalances>;
 
     /// Returns the fees that the chain may have charged for a transfer that is in a block.
     fn read_fee<'a>(

@@ -89,6 +89,7 @@ impl Network {
             rpc: rpc.clone(),
             handshakes: prepared.rendered.handshakes.clone(),
             rules: ActiveRules::default(),
+            burst_lock: tokio::sync::RwLock::default(),
             clock_baselines: Mutex::default(),
         };
         let key_files = chain.definition(&plan.network).key_files;

@@ -49,6 +49,9 @@ pub(crate) struct Prober {
     pub(crate) handshakes: Handshakes,
     /// The packet loss and rate limit rules that may currently apply.
     pub(crate) rules: ActiveRules,
+    /// Shared by bursts of datagrams, except that a count of corrupted ones needs it alone: the receiver's kernel has
+    /// one counter for all ports.
+    pub(crate) burst_lock: tokio::sync::RwLock<()>,
     /// The offset of each calibrated node's clock from the host's, without any fault.
     pub(crate) clock_baselines: std::sync::Mutex<BTreeMap<NodeName, clock::OffsetRange>>,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use backon::{ConstantBuilder, Retryable as _};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
@@ -13,6 +14,7 @@ use serde_json::json;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{Persistence, Provider, PullPolicy};
 
+use crate::api::Failure;
 use crate::api::access::Need;
 use crate::image;
 use crate::objects::Image;
@@ -24,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const LOG_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the pods may take to finish after their deadline.
 const GRACE: Duration = Duration::from_secs(15 * 60);
+/// How long the API server may be unavailable. The pods keep working meanwhile.
+const MAX_API_OUTAGE: Duration = Duration::from_secs(5 * 60);
 /// How long the first pod may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
@@ -96,10 +100,16 @@ impl WorkerJob {
         let namespace = &env.scope.namespace;
         let name = env.scope.name(NAME);
         // The status comes first, so that the logs of a complete Job are complete.
-        let job: Option<Job> = env.api.get(Some(namespace), &name).await?;
-        let pods: Vec<Pod> = env
-            .api
-            .list(Some(namespace), &format!("batch.kubernetes.io/job-name={name}"))
+        let selector = format!("batch.kubernetes.io/job-name={name}");
+        let read_status = || async {
+            let job: Option<Job> = env.api.get(Some(namespace), &name).await?;
+            let pods: Vec<Pod> = env.api.list(Some(namespace), &selector).await?;
+            Ok((job, pods))
+        };
+        let deadline = Instant::now() + MAX_API_OUTAGE;
+        let (job, pods) = read_status
+            .retry(ConstantBuilder::new().with_delay(POLL_INTERVAL).without_max_times())
+            .when(|failure: &Failure| failure.cause.is_transient() && Instant::now() < deadline)
             .await?;
         let logs = kube::Api::<Pod>::namespaced(env.api.client().clone(), namespace);
         let mut output = String::new();

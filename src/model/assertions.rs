@@ -8,7 +8,8 @@ use serde_json::Value;
 /// The environment variable with the path of the file to which the SDK writes.
 pub const OUTPUT_VARIABLE: &str = "ANTITHESIS_SDK_LOCAL_OUTPUT";
 /// The value of [`OUTPUT_VARIABLE`] that the supervisor replaces with a file whose assertions it copies to the log.
-pub const TO_LOG: &str = "/dev/stdout";
+/// It is a path, so that a command which runs without a supervisor can still open it.
+pub const OUTPUT_PLACEHOLDER: &str = "/dev/stdout";
 
 /// The start of every log line about an assertion.
 pub const PREFIX: &str = "trialnet: assertion ";

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::assertions::{OUTPUT_VARIABLE, TO_LOG};
+use crate::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::reading::{Predicate, ValueSource};
 use crate::{Ms, NodeName};
 
@@ -233,7 +233,8 @@ impl Invariants {
     /// Returns the name and value of the environment variable with which a process reports assertions, if it does.
     #[must_use]
     pub fn assertion_variable(&self) -> Option<(String, String)> {
-        self.assertions.then(|| (OUTPUT_VARIABLE.to_owned(), TO_LOG.to_owned()))
+        self.assertions
+            .then(|| (OUTPUT_VARIABLE.to_owned(), OUTPUT_PLACEHOLDER.to_owned()))
     }
 }
 

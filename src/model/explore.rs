@@ -7,6 +7,9 @@ use serde_json::Value;
 
 use crate::Ms;
 
+/// The number of hexadecimal digits in the ID of a signature.
+pub const SIGNATURE_ID_LENGTH: usize = 8;
+
 /// The `[explore]` table of a scenario or a chain definition. The scenario reference describes its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

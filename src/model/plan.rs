@@ -139,8 +139,8 @@ pub const TWIN_SYNC_TIMEOUT: Ms = Ms::secs(30);
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
 /// The minimum gap between two occurrences of a repeated fault, which leaves time to verify the effect and the revert.
 pub const REPEAT_MARGIN: Ms = Ms::secs(1);
-/// How long the next occurrence of a repeated fault may wait for the previous one to end. If Kubernetes restarts the
-/// fault's targets, `timeouts.start` applies instead.
+/// How long the next occurrence of a repeated fault may wait for the previous one to end. If its targets must start
+/// again, `timeouts.start` applies instead.
 const MAX_REPEAT_DELAY: Ms = Ms::secs(5);
 /// How long a fault with `pick = "leader"` may wait until one of its candidates is the proposer.
 pub const LEADER_TIMEOUT: Ms = Ms::secs(30);
@@ -332,7 +332,8 @@ impl Plan {
     /// Returns how long a repetition of `fault` may wait for the previous one to end before the run fails.
     #[must_use]
     pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
-        if self.auto_restarts(fault) {
+        let impact = fault.impact();
+        if impact.terminates_processes || impact.explains_exit {
             self.timeouts.start
         } else {
             MAX_REPEAT_DELAY

@@ -59,6 +59,9 @@ fn a_bug_is_found_shrunk_and_then_known() {
     .unwrap();
     run_command(dir, "explore idle.toml --candidates 1", 102);
 
+    append(&dir.join("idle.toml"), "known = ['no progress']\n");
+    assert!(run_command(dir, "explore idle.toml", 94).contains("not the ID of a signature"));
+
     others.retain(|name| *name != "restart");
     append(&dir.join("base.toml"), &format!("\n[explore]\nexclude = {others:?}\n"));
 

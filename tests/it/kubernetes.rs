@@ -14,6 +14,7 @@ mod concurrent;
 mod containers;
 mod created_cluster;
 mod deployed;
+mod every_fault;
 mod existing_cluster;
 mod explore;
 mod fail_fast;

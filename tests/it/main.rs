@@ -37,3 +37,4 @@ mod support;
 mod terminal;
 mod tidy;
 mod trials;
+mod workload;

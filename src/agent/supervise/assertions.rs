@@ -13,9 +13,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use trialnet_model::assertions::{INVALID, OUTPUT_VARIABLE, TO_LOG, to_log_line};
+use trialnet_model::assertions::{INVALID, OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE, to_log_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Replaces the first byte of the file once that is copied. Its absence shows that the file was rewritten.
+const COPIED_MARKER: [u8; 1] = *b"#";
 
 /// The thread that copies the assertions of one process.
 #[derive(Debug)]
@@ -29,7 +31,7 @@ impl AssertionCopier {
     pub(super) fn start(command: &mut Command, dir: &Path, log: &OwnedFd) -> io::Result<Option<Self>> {
         if !command
             .get_envs()
-            .any(|(name, value)| name == OUTPUT_VARIABLE && value == Some(TO_LOG.as_ref()))
+            .any(|(name, value)| name == OUTPUT_VARIABLE && value == Some(OUTPUT_PLACEHOLDER.as_ref()))
         {
             return Ok(None);
         }
@@ -64,22 +66,20 @@ impl AssertionCopier {
 #[derive(Default)]
 struct Position {
     offset: u64,
-    /// The bytes before `offset`, which show whether the file was rewritten.
-    last_line: Vec<u8>,
 }
 
 impl Position {
     /// Copies the new lines. A last line without a newline is copied only if the process `has_exited`.
     fn copy_lines(&mut self, file: &File, has_exited: bool, log: &mut impl Write) -> io::Result<()> {
-        let start = self.offset - self.last_line.len() as u64;
-        let mut bytes = vec![0; file.metadata()?.len().saturating_sub(start) as usize];
-        file.read_exact_at(&mut bytes, start)?;
-        let Some(new) = bytes.strip_prefix(self.last_line.as_slice()) else {
+        let mut first_byte = [0];
+        file.read_at(&mut first_byte, 0)?;
+        if self.offset > 0 && first_byte != COPIED_MARKER {
             let text = format!("{INVALID}the file was truncated; only one process of a component can use the SDK\n");
             log.write_all(text.as_bytes())?;
             *self = Self::default();
-            return self.copy_lines(file, has_exited, log);
-        };
+        }
+        let mut new = vec![0; file.metadata()?.len().saturating_sub(self.offset) as usize];
+        file.read_exact_at(&mut new, self.offset)?;
         for line in new.split_inclusive(|byte| *byte == b'\n') {
             let text = to_log_line(line).filter(|_| !line.trim_ascii().is_empty());
             // A killed process may leave half a line.
@@ -91,8 +91,10 @@ impl Position {
             if let Some(text) = text {
                 log.write_all(format!("{text}\n").as_bytes())?;
             }
+            if self.offset == 0 {
+                file.write_all_at(&COPIED_MARKER, 0)?;
+            }
             self.offset += line.len() as u64;
-            line.clone_into(&mut self.last_line);
         }
         Ok(())
     }
@@ -111,7 +113,8 @@ mod tests {
         file.write_all_at(b"{}\n", 0).unwrap();
         position.copy_lines(&file, false, &mut log).unwrap();
         let fields = r#""assert_type": "always", "message": "m", "condition": false, "hit": true, "must_hit": true"#;
-        file.write_all_at(format!(r#"{{"antithesis_assert": {{{fields}}}}}"#).as_bytes(), 0)
+        file.write_all_at(b"{}\n", 0).unwrap();
+        file.write_all_at(format!(r#"{{"antithesis_assert": {{{fields}}}}}"#).as_bytes(), 3)
             .unwrap();
         position.copy_lines(&file, true, &mut log).unwrap();
         let log = String::from_utf8(log).unwrap();

@@ -11,7 +11,10 @@ use trialnet_model::record::Header;
 
 use super::json::{MAX_NUMBER, check_height, normalize_hex, parse_responses, parse_result, quote, request, truncate};
 use super::{BatchFuture, BlockTxs};
-use super::{Committed, Connection, Leader, MAX_HEADERS, NodeClient, Peers, RpcError, Status, Validator, ValidatorSet};
+use super::{
+    Committed, Connection, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers, RpcError, Status, Validator,
+    ValidatorSet,
+};
 use crate::RpcFuture;
 
 /// The maximum number of calls per batch, which keeps responses small.
@@ -85,6 +88,19 @@ impl EthClient {
             .0
             .checked_mul(gas.effective_gas_price.0)
             .ok_or_else(overflow_error)
+    }
+
+    /// Returns the receipts of a block from a client without `eth_getBlockReceipts`, such as geth before 1.13.
+    async fn read_each_receipt(&self, block: &BlockTxs) -> Result<Vec<Receipt>, RpcError> {
+        let mut receipts: Vec<Receipt> = Vec::new();
+        for chunk in block.txs.chunks(BATCH) {
+            let call = |hash: &String| ("eth_getTransactionReceipt", json!([format!("0x{hash}")]));
+            receipts.extend(self.batch::<Vec<_>>(chunk.iter().map(call).collect()).await?);
+        }
+        if receipts.iter().any(|receipt| receipt.block_hash.0 != block.hash) {
+            return Err(RpcError::invalid_response("a receipt belongs to another block"));
+        }
+        Ok(receipts)
     }
 
     /// Sends one JSON-RPC call and decodes its result.
@@ -244,7 +260,12 @@ impl NodeClient for EthClient {
         Box::pin(async move {
             // By hash, because another block may have replaced this one.
             let params = json!([format!("0x{}", block.hash)]);
-            let receipts: Vec<Receipt> = self.call("eth_getBlockReceipts", params).await?;
+            let receipts: Vec<Receipt> = match self.call("eth_getBlockReceipts", params).await {
+                Err(RpcError::Refused {
+                    code: METHOD_NOT_FOUND, ..
+                }) => self.read_each_receipt(block).await?,
+                result => result?,
+            };
             Ok(receipts.iter().map(|receipt| receipt.status.0 == 1).collect())
         })
     }

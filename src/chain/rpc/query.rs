@@ -164,7 +164,9 @@ fn is_not_found(error: &RpcError) -> bool {
         return false;
     };
     let message = message.to_lowercase();
-    *code != METHOD_NOT_FOUND && (message.contains("not found") || message.contains("unknown block"))
+    // A server error, such as "leader not found", says nothing about the item. 14 is gRPC's UNAVAILABLE.
+    !matches!(*code, METHOD_NOT_FOUND | 14 | 500..600)
+        && (message.contains("not found") || message.contains("unknown block"))
 }
 
 impl NodeClient for QueryClient {
@@ -345,12 +347,6 @@ impl NodeClient for QueryClient {
                 text.ok_or_else(|| RpcError::invalid_value(value, "a string"))
             };
             match self.look_up(query, ("key", key.into()), decode).await {
-                // A server error, such as "leader not found", says nothing about the key. 14 is gRPC's UNAVAILABLE.
-                Err(
-                    error @ RpcError::Refused {
-                        code: 14 | 500..600, ..
-                    },
-                ) => Err(error),
                 Err(error) if is_not_found(&error) => Ok(String::new()),
                 found => Ok(found?.unwrap_or_default()),
             }

@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 use trialnet_model::NodeName;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
+use trialnet_model::explore::SIGNATURE_ID_LENGTH;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Finding;
 
@@ -80,7 +81,7 @@ fn mask_line(line: &str) -> String {
 
 /// Returns the ID of a signature.
 pub(super) fn id_of(signature: &str) -> String {
-    Sha256::digest(signature)[..4]
+    Sha256::digest(signature)[..SIGNATURE_ID_LENGTH / 2]
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .join("")

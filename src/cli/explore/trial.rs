@@ -69,12 +69,16 @@ impl Runner {
         self.options.cancel.stop.is_cancelled()
     }
 
-    /// Runs a candidate in `run_dir`. Returns `None` if the candidate is invalid, or the run was interrupted.
+    /// Runs a candidate in `run_dir`. Returns `None` if the run was interrupted.
     pub(super) async fn run(&self, candidate: &Candidate, run_dir: &Path) -> Result<Option<CandidateResult>> {
         let base = self.generator.base();
-        let Ok(scenario) = base.load(candidate, None) else {
-            return Ok(None);
-        };
+        let scenario = base.load(candidate, None).map_err(|reason| {
+            CommandError::new(
+                exit::SCENARIO_INVALID,
+                format!("the candidate {} is invalid: {reason}", candidate.seed),
+            )
+            .with_help("if a file of the base has changed, restore it and resume")
+        })?;
         let options = RunOptions {
             run_dir: Some(run_dir.to_owned()),
             ..self.options.clone()

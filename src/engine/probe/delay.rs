@@ -21,9 +21,11 @@ const BASELINE_FACTOR: u64 = 4;
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
 /// A delayed connection counts as too slow if it takes longer than 1.5 times the expected time plus this margin.
 const DELAY_SLACK: Ms = Ms(50);
-const MIN_SLOW_ATTEMPTS: u32 = 4;
-/// The number of attempts in which a link is slower than requested after which the delay probe fails at once.
-const MAX_SLOW_ATTEMPTS: u32 = 25;
+/// A link that never meets its bound is too slow once its attempts with a fast baseline outnumber the others by this.
+///
+/// If a busy host spares a baseline with probability q, it spares a connection through the proxy with q³. For any q,
+/// independent attempts then reach a lead of n with a probability below 0.6ⁿ, which is 3 in a million.
+const CONCLUSIVE_LEAD: i32 = 25;
 
 /// A delayed link, with the bounds of its one-way delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +60,7 @@ impl Prober {
         let byte_timeout = Ms(2 * round_trip.0) + Ms::secs(1);
         let mut attempts = Attempts::new(timeout + Ms(round_trip.0 * enough as u64));
         loop {
+            let lead_before = tracker.highest_lead();
             let measured = self
                 .probe_links(&tracker.links_to_probe(enough), byte_timeout, true)
                 .await;
@@ -70,12 +73,14 @@ impl Prober {
             if quick && (failure.mismatches == 0 || too_slow) {
                 break;
             }
-            if too_slow && failure.mismatches >= MAX_SLOW_ATTEMPTS {
+            if too_slow && failure.mismatches > 0 {
                 return Err(failure);
             }
             match attempts.retry(failure).await {
                 Ok(()) => {}
                 Err(failure) if failure.mismatches > 0 || tracker.slow < enough => return Err(failure),
+                // Attempts over a link with a long delay are slow.
+                Err(_) if tracker.highest_lead() > lead_before.max(0) => {}
                 Err(_) => break,
             }
         }
@@ -131,9 +136,9 @@ struct DelayTracker {
     bounds: BTreeMap<LinkId, Ms>,
     /// The links that have delivered a first byte in time at least once; `bounds` holds the time limits.
     within_bound: BTreeSet<LinkId>,
-    /// For each link that was slower than its entry in `bounds` although the host was not busy: the number of such
-    /// attempts, and a description of the latest one.
-    late: BTreeMap<LinkId, (u32, String)>,
+    /// For each link that has always been slower than its entry in `bounds`: its lead (see [`CONCLUSIVE_LEAD`]), and a
+    /// description of the latest attempt.
+    late: BTreeMap<LinkId, (i32, String)>,
     /// The number of attempts that confirmed the delay: a link was slow while a connection that bypassed it was fast.
     slow: usize,
     times: Vec<Ms>,
@@ -175,6 +180,10 @@ impl DelayTracker {
         left.cloned().collect()
     }
 
+    fn highest_lead(&self) -> i32 {
+        self.late.values().map(|(lead, _)| *lead).max().unwrap_or(0)
+    }
+
     /// Adds the measurements of one probe attempt. `enough` is the number of attempts that must confirm the delays.
     ///
     /// # Errors
@@ -184,14 +193,15 @@ impl DelayTracker {
             let Some(&bound) = self.bounds.get(link) else { continue };
             if first_byte.is_some_and(|time| time <= bound) {
                 self.within_bound.insert(link.clone());
-            } else if baseline_beats(evidence, bound) {
+                self.late.remove(link);
+            } else if !self.within_bound.contains(link) {
                 let time = first_byte.map_or_else(|| "never arrived".to_owned(), |time| format!("took {time}"));
                 let text = format!(
                     "a byte from {} to {} {time}, but should take at most {bound} with the requested delays",
                     link.to, link.from
                 );
                 let late = self.late.entry(link.clone()).or_default();
-                *late = (late.0 + 1, text);
+                *late = (late.0 + if baseline_beats(evidence, bound) { 1 } else { -1 }, text);
             }
         }
         let delayed = now.iter().filter_map(|evidence| {
@@ -214,14 +224,13 @@ impl DelayTracker {
                 self.slow
             )));
         }
-        let late = || self.late.iter().filter(|(link, _)| !self.within_bound.contains(*link));
+        let late = || self.late.iter().filter(|(_, (lead, _))| *lead > 0);
         let Some((_, (_, observed))) = late().next() else {
             return Ok(());
         };
-        let attempts = late().map(|(_, (attempts, _))| *attempts).max().unwrap_or(0);
         Err(ProbeFailure {
             observed: observed.clone(),
-            mismatches: if attempts < MIN_SLOW_ATTEMPTS { 0 } else { attempts },
+            mismatches: u32::from(self.highest_lead() >= CONCLUSIVE_LEAD),
             collateral: endpoints_by_count(late().map(|(link, _)| link)),
         })
     }
@@ -324,8 +333,8 @@ mod tests {
         let weak = track_attempts(&[(205, 1, 1), (205, 1, 1), (80, 1, 1), (80, 1, 1)]).unwrap_err();
         assert_eq!((weak.mismatches, weak.state()), (2, Some(FaultState::NoEffect)));
         // Every attempt shows twice the delay, or a delay on an unaffected link.
-        for attempts in [[(410, 1, 1); 4], [(205, 205, 1); 4]] {
-            assert_eq!(track_attempts(&attempts[..3]).unwrap_err().state(), None);
+        for attempts in [[(410, 1, 1); 25], [(205, 205, 1); 25]] {
+            assert_eq!(track_attempts(&attempts[..24]).unwrap_err().state(), None);
             let strong = track_attempts(&attempts).unwrap_err();
             assert_eq!(strong.state(), Some(FaultState::ExceededScope), "{strong:?}");
             assert!(strong.collateral.contains(&"b".to_owned()), "{strong:?}");
@@ -333,6 +342,9 @@ mod tests {
             let once = [&attempts[..], &[(205, 1, 1)]].concat();
             assert_eq!(track_attempts(&once), Ok(()));
         }
+        // A busy host spares some baselines.
+        let busy = [(410, 1, 1), (900, 900, 500)].repeat(50);
+        assert_eq!(track_attempts(&busy), Ok(()));
         // If the baseline is slow too, the host is the cause.
         assert_eq!(
             track_attempts(&[(205, 1, 1), (205, 1, 1), (205, 1, 1), (900, 900, 500)]),

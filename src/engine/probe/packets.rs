@@ -129,7 +129,13 @@ impl Prober {
                 spread: None,
             };
             let (mut packets, mut affected) = (0, 0);
-            for (flow, (_, evidence)) in chosen.iter().zip(self.send_burst(&chosen, burst).await?) {
+            let results = if anomaly == PacketAnomaly::Corrupt {
+                let _exclusive = self.burst_lock.write().await;
+                self.send_burst_with_lock_held(&chosen, burst).await?
+            } else {
+                self.send_burst(&chosen, burst).await?
+            };
+            for (flow, (_, evidence)) in chosen.iter().zip(results) {
                 affected += check_anomaly(anomaly, flow.share(anomaly), &evidence)?;
                 packets += evidence.sent;
             }
@@ -145,6 +151,15 @@ impl Prober {
     /// Sends a burst of datagrams for each sender and receiver in `flows`. Returns each result with the range of packet
     /// loss and rate limits that was configured during the burst.
     async fn send_burst(
+        &self,
+        flows: &[PacketShape],
+        burst: ProbeBurst,
+    ) -> Result<Vec<(FlowRange, PacketEvidence)>, InfraError> {
+        let _shared = self.burst_lock.read().await;
+        self.send_burst_with_lock_held(flows, burst).await
+    }
+
+    async fn send_burst_with_lock_held(
         &self,
         flows: &[PacketShape],
         burst: ProbeBurst,
@@ -378,21 +393,53 @@ fn check_rate_exceeds(limit: u64, evidence: &PacketEvidence, burst: ProbeBurst) 
 mod tests {
     use super::*;
 
+    fn confirms_reordering(requested: f64, affected: u32, sent: u32) -> bool {
+        let evidence = PacketEvidence {
+            from: "a".into(),
+            to: "b".into(),
+            sent,
+            received: sent,
+            anomalies: [(PacketAnomaly::Reorder, affected)].into(),
+            took: Ms(800),
+            counted: Ms(800),
+        };
+        check_anomaly(PacketAnomaly::Reorder, requested, &evidence).is_ok()
+    }
+
+    /// Returns the probability that the number of affected packets, which has a binomial distribution, is rejected.
+    fn rejection_probability(share: f64, sent: u32, is_accepted: impl Fn(u32) -> bool) -> f64 {
+        let mut log_probability = f64::from(sent) * (1.0 - share).ln();
+        let mut sum = 0.0;
+        for affected in 0..=sent {
+            if !is_accepted(affected) {
+                sum += log_probability.exp();
+            }
+            log_probability += (f64::from(sent - affected) / f64::from(affected + 1) * share / (1.0 - share)).ln();
+        }
+        sum
+    }
+
+    #[test]
+    fn false_alarms_are_as_rare_as_the_book_states() {
+        // A recheck fails after two attempts.
+        let is_rare = |probability: f64, pairs: usize| (probability * pairs as f64).powi(2) < 1e-5;
+        for share in [0.01, 0.02, 0.04, 0.11, 0.25, 0.5, 0.9] {
+            for sent in [QUICK_DATAGRAMS, datagram_count(share)] {
+                let is_close = |lost| (f64::from(lost) / f64::from(sent) - share).abs() <= tolerance(share, sent);
+                assert!(
+                    is_rare(rejection_probability(share, sent, is_close), MAX_LOSS_PAIRS / 2),
+                    "{share}"
+                );
+            }
+            let sent = datagram_count(share) / 2;
+            let probability = rejection_probability(share, sent, |count| confirms_reordering(share, count, sent));
+            assert!(is_rare(probability, MAX_RATE_PAIRS), "{share}");
+        }
+    }
+
     #[test]
     fn an_anomaly_must_be_observed_at_about_its_share() {
-        let is_confirmed = |requested, affected| {
-            let anomalies = [(PacketAnomaly::Reorder, affected)].into();
-            let evidence = PacketEvidence {
-                from: "a".into(),
-                to: "b".into(),
-                sent: 1000,
-                received: 1000,
-                anomalies,
-                took: Ms(800),
-                counted: Ms(800),
-            };
-            check_anomaly(PacketAnomaly::Reorder, requested, &evidence).is_ok()
-        };
+        let is_confirmed = |requested, affected| confirms_reordering(requested, affected, 1000);
         assert!(is_confirmed(0.1, 90) && is_confirmed(0.0, 1));
         assert!(!is_confirmed(0.1, 0) && !is_confirmed(0.1, 300) && !is_confirmed(0.0, 10));
     }

@@ -12,7 +12,7 @@ use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::trigger::{Trigger, TriggerEvent};
-use trialnet_model::{Action, Disruption, Ms, NodeName, StartCondition, Step};
+use trialnet_model::{Action, Ms, NodeName, StartCondition, Step};
 
 use super::failure::StepFailure;
 use super::readings::{read, render_predicate};
@@ -149,7 +149,7 @@ impl<'a> TriggerWait<'a> {
 }
 
 /// Releases the sync that the trigger of `step` holds, if any, once the step's fault is injected. A fault that waits
-/// for the node, such as a graceful stop or a command, needs the sync to complete, and so does any other action.
+/// for the node, such as a graceful stop or a request, needs the sync to complete, and so does any other action.
 pub(super) async fn release_held_sync(network: &Network, step: &Step) {
     let Some(StartCondition::Trigger(trigger)) = &step.when else {
         return;
@@ -159,7 +159,7 @@ pub(super) async fn release_held_sync(network: &Network, step: &Step) {
     };
     if let Action::Fault(fault) = &step.action
         && fault.impact().injection_time == Ms(0)
-        && !(fault.disruptions.iter()).any(|disruption| matches!(disruption, Disruption::Misbehave { .. }))
+        && !fault.impact().misbehaves
     {
         let id = fault.id.clone();
         network

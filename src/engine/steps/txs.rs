@@ -197,6 +197,10 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         .network
         .queries()
         .is_some_and(|queries| queries.tx.is_some());
+    let record_lookup = |error| {
+        let node = node.clone();
+        record_tx(&network, &id, TxEvent::Lookup { node, error });
+    };
     let mut committed = None;
     let mut unusable_since = None;
     let mut is_failing = false;
@@ -208,14 +212,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
             if committed.is_none() {
                 is_failing = true;
                 let error = Some("no block is final while the network may be split; heal it first".to_owned());
-                record_tx(
-                    &network,
-                    &id,
-                    TxEvent::Lookup {
-                        node: node.clone(),
-                        error,
-                    },
-                );
+                record_lookup(error);
             }
             network
                 .engine
@@ -244,14 +241,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
             .map(RpcError::to_string);
         if error.is_some() != is_failing {
             is_failing = error.is_some();
-            record_tx(
-                &network,
-                &id,
-                TxEvent::Lookup {
-                    node: node.clone(),
-                    error,
-                },
-            );
+            record_lookup(error);
         }
         match found {
             Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && is_final(&network, &tx) => {

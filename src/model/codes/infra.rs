@@ -132,7 +132,7 @@ infra_codes! {
          meantime. If trialnet cannot ensure that, it does not start the new node.";
     RepeatLate = "infra/repeat-late", "a fault's next repetition was due before the previous one ended",
         "With `every` and `times`, a fault is injected at fixed times and may be at most five seconds late \
-         (`timeouts.start` if Kubernetes restarts the target). If a node takes longer to recover, increase `every`.";
+         (`timeouts.start` if the target must start again). If a node takes longer to recover, increase `every`.";
     StartFailed = "infra/start-failed", "a step could not start or reach a node or service",
         "Check the node's log in the run directory. A node that runs but never responds is `liveness/not-recovered`.";
     SupervisorSetup = "infra/supervisor-setup", "the local supervisor could not be started",

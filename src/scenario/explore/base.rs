@@ -36,6 +36,11 @@ impl Base {
             return Err("it attaches to existing pods, and each candidate must start its own network".to_owned());
         }
         let text = text_of_run(&scenario.text, &plan).unwrap_or_else(|| scenario.text.clone());
+        // Its relative path would be wrong in a candidate's file.
+        let text: String = text
+            .split_inclusive('\n')
+            .filter(|line| !line.starts_with("#:schema"))
+            .collect();
         let mut document: DocumentMut = text.parse().expect("the scenario is valid");
         document.retain(|key, _| !REPLACED_KEYS.contains(&key));
         if plan.network.data.save.is_some() {

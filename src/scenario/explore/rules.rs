@@ -13,6 +13,7 @@ use crate::quorum_analysis::analyze_plan;
 pub(super) fn check(plan: &Plan) -> Result<(), String> {
     check_progress(plan)?;
     check_links_in_use(plan)?;
+    check_clock_steps(plan)?;
     check_fault_model(plan)
 }
 
@@ -80,6 +81,19 @@ fn check_links_in_use(plan: &Plan) -> Result<(), String> {
                 }
             }
             _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Either the injection or the revert of a skew sets a clock back. A node that is about to sleep until a time of day,
+/// as CometBFT does before each height, then sleeps longer by the offset, and must still have time to recover.
+fn check_clock_steps(plan: &Plan) -> Result<(), String> {
+    for disruption in plan.faults().flat_map(|(_, fault)| &fault.disruptions) {
+        if let Disruption::Clock(skew) = disruption
+            && skew.offset_ms.unsigned_abs() > plan.timeouts.settle.0 / 2
+        {
+            return Err("a clock is set back by more than half of `timeouts.settle`".to_owned());
         }
     }
     Ok(())

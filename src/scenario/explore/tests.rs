@@ -74,7 +74,8 @@ fn a_candidate_that_a_correct_chain_may_fail_is_rejected() {
     for steps in [
         &["restart = { nodes = ['group:validator'], wipe = true }"][..],
         &["twin = { nodes = ['validator-0', 'validator-1'], unsafe_double_sign = true }"],
-        &["clock_skew = { nodes = ['validator-0', 'validator-1'], offset = '1m' }"],
+        &["clock_skew = { nodes = ['validator-0', 'validator-1'], offset = '2s' }"],
+        &["clock_skew = { nodes = ['validator-0'], offset = '-1m' }"],
         &["validators.powers.validator-0 = 100", wipe],
         &[halt, "expect.progress = { blocks = 2, within = '9s' }"],
         &[halt, "cut_link.between = [['validator-0'], ['validator-2']]"],

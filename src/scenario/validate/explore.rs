@@ -1,7 +1,7 @@
 //! Validates the form of `[explore]`. The generator checks its names and values against the network.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::explore::SearchSpace;
+use trialnet_model::explore::{SIGNATURE_ID_LENGTH, SearchSpace};
 
 use super::readings::check_regex;
 use super::reporter::Reporter;
@@ -20,6 +20,18 @@ pub(super) fn validate_explore(keys: Option<&raw::Explore>, out: &mut Reporter<'
         known: raw::values(keys.known.as_ref()),
         ..SearchSpace::default()
     };
+    for id in keys.known.iter().flat_map(|known| &known.value) {
+        if id.len() != SIGNATURE_ID_LENGTH || !id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+            let help = "use the name of the signature's file in `failures`, without `.toml`";
+            out.report(
+                code::BAD_NAME,
+                &id.at,
+                format!("`{id}` is not the ID of a signature"),
+                "invalid ID",
+                help,
+            );
+        }
+    }
     for (key, values) in keys.vary.iter().flat_map(|vary| &vary.value.0) {
         if let Some(list) = values.as_array().filter(|list| !list.is_empty()) {
             space.vary.insert(key.value.clone(), list.clone());

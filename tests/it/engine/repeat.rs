@@ -103,11 +103,14 @@ async fn occurrences_never_overlap() {
 
 #[tokio::test(start_paused = true)]
 async fn an_overdue_occurrence_is_an_infra_error() {
-    let plan = repeated(
-        FaultDuration::For(Ms::secs(20)),
+    let mut plan = repeated(
+        FaultDuration::For(Ms::secs(8)),
         &[300],
-        vec![("", Action::Wait(Ms::secs(8)))],
+        vec![("", Action::Wait(Ms::secs(20)))],
     );
+    plan.timeouts.start = Ms::secs(10);
+    run(plan.clone(), Tamper::None).await.assert_verdict(Verdict::Passed);
+    plan.timeouts.start = Ms::secs(6);
     let ended = run(plan, Tamper::None).await;
     ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/repeat-late", None)]);

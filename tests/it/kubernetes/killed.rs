@@ -72,7 +72,7 @@ async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
     let api = cluster().await;
     let mut rng = rng();
     let others = ForeignObjects::create(&api).await;
-    for trial in 0..trials() {
+    for trial in 0..repetitions(2, 200) {
         let mut run = Run::start(&api, &scenario(trial));
         wait_random_delay(&mut run, trial, &mut rng).await;
         send_signal(u64::from(run.child.id()), Signal::SIGKILL);

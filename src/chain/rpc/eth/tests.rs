@@ -211,6 +211,26 @@ async fn malformed_responses_are_errors() {
     assert!(empty.leader().await.unwrap_err().to_string().contains("no sealers"));
 }
 
+#[tokio::test]
+async fn results_come_from_single_receipts_if_the_client_has_no_block_receipts() {
+    let rpc = rpc_of(|method, params| {
+        Some(match method {
+            "eth_getTransactionReceipt" => {
+                json!({ "result": { "blockHash": "0x11", "blockNumber": "0x3", "status": params[0] } })
+            }
+            _ => json!({ "error": { "code": METHOD_NOT_FOUND, "message": "no such method" } }),
+        })
+    })
+    .await;
+    let block = |hash: &str| BlockTxs {
+        hash: hash.to_owned(),
+        txs: vec!["1".to_owned(), "0".to_owned()],
+        ..BlockTxs::default()
+    };
+    assert_eq!(rpc.tx_results(3, &block("11")).await.unwrap(), [true, false]);
+    rpc.tx_results(3, &block("22")).await.unwrap_err();
+}
+
 async fn rpc_of(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + Sync + 'static) -> Rpc {
     rpc(serve(respond).await)
 }

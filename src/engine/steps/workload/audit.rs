@@ -196,8 +196,8 @@ impl<'a> Audit<'a> {
                 .map_err(|error| error.to_string())?;
             changes.push(BalanceChange {
                 client: client.number,
-                spent: subtract(before[0], after[0]),
-                received: subtract(after[1], before[1]),
+                spent: subtract(before.sender, after.sender),
+                received: subtract(after.recipient, before.recipient),
             });
         }
         Ok(WorkloadEvent::Balances(node, changes))
@@ -218,12 +218,11 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
         must_commit.then(|| judge.view().lowest_final_height() + 1)
     };
     let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
-    let min_height = network.engine.query(find_height).await.filter(|_| is_active);
-    clients[0].highest_commit = None;
+    clients[0].awaited_commit = network.engine.query(find_height).await.filter(|_| is_active);
     let deadline = Instant::now() + plan.timeouts.settle.duration();
     let mut turns = interval(plan.network.block_time.duration());
     let mut was_answered = false;
-    while clients[0].highest_commit < min_height || clients.iter().all(|client| client.acknowledged.is_empty()) {
+    while clients[0].awaited_commit.is_some() || clients.iter().all(|client| client.acknowledged.is_empty()) {
         let client = &mut clients[0];
         if Instant::now() > deadline {
             return Err(match (&client.error, &client.rejection) {

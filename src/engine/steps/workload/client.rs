@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use trialnet_chain::rpc::RpcError;
-use trialnet_chain::workload::{Bank, SignedTransfer, Workload};
+use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{Queries, SENDERS, load_tx, sender};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
@@ -73,12 +73,13 @@ pub(super) struct Client {
     pending: VecDeque<(Operation, String)>,
     /// The acknowledged operations, each with the height of its block, or 0 if that is unknown.
     pub(super) acknowledged: Vec<(Operation, u64)>,
-    /// The highest block in which an operation has succeeded, final or not. The maximum if sending commits at once.
-    pub(super) highest_commit: Option<u64>,
+    /// The height at or above which an operation must still succeed, in a final block or not. An operation that is
+    /// committed on sending always counts.
+    pub(super) awaited_commit: Option<u64>,
     /// All transfers that the client has signed: two for each nonce.
     pub(super) transfers: Vec<(Operation, SignedTransfer)>,
     /// The balances of the sender and the recipient before the first transfer.
-    pub(super) initial_balances: Option<[u128; 2]>,
+    pub(super) initial_balances: Option<TransferBalances>,
     /// Whether a node has accepted any operation.
     pub(super) was_accepted: bool,
     /// Why the last operation was rejected, or failed in its block.
@@ -119,7 +120,7 @@ impl Client {
         for (operation, hash) in self.pending.clone() {
             let found = shared.network.rpc[node].tx(&hash).await?;
             let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
-            self.highest_commit = self.highest_commit.max(height);
+            self.awaited_commit.take_if(|awaited| height >= Some(*awaited));
             match found.filter(|tx| is_final(&shared.network, tx)) {
                 Some(tx) if tx.code == 0 => self.acknowledge(shared, operation, tx.height),
                 Some(tx) => self.rejection = Some(format!("failed {}", tx.describe_failure())),
@@ -143,7 +144,7 @@ impl Client {
         };
         match self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
             Some(_) if shared.commits_on_send() => {
-                self.highest_commit = Some(u64::MAX);
+                self.awaited_commit = None;
                 self.acknowledge(shared, write, 0);
             }
             Some(hash) => self.pending.push_back((write, hash)),

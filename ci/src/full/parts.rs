@@ -1,0 +1,254 @@
+//! The parts of the full suite, with what they need and what cannot affect them.
+
+use std::process::Command;
+
+use crate::nextest::{self, Nextest};
+use crate::{agent, bench, mutants, tiers};
+
+pub(super) struct Part {
+    pub(super) name: &'static str,
+    pub(super) description: &'static str,
+    cluster: Option<Cluster>,
+    /// The directories whose changes cannot affect the part.
+    ignores: &'static [&'static str],
+    work: Work,
+}
+
+/// What a part runs. The tests of a filterset run one at a time, and each has its own result.
+enum Work {
+    /// The `#[ignore]`d tests that match a filterset.
+    Tests(&'static str),
+    /// The scenarios that match a filterset, and their `TRIALNET_REQUIRE`.
+    Scenarios(&'static str, &'static str),
+    /// A task with one result, which takes the seed.
+    Task(fn(&str) -> Result<(), String>),
+}
+
+/// A kind of cluster.
+struct Cluster {
+    description: &'static str,
+    /// A shell command that succeeds if the current context is such a cluster.
+    check: &'static str,
+}
+
+const KIND: Cluster = Cluster {
+    description: "a kind cluster",
+    check: "kubectl get nodes -o 'jsonpath={..providerID}' | grep ^kind:",
+};
+const THREE_WORKERS: Cluster = Cluster {
+    description: "a kind cluster with three workers",
+    check: "kubectl get nodes -o name | grep worker3",
+};
+const KUBERNETES_BACKEND: &[&str] = &["src/kubernetes/", "tests/it/kubernetes/"];
+const TESTS: &[&str] = &["tests/it/"];
+const TESTS_AND_SCENARIOS: &[&str] = &["tests/", "scenarios/", "fixtures/"];
+
+pub(super) const PARTS: &[Part] = &[
+    Part {
+        name: "seeded",
+        description: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
+        cluster: None,
+        ignores: &[],
+        work: Work::Task(run_seeded_unit_tests),
+    },
+    Part {
+        name: "local",
+        description: "all tests on real processes, including kill storms and the browser",
+        cluster: None,
+        ignores: KUBERNETES_BACKEND,
+        work: Work::Tests("not test(/^kubernetes::/)"),
+    },
+    Part {
+        name: "local-scenarios",
+        description: "all scenarios on the local backend",
+        cluster: None,
+        ignores: &["src/kubernetes/", "tests/it/"],
+        work: Work::Scenarios("all()", "chains"),
+    },
+    Part {
+        name: "cluster",
+        description: "all tests on a cluster, except those of the parts below",
+        cluster: Some(KIND),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube|shared_cluster)::/)"),
+    },
+    Part {
+        name: "cluster-scenarios",
+        description: "all scenarios on the Kubernetes backend, except those of the parts below",
+        cluster: Some(KIND),
+        ignores: TESTS,
+        // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
+        work: Work::Scenarios(
+            "not test(/scenarios.(cluster|cosmos-operator|own-chain.majority)|two-clusters/)",
+            "chains,cluster",
+        ),
+    },
+    Part {
+        name: "shared-cluster",
+        description: "tests with taints, admission policies and trialnet in a pod; they create kind clusters",
+        cluster: Some(KIND),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::shared_cluster::/)"),
+    },
+    Part {
+        name: "two-clusters",
+        description: "scenarios that span clusters",
+        cluster: Some(Cluster {
+            description: "the kind clusters trialnet and trialnet-b",
+            check: "kubectl --context kind-trialnet get nodes && kubectl --context kind-trialnet-b get nodes",
+        }),
+        ignores: TESTS,
+        work: Work::Scenarios("test(two-clusters)", "chains,cluster"),
+    },
+    Part {
+        name: "cosmos-operator",
+        description: "the scenarios of cosmos-operator",
+        cluster: Some(Cluster {
+            description: "a cluster with cosmos-operator",
+            check: "kubectl get cosmosfullnodes",
+        }),
+        ignores: TESTS,
+        work: Work::Scenarios("test(scenarios/cosmos-operator/)", "cluster"),
+    },
+    Part {
+        name: "multi-node",
+        description: "tests that drain and stop cluster nodes",
+        cluster: Some(THREE_WORKERS),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::kube_nodes::/)"),
+    },
+    Part {
+        name: "multi-node-scenarios",
+        description: "scenarios that drain and stop cluster nodes",
+        cluster: Some(THREE_WORKERS),
+        ignores: TESTS,
+        work: Work::Scenarios("test(scenarios/cluster/)", "chains,cluster,multi-node"),
+    },
+    Part {
+        name: "cgroup-v2",
+        description: "each fault that acts on a pod, and an OOM kill, on cgroup v2",
+        cluster: Some(Cluster {
+            description: "a cluster whose last node uses cgroup v2 and runs the pods",
+            check: "node=$(kubectl get nodes -o 'jsonpath={.items[-1].metadata.name}') && \
+                    kubectl get --raw /api/v1/nodes/$node/proxy/metrics | grep 'kubelet_cgroup_version 2'",
+        }),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::(every_fault::|stress::an_oom_kill)/)"),
+    },
+    Part {
+        name: "minikube",
+        description: "tests on minikube",
+        cluster: Some(Cluster {
+            description: "a minikube profile with at least two nodes",
+            check: "kubectl get nodes -o name | grep m02",
+        }),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::minikube::/)"),
+    },
+    Part {
+        name: "mutants",
+        description: "mutation testing of the judge and the quorum calculation",
+        cluster: None,
+        ignores: &[
+            "src/agent/",
+            "src/cli/",
+            "src/engine/",
+            "src/kubernetes/",
+            "src/local/",
+            "tests/it/",
+        ],
+        work: Work::Task(|_| mutants::run(&[]).map(|totals| println!("{totals}"))),
+    },
+    Part {
+        name: "benchmarks",
+        description: "the benchmarks of the performance targets, logs and records",
+        cluster: Some(KIND),
+        ignores: TESTS_AND_SCENARIOS,
+        work: Work::Task(|_| bench::run(&[]).and(bench::run(&["logs", "records"]))),
+    },
+    Part {
+        name: "soak",
+        description: "two hours of chaos on 20 devnodes",
+        cluster: Some(KIND),
+        ignores: TESTS_AND_SCENARIOS,
+        work: Work::Task(|_| bench::run(&["soak"])),
+    },
+    Part {
+        name: "agent",
+        description: "build the static agents for x86-64 and arm64",
+        cluster: None,
+        ignores: TESTS_AND_SCENARIOS,
+        work: Work::Task(|_| agent::build(&[])),
+    },
+];
+
+impl Part {
+    pub(super) fn is_affected_by(&self, path: &str) -> bool {
+        let is_prose = std::path::Path::new(path)
+            .extension()
+            .is_some_and(|extension| extension == "md");
+        !is_prose && !self.ignores.iter().any(|dir| path.starts_with(dir))
+    }
+
+    /// Checks that the current context is a cluster that the part can and may use, if it needs one.
+    pub(super) fn check_cluster(&self) -> Result<(), String> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        tiers::require_cluster()?;
+        let checked = crate::command::read_output(Command::new("sh").args(["-c", cluster.check]));
+        checked
+            .map(drop)
+            .map_err(|_| format!("it needs {}", cluster.description))
+    }
+
+    /// Returns the names of the part's tests. A task is one test with the name of the part.
+    pub(super) fn list_tests(&self, seed: &str) -> Result<Vec<String>, String> {
+        match self.work {
+            Work::Tests(filter) => select_ignored_tests(filter, seed).list(),
+            Work::Scenarios(filter, required) => self.select_scenarios(filter, required).list(),
+            Work::Task(_) => Ok(vec![self.name.to_owned()]),
+        }
+    }
+
+    /// Runs one of [`Self::list_tests`], and returns its output if it has failed.
+    pub(super) fn run_test(&self, name: &str, seed: &str) -> Result<Option<String>, String> {
+        let tests = match self.work {
+            Work::Tests(filter) => select_ignored_tests(filter, seed),
+            Work::Scenarios(filter, required) => self.select_scenarios(filter, required),
+            Work::Task(run) => return Ok(run(seed).err()),
+        };
+        let results = tests.args(&["--", "--exact", name]).run()?;
+        Ok(results.into_iter().find_map(|result| result.failure))
+    }
+
+    /// Each scenario generates its own seed and prints it on failure. It is skipped only if it is written for the other
+    /// backend; a missing prerequisite that `required` lists is a failure.
+    fn select_scenarios(&self, filter: &str, required: &str) -> Nextest {
+        let backend = if self.cluster.is_some() { "kubernetes" } else { "local" };
+        Nextest::new("full")
+            .args(&["--test=scenarios", "--filterset", filter])
+            .env("TRIALNET_BACKEND", backend)
+            .env("TRIALNET_REQUIRE", required)
+    }
+}
+
+/// Returns a test run with this seed and the full number of repetitions.
+fn select_tests(seed: &str) -> Nextest {
+    Nextest::new("full")
+        .env("TRIALNET_TEST_FULL", "1")
+        .env("TRIALNET_SEED", seed)
+        .env("PROPTEST_RNG_SEED", seed)
+}
+
+fn select_ignored_tests(filter: &str, seed: &str) -> Nextest {
+    select_tests(seed).args(&["--run-ignored=only", "--filterset", filter])
+}
+
+fn run_seeded_unit_tests(seed: &str) -> Result<(), String> {
+    // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
+    let crates = ["model", "judge", "engine", "scenario", "chain"];
+    let checks = crates.map(|name| format!("--config=profile.release.package.trialnet-{name}.overflow-checks=true"));
+    let tests = select_tests(seed)
+        .args(&["--release"])
+        .args(&checks.each_ref().map(String::as_str));
+    nextest::require_success(&tests.run()?)
+}

@@ -1,0 +1,56 @@
+//! Injects the example of each fault that acts on a pod. The full suite runs this on cgroup v2 too.
+
+use std::time::Duration;
+
+use itertools::Itertools as _;
+use trialnet_scenario::fault_text;
+
+use super::harness::Run;
+use super::opt_in::cluster;
+
+/// Small and slow enough for an emulated cluster node. The examples target `validator-0`, which no quorum needs.
+const NETWORK: &str = r#"
+format = 2
+name = "NAME"
+timeouts = { start = "6m", settle = "3m", run = "45m" }
+invariants.max_stall = "2m"
+
+[network]
+chain = "devnode"
+block_time = "2s"
+groups.validator = { role = "validator", count = 2, power = [1, 10], resources.memory_limit = "512Mi" }
+"#;
+const SIDES: &str = r#"["validator-0", "validator-1"], ["validator-2", "validator-3"]"#;
+
+#[tokio::test]
+#[ignore = "needs a cluster"]
+async fn every_fault_on_a_pod_is_verified_and_reverted() {
+    let api = cluster().await;
+    let mut examples = fault_text::examples();
+    examples.retain(|(_, fault)| !fault.impact().on_kube_nodes && !fault.impact().twins);
+    let by_persistence = examples.into_iter().into_group_map_by(|(_, fault)| {
+        if fault.impact().consumes_disk {
+            "memory"
+        } else {
+            "volume"
+        }
+    });
+    for (persistence, examples) in by_persistence {
+        let mut steps = examples.iter().enumerate().map(|(index, (action, _))| {
+            let action = action.replace(SIDES, "['validator-0'], ['validator-1']");
+            format!(
+                "[[steps]]\nid = 'fault-{index}'\n{action}\n\
+                 [[steps]]\nexpect.recovery = {{ of = 'fault-{index}', within = '6m' }}"
+            )
+        });
+        let scenario = format!("{NETWORK}persistence = '{persistence}'\n{}", steps.join("\n"));
+        let mut run = Run::start(&api, &scenario);
+        assert_eq!(
+            run.wait_for_exit(Duration::from_hours(1)).await,
+            Some(0),
+            "{}",
+            run.output()
+        );
+        run.assert_cleaned_up().await;
+    }
+}

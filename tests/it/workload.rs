@@ -1,0 +1,52 @@
+//! The audit of a checked load, on a key-value node with defects.
+
+use trialnet_model::verdict::Verdict;
+
+use crate::support;
+
+const SCENARIO: &str = r#"
+format = 2
+name = "workload"
+timeouts.settle = "6s"
+load = { rate = 10, checked = true }
+steps = [{ wait = "2s" }]
+
+[network]
+groups.node = { role = "validator" }
+
+[network.chain]
+consensus = "bft"
+block_time = "200ms"
+files."node.py".from = "./node.py"
+components.node = { binary = "python3", args = "node.py {{ node.ip }} {{ node.ports.rpc }} DEFECT", ports.rpc = 8080 }
+
+[network.chain.queries]
+height = "/height#/value"
+block = { request = "/block/{{ height }}", hash = "/value" }
+send_tx = { request = "/put/{{ tx.key | replace('/', '_') }}/{{ tx.value }}", pointer = "/value", commits = true }
+read_key = { request = "/get/{{ key | replace('/', '_') }}", pointer = "/value" }
+"#;
+
+#[test]
+#[ignore = "needs python3"]
+fn the_audit_tells_lost_writes_from_failed_reads() {
+    for (defect, verdict) in [
+        ("elects-a-leader", Verdict::Passed),
+        ("loses-writes", Verdict::SafetyViolated),
+        ("rejects-later-writes", Verdict::LivenessFailed),
+        ("unreadable", Verdict::Inconclusive),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs_err::copy("fixtures/key-value-node.py", dir.path().join("node.py")).unwrap();
+        fs_err::write(dir.path().join("workload.toml"), SCENARIO.replace("DEFECT", defect)).unwrap();
+        let args = ["run", "workload.toml", "--run-dir", "run"];
+        let output = support::trialnet(dir.path()).args(args).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let report = fs_err::read(dir.path().join("run/verdict.json")).expect(&printed);
+        support::assert_verdict(
+            &serde_json::from_slice(&report).unwrap(),
+            verdict,
+            format!("{defect}: {printed}"),
+        );
+    }
+}
