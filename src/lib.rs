@@ -142,15 +142,17 @@ pub mod chain {
         Misbehavior, NodeClient, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
     };
     pub use trialnet_chain::template::PLACEHOLDER;
+    pub use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
-        ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Jailing, JobOutputs,
+        ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Ibc, Jailing, JobOutputs,
         MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC,
-        Registry, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id,
-        parse_definition,
+        Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
+        chain_id, parse_definition,
     };
     pub use trialnet_model::command::{CommandLine, Exec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
+    pub use trialnet_model::ibc::{ChannelEscrow, PacketState, Transfer};
     pub use trialnet_model::membership::PowerChange;
     pub use trialnet_model::quorum::ConsensusModel;
     pub use trialnet_model::record::{Header, RpcFailure};

@@ -45,6 +45,8 @@ jobs:
           - { parts: minikube, cluster: minikube }
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The build benchmark compares with an earlier commit.
       - uses: ./.github/actions/setup
       - if: matrix.cluster == 'kind'
         run: |

@@ -303,12 +303,22 @@ fn poll_until<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Option
 
 /// Returns the CPU time that a process has used, in seconds.
 fn cpu_seconds(pid: u32) -> f64 {
+    sum_stat_times(pid, [14, 15])
+}
+
+/// Returns the CPU time of this process's children that have exited, and of their descendants, in seconds.
+fn children_cpu_seconds() -> f64 {
+    sum_stat_times(std::process::id(), [16, 17])
+}
+
+/// Adds up the fields of `/proc/PID/stat` that have these numbers in proc_pid_stat(5), and returns seconds.
+fn sum_stat_times(pid: u32, numbers: [usize; 2]) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    // Fields 14 and 15 of proc(5), in ticks of 1/100 s. The first two fields were removed above.
-    [11, 12]
+    // The unit is 1/100 s. The first two fields were removed above.
+    numbers
         .iter()
-        .filter_map(|&index| fields.get(index)?.parse::<f64>().ok())
+        .filter_map(|number| fields.get(number - 3)?.parse::<f64>().ok())
         .sum::<f64>()
         / 100.0
 }

@@ -88,7 +88,8 @@ struct Suite {
 impl Suite {
     fn open() -> Result<Self, String> {
         let revision = identify_revision()?;
-        let path = target_dir().join(format!("full/{revision}.json"));
+        let suffix = std::env::var("TRIALNET_SEED").map_or(String::new(), |seed| format!("-seed-{seed}"));
+        let path = target_dir().join(format!("full/{revision}{suffix}.json"));
         let results = SuiteResults::load(&path).map_err(|error| error.to_string())?;
         Ok(Self {
             revision,
@@ -113,12 +114,12 @@ impl Suite {
             .filter(|(_, attempts)| is_due(Outcome::of(attempts)));
         for name in Vec::from_iter(tests.map(|(name, _)| name.clone())) {
             part.check_cluster()?;
-            if identify_revision()? != self.revision {
-                return Err("the working tree has changed".to_owned());
-            }
             let start = Instant::now();
             let failure = part.run_test(&name, &self.results.seed)?;
             let seconds = start.elapsed().as_secs();
+            if identify_revision()? != self.revision {
+                return Err("the working tree has changed".to_owned());
+            }
             let tests = self.results.parts.entry(part.name.to_owned()).or_default();
             tests.entry(name).or_default().push(Attempt { seconds, failure });
             self.results.save(&self.path).map_err(|error| error.to_string())?;

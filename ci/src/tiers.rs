@@ -69,10 +69,9 @@ pub(crate) fn require_cluster() -> Result<(), String> {
     let allowed = std::env::var(CONTEXT).map_err(|_| {
         format!("these tests modify a cluster; set {CONTEXT} to the context of a disposable cluster to allow it")
     })?;
-    let output = Command::new("kubectl").args(["config", "current-context"]).output();
-    let output = output.map_err(|error| format!("could not start kubectl: {error}"))?;
-    let current = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    if current.is_empty() || current != allowed {
+    let output = command::read_output(Command::new("kubectl").args(["config", "current-context"]))?;
+    let current = output.trim();
+    if current != allowed {
         return Err(format!(
             "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context \
              {allowed}`"

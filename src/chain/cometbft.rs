@@ -80,7 +80,7 @@ const METRICS_KEY: &str = "instrumentation.prometheus";
 /// The configuration key that makes a node wait for a remote signer on the port [`SIGNER`].
 const SIGNER_KEY: &str = "priv_validator_laddr";
 const SIGNER: &str = "signer";
-/// The configuration key that turns off the port [`PPROF`](crate::PPROF) if it is `false`.
+/// The configuration key that turns off the port `pprof` if it is `false`.
 const PPROF_KEY: &str = "rpc.pprof_laddr";
 /// The setup job in which a validator generates its own key.
 const KEY_JOB: &str = "key";

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ed25519_dalek::SigningKey;
+use ed25519_consensus::SigningKey;
 use sha2::{Digest, Sha256};
 use trialnet_model::{KeySeed, NodeName};
 
@@ -75,7 +75,7 @@ pub(crate) struct Key(SigningKey);
 impl Key {
     /// Derives a node's key from the key seed.
     pub(crate) fn derive(seed: KeySeed, purpose: Purpose, node: &str) -> Self {
-        Self(SigningKey::from_bytes(&secret(seed, purpose, node)))
+        Self(SigningKey::from(secret(seed, purpose, node)))
     }
 
     /// Returns the ed25519 seed, which RFC 8032 calls the private key, in base64.
@@ -85,7 +85,7 @@ impl Key {
 
     /// Returns the private key in CometBFT's format: the seed and the public key (64 bytes), in base64.
     pub(crate) fn private_base64(&self) -> String {
-        BASE64.encode(self.0.to_keypair_bytes())
+        BASE64.encode([self.0.to_bytes(), self.0.verification_key().to_bytes()].concat())
     }
 
     /// Returns the first 20 bytes of the public key's SHA-256, in lower-case hex. This is the validator address for a
@@ -96,7 +96,7 @@ impl Key {
 
     /// Returns the public key and its address.
     pub(crate) fn validator(&self) -> ValidatorKey {
-        ValidatorKey::from_bytes(self.0.verifying_key().to_bytes())
+        ValidatorKey::from_bytes(self.0.verification_key().to_bytes())
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn known_vectors() {
-        let from_seed = |seed| Key(SigningKey::from_bytes(&seed));
+        let from_seed = |seed| Key(SigningKey::from(seed));
         let zero = from_seed([0; 32]);
         assert_eq!(zero.validator().public, "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=");
         assert_eq!(zero.id(), "139e3940e64b5491722088d9a0d741628fc826e0");
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(private.len(), 64);
         assert_eq!(private[..32], [0; 32]);
         assert_eq!(BASE64.decode(zero.seed_base64()).unwrap(), [0; 32]);
-        assert_eq!(private[32..], zero.0.verifying_key().to_bytes());
+        assert_eq!(private[32..], zero.0.verification_key().to_bytes());
     }
 
     #[test]

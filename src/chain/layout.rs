@@ -11,8 +11,6 @@ pub const RPC: &str = "rpc";
 pub const BEACON: &str = "beacon";
 /// The name of the node's port that its peers connect to.
 pub const P2P: &str = "p2p";
-/// The name of the node's port that serves Go's profiles and goroutine dumps under `/debug/pprof`.
-pub const PPROF: &str = "pprof";
 
 /// The resources that a backend reserves for each node.
 #[derive(Clone, Debug)]

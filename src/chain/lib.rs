@@ -54,7 +54,7 @@ pub use definition_file::parse_definition;
 pub use genesis::import_genesis_template;
 pub use info::{ChainInfo, NodeCost};
 pub use keys::{ExternalKeys, ValidatorKey};
-pub use layout::{BEACON, NodeLayout, P2P, PPROF, RPC};
+pub use layout::{BEACON, NodeLayout, P2P, RPC};
 pub use membership::{power_tx, validator_key};
 pub use path::PathError;
 pub use registry::{Registry, chain_by_name};

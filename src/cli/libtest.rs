@@ -72,7 +72,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
                 let (ignored, needs) = prerequisite(&run.plan, backend);
                 let file = file.to_owned();
                 Trial::test(name, move || check(&file, run))
-                    .with_kind(needs)
+                    .with_kind(if ignored { needs } else { String::new() })
                     .with_ignored_flag(ignored)
             };
             return runs.into_iter().map(trial).collect();

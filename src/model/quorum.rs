@@ -83,15 +83,25 @@ impl ConsensusModel {
     /// Returns the number of confirmations that make a block final; 0 if finality is instant or the nodes report it.
     /// `voting` is the number of voting nodes.
     ///
-    /// On Clique with n block signers (sealers), any ⌊n/2⌋+1 consecutive blocks come from different sealers (EIP-225),
-    /// so a majority has built on a block at that depth. A minority can seal at most ⌊n/2⌋ blocks during a partition,
-    /// which is too few to replace that block.
+    /// Clique follows the heaviest branch, and a block weighs 2 if its sealer is in turn and otherwise 1 (EIP-225). Of
+    /// n sealers, a minority can seal ⌊n/2⌋ blocks, which can replace twice as many of the majority. One more
+    /// confirmation allows for the block that a sealer publishes while it changes its branch.
     #[must_use]
     pub fn finality_depth(self, voting: usize) -> u64 {
         match self {
             Self::Bft | Self::Raft | Self::Gasper { .. } | Self::Unknown => 0,
-            Self::Clique => voting as u64 / 2 + 1,
+            Self::Clique => voting as u64 / 2 * 2 + 1,
             Self::LongestChain { depth } => depth,
+        }
+    }
+
+    /// Returns by how many blocks a reorg can lower a node's height, on a chain with this [`Self::finality_depth`].
+    #[must_use]
+    pub const fn max_height_decrease(self, finality_depth: u64) -> u64 {
+        match self {
+            // One block replaces at most two.
+            Self::Clique => finality_depth / 2,
+            _ => finality_depth.saturating_sub(1),
         }
     }
 
@@ -103,7 +113,8 @@ impl ConsensusModel {
     pub fn max_trailing_blocks(self, voting: usize) -> u64 {
         match self {
             Self::Bft | Self::Raft | Self::Gasper { .. } | Self::Unknown => 1,
-            Self::Clique | Self::LongestChain { .. } => self.finality_depth(voting),
+            Self::Clique => voting as u64 / 2 + 1,
+            Self::LongestChain { depth } => depth,
         }
     }
 }

@@ -128,8 +128,8 @@ tables! {
         nodes: Selectors,
         /// Picks a random subset of `nodes`, using the seed: a count such as "1", "half" (of the nodes), "f" (as many
         /// as can fail without halting the chain), "f+1" (just enough to halt it) or "minority" (less than half of the
-        /// voting power). Faults on processes, `isolate` and `misbehave` also accept "leader" (the current block
-        /// proposer).
+        /// voting power). Faults on processes, disk I/O, clocks and DNS, `isolate` and `misbehave` also accept "leader"
+        /// (the current block proposer).
         pick: String,
         /// Two lists of nodes, in place of `nodes`. Only the links between the two lists are affected.
         between: Vec<At<Selectors>>,

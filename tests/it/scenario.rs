@@ -244,6 +244,13 @@ fn valid_files_match_their_plan_snapshots() {
 }
 
 #[test]
+fn the_reproducers_of_chain_defects_are_valid() {
+    for path in files("fixtures/chain-defects") {
+        trialnet_cli::run::load_all(&path, BackendKind::Local, None).unwrap_or_else(|problems| panic!("{problems}"));
+    }
+}
+
+#[test]
 fn shipped_scenarios_and_templates_are_valid() {
     let shipped = [files("scenarios"), files("fixtures/scenarios")].concat();
     assert!(shipped.len() >= 20, "{shipped:?}");

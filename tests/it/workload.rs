@@ -1,4 +1,4 @@
-//! The audit of a checked load, on a key-value node with defects.
+//! The audit of a checked load, on nodes with defects.
 
 use trialnet_model::verdict::Verdict;
 
@@ -27,26 +27,51 @@ send_tx = { request = "/put/{{ tx.key | replace('/', '_') }}/{{ tx.value }}", po
 read_key = { request = "/get/{{ key | replace('/', '_') }}", pointer = "/value" }
 "#;
 
+fn assert_run_gives(scenario: &str, verdict: Verdict) {
+    let dir = tempfile::tempdir().unwrap();
+    fs_err::copy("fixtures/key-value-node.py", dir.path().join("node.py")).unwrap();
+    fs_err::write(dir.path().join("workload.toml"), scenario).unwrap();
+    let args = ["run", "workload.toml", "--run-dir", "run"];
+    let output = support::trialnet(dir.path()).args(args).output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let report = fs_err::read(dir.path().join("run/verdict.json")).expect(&printed);
+    support::assert_verdict(
+        &serde_json::from_slice(&report).unwrap(),
+        verdict,
+        format!("{scenario}\n{printed}"),
+    );
+}
+
 #[test]
 #[ignore = "needs python3"]
 fn the_audit_tells_lost_writes_from_failed_reads() {
     for (defect, verdict) in [
         ("elects-a-leader", Verdict::Passed),
         ("loses-writes", Verdict::SafetyViolated),
-        ("rejects-later-writes", Verdict::LivenessFailed),
+        ("rejects-later-writes", Verdict::ExpectationFailed),
         ("unreadable", Verdict::Inconclusive),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        fs_err::copy("fixtures/key-value-node.py", dir.path().join("node.py")).unwrap();
-        fs_err::write(dir.path().join("workload.toml"), SCENARIO.replace("DEFECT", defect)).unwrap();
-        let args = ["run", "workload.toml", "--run-dir", "run"];
-        let output = support::trialnet(dir.path()).args(args).output().unwrap();
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let report = fs_err::read(dir.path().join("run/verdict.json")).expect(&printed);
-        support::assert_verdict(
-            &serde_json::from_slice(&report).unwrap(),
-            verdict,
-            format!("{defect}: {printed}"),
-        );
+        assert_run_gives(&SCENARIO.replace("DEFECT", defect), verdict);
     }
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn a_chain_without_a_transaction_index_is_not_blamed() {
+    let scenario = r#"
+        format = 2
+        name = "no-index"
+        timeouts.settle = "6s"
+        load = { rate = 2, checked = true }
+        steps = [{ wait = "1ms" }]
+        versions.wasmd.binary = "wasmd-0.60.11"
+
+        [network]
+        chain = "cosmos-sdk"
+        version = "wasmd"
+        block_time = "500ms"
+        config."tx_index.indexer" = "null"
+        groups.validator = { role = "validator" }
+    "#;
+    assert_run_gives(scenario, Verdict::Inconclusive);
 }

@@ -142,6 +142,8 @@ pub enum NodeDefect {
     FailsTxs,
     /// The node rejects every transaction.
     RejectsTxs,
+    /// It reports that it is catching up, and rejects transactions, below this height.
+    SyncsUntil(u64),
     /// The node accepts transactions, but does not pass them on.
     WithholdsTxs,
     /// The node follows the chain, but no block has its signature. Its power still counts toward the simulated quorum.

@@ -96,6 +96,11 @@ impl Rpc {
         Ok(if height < self.memory.lock().first { 0 } else { height })
     }
 
+    fn is_syncing(&self, height: u64) -> bool {
+        let syncs = |defect| matches!(defect, NodeDefect::SyncsUntil(until) if height < until);
+        self.memory.lock().defects(self.index).any(syncs)
+    }
+
     /// Returns the block hash that this node reports for a height.
     fn hash(&self, height: u64) -> String {
         let other = |defect| matches!(defect, NodeDefect::Hashes(from) if from <= height && height > 0);
@@ -148,7 +153,7 @@ impl NodeClient for Rpc {
                 height,
                 hash: self.hash(height),
                 earliest,
-                catching_up: false,
+                catching_up: self.is_syncing(height),
                 version,
                 chain,
                 moniker,
@@ -260,7 +265,9 @@ impl NodeClient for Rpc {
     /// Accepts any transaction into the next block.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
         async move {
-            self.height().await?;
+            if self.is_syncing(self.height().await?) {
+                return Err(refused("endpoint is closed while node is catching up"));
+            }
             let hash = hex::encode_upper(Sha256::digest(bytes));
             let mut world = self.memory.lock();
             if world.has(self.index, NodeDefect::RejectsTxs) {

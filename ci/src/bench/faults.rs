@@ -19,7 +19,7 @@ struct Case {
     name: &'static str,
     /// The step, as TOML.
     step: &'static str,
-    /// A prefix of its `step` field in `trialnet faults --json`.
+    /// Identifies the first entry of `trialnet faults --json` whose `step` contains it.
     entry: &'static str,
     /// How the fault ends.
     end: End,
@@ -91,17 +91,17 @@ const CASES: &[Case] = &[
     ),
     self_ending(
         "pod deleted",
-        "kill, method",
+        "delete",
         r#"kill = { nodes = ["validator-3"], method = "delete" }"#,
     ),
     self_ending(
         "pod force-deleted",
-        "kill, method",
+        "delete",
         r#"kill = { nodes = ["validator-3"], method = "force-delete" }"#,
     ),
     self_ending(
         "pod evicted",
-        "kill, method",
+        "delete",
         r#"kill = { nodes = ["validator-3"], method = "evict" }"#,
     ),
     healed(
@@ -111,26 +111,22 @@ const CASES: &[Case] = &[
     ),
     self_ending(
         "killed three times, one every 3 s",
-        "any of the above",
+        "every",
         r#"kill = { nodes = ["validator-3"], down = "500ms", every = "3s", times = 3 }"#,
     ),
     healed("pause", "pause", r#"pause = { nodes = ["validator-3"] }"#).with_target(30, 150),
-    healed("stop", "stop", r#"stop = { nodes = ["validator-3"] }"#),
-    self_ending("restart", "stop", r#"restart = { nodes = ["validator-3"] }"#),
+    healed("stop", "stop =", r#"stop = { nodes = ["validator-3"] }"#),
+    self_ending("restart", "restart", r#"restart = { nodes = ["validator-3"] }"#),
     healed(
         "partition 3 from 1",
-        "partition, isolate",
+        "partition",
         r#"partition = { sides = [["validator-0", "validator-1", "validator-2"], ["validator-3"]] }"#,
     )
     .with_target(30, 150),
-    healed(
-        "isolate",
-        "partition, isolate",
-        r#"isolate = { nodes = ["validator-3"] }"#,
-    ),
+    healed("isolate", "isolate", r#"isolate = { nodes = ["validator-3"] }"#),
     healed(
         "one-way cut",
-        "partition, direction",
+        "one-way",
         r#"partition = { sides = [["validator-0", "validator-1", "validator-2"], ["validator-3"]], direction = "one-way" }"#,
     ),
     healed("delay of 40 ms", "delay", r#"delay = { latency = "40ms" }"#),
@@ -230,9 +226,12 @@ fn backend_table(backend: &str, repeats: usize, results: &mut Results) -> Result
     let mechanism = |case: &Case| {
         mechanisms
             .iter()
-            .find(|(step, _)| step.starts_with(case.entry))
+            .find(|(step, _)| step.contains(case.entry))
             .map(|(_, mechanism)| mechanism.clone())
     };
+    if let Some(case) = CASES.iter().find(|case| mechanism(case).is_none()) {
+        return Err(format!("`trialnet faults` lists no step with `{}`", case.entry));
+    }
     let enough_kube_nodes = backend != LOCAL && kubernetes::count_schedulable_nodes()? >= MIN_KUBE_NODES;
     let supported = |case: &&Case| {
         matches!(mechanism(case), Some(Some(_))) && (enough_kube_nodes || case.needs != Requirement::KubeNodes)
@@ -428,7 +427,7 @@ fn parse_timings(records: &str, cases: &[&Case]) -> Vec<(&'static str, FaultTimi
     order.iter().filter_map(timing).collect()
 }
 
-/// Returns the probe window in milliseconds, parsed from the evidence. "no bytes … in 250ms" means two consecutive
+/// Returns the probe window in milliseconds, parsed from the evidence. "no bytes … within 250ms" means two consecutive
 /// windows of that length; "no RPC response for 400ms" means one.
 fn probe_window_ms(evidence: &str) -> u64 {
     let after = |prefix: &str| {
@@ -436,7 +435,7 @@ fn probe_window_ms(evidence: &str) -> u64 {
         rest.split_once("ms")?.0.parse::<u64>().ok()
     };
     let no_response = after("no RPC response for ").unwrap_or(0);
-    let no_byte = after("open connections in ").unwrap_or(0);
+    let no_byte = after("open connections within ").unwrap_or(0);
     no_response + 2 * no_byte
 }
 
@@ -469,7 +468,7 @@ mod tests {
             {"at":100,"record":{"step":{"step":1,"state":"began"}}}
             {"at":110,"record":{"fault":{"id":"f0-0","state":"planned","targets":[],"detail":"partition"}}}
             {"at":120,"record":{"fault":{"id":"f0-0","state":"injected","targets":[],"detail":""}}}
-            {"at":640,"record":{"fault":{"id":"f0-0","state":"verified","targets":[],"detail":"no byte on 6 new and 6 open connections in 250ms; 4 other links carry bytes"}}}
+            {"at":640,"record":{"fault":{"id":"f0-0","state":"verified","targets":[],"detail":"no byte on 6 new and 6 open connections within 250ms; 4 other links carry bytes"}}}
             {"at":700,"record":{"step":{"step":2,"state":"began"}}}
             {"at":720,"record":{"fault":{"id":"f0-0","state":"reverted","targets":[],"detail":""}}}
             {"at":750,"record":{"fault":{"id":"f0-0","state":"revert-verified","targets":[],"detail":"bytes"}}}"#;

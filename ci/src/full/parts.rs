@@ -18,8 +18,11 @@ pub(super) struct Part {
 enum Work {
     /// The `#[ignore]`d tests that match a filterset.
     Tests(&'static str),
-    /// The scenarios that match a filterset, and their `TRIALNET_REQUIRE`.
-    Scenarios(&'static str, &'static str),
+    /// The scenarios that match a filterset. `required` is their `TRIALNET_REQUIRE`.
+    Scenarios {
+        filter: &'static str,
+        required: &'static str,
+    },
     /// A task with one result, which takes the seed.
     Task(fn(&str) -> Result<(), String>),
 }
@@ -63,7 +66,10 @@ pub(super) const PARTS: &[Part] = &[
         description: "all scenarios on the local backend",
         cluster: None,
         ignores: &["src/kubernetes/", "tests/it/"],
-        work: Work::Scenarios("all()", "chains"),
+        work: Work::Scenarios {
+            filter: "all()",
+            required: "chains",
+        },
     },
     Part {
         name: "cluster",
@@ -78,10 +84,11 @@ pub(super) const PARTS: &[Part] = &[
         cluster: Some(KIND),
         ignores: TESTS,
         // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
-        work: Work::Scenarios(
-            "not test(/scenarios.(cluster|cosmos-operator|own-chain.majority)|two-clusters/)",
-            "chains,cluster",
-        ),
+        work: Work::Scenarios {
+            filter: "not (test(scenarios/cluster/) | test(scenarios/cosmos-operator/) | test(two-clusters) \
+                     | test(own-chain/majority))",
+            required: "chains,cluster",
+        },
     },
     Part {
         name: "shared-cluster",
@@ -98,7 +105,10 @@ pub(super) const PARTS: &[Part] = &[
             check: "kubectl --context kind-trialnet get nodes && kubectl --context kind-trialnet-b get nodes",
         }),
         ignores: TESTS,
-        work: Work::Scenarios("test(two-clusters)", "chains,cluster"),
+        work: Work::Scenarios {
+            filter: "test(two-clusters)",
+            required: "chains,cluster",
+        },
     },
     Part {
         name: "cosmos-operator",
@@ -108,7 +118,10 @@ pub(super) const PARTS: &[Part] = &[
             check: "kubectl get cosmosfullnodes",
         }),
         ignores: TESTS,
-        work: Work::Scenarios("test(scenarios/cosmos-operator/)", "cluster"),
+        work: Work::Scenarios {
+            filter: "test(scenarios/cosmos-operator/)",
+            required: "cluster",
+        },
     },
     Part {
         name: "multi-node",
@@ -122,7 +135,10 @@ pub(super) const PARTS: &[Part] = &[
         description: "scenarios that drain and stop cluster nodes",
         cluster: Some(THREE_WORKERS),
         ignores: TESTS,
-        work: Work::Scenarios("test(scenarios/cluster/)", "chains,cluster,multi-node"),
+        work: Work::Scenarios {
+            filter: "test(scenarios/cluster/)",
+            required: "chains,cluster,multi-node",
+        },
     },
     Part {
         name: "cgroup-v2",
@@ -183,6 +199,7 @@ pub(super) const PARTS: &[Part] = &[
 ];
 
 impl Part {
+    /// Markdown affects no part: the tests of the book do not depend on a seed, so the gate covers them.
     pub(super) fn is_affected_by(&self, path: &str) -> bool {
         let is_prose = std::path::Path::new(path)
             .extension()
@@ -204,7 +221,7 @@ impl Part {
     pub(super) fn list_tests(&self, seed: &str) -> Result<Vec<String>, String> {
         match self.work {
             Work::Tests(filter) => select_ignored_tests(filter, seed).list(),
-            Work::Scenarios(filter, required) => self.select_scenarios(filter, required).list(),
+            Work::Scenarios { filter, required } => self.select_scenarios(filter, required).list(),
             Work::Task(_) => Ok(vec![self.name.to_owned()]),
         }
     }
@@ -213,7 +230,7 @@ impl Part {
     pub(super) fn run_test(&self, name: &str, seed: &str) -> Result<Option<String>, String> {
         let tests = match self.work {
             Work::Tests(filter) => select_ignored_tests(filter, seed),
-            Work::Scenarios(filter, required) => self.select_scenarios(filter, required),
+            Work::Scenarios { filter, required } => self.select_scenarios(filter, required),
             Work::Task(run) => return Ok(run(seed).err()),
         };
         let results = tests.args(&["--", "--exact", name]).run()?;

@@ -12,7 +12,7 @@
 //! because geth fetches missed blocks immediately only while it has five or `MaxPeers` peers, and otherwise every ten
 //! seconds (`eth/sync.go`).
 //!
-//! The newest blocks may be reorganized. With n sealers, a block counts as final once n / 2 + 1 blocks are built on it
+//! The newest blocks may be reorganized. A block counts as final once a minority of the sealers cannot replace it
 //! ([`trialnet_model::quorum::ConsensusModel::finality_depth`]).
 
 mod config;

@@ -110,8 +110,8 @@ fn compute_digest(data: &Value, algorithm: &str) -> Result<Value, Error> {
     }))
 }
 
-fn to_ed25519_key(private: &Value) -> Result<ed25519_dalek::SigningKey, Error> {
-    Ok(ed25519_dalek::SigningKey::from_bytes(&as_private_key(private)?))
+fn to_ed25519_key(private: &Value) -> Result<ed25519_consensus::SigningKey, Error> {
+    Ok(ed25519_consensus::SigningKey::from(as_private_key(private)?))
 }
 
 fn to_sm2_key(private: &Value) -> Result<sm2::dsa::SigningKey, Error> {
@@ -123,7 +123,7 @@ fn derive_public_key(private: &Value, algorithm: &str) -> Result<Value, Error> {
     use sm2::elliptic_curve::sec1::ToEncodedPoint as _;
 
     Ok(Value::from_bytes(match algorithm {
-        "ed25519" => to_ed25519_key(private)?.verifying_key().to_bytes().to_vec(),
+        "ed25519" => to_ed25519_key(private)?.verification_key().to_bytes().to_vec(),
         // The first byte is SEC 1's tag for an uncompressed point.
         "sm2" => to_sm2_key(private)?.verifying_key().to_encoded_point(false).as_bytes()[1..].to_vec(),
         "bls12-381" => {
@@ -194,8 +194,9 @@ mod tests {
         let signature = sm2::dsa::Signature::from_slice(signed("sm2").as_bytes().unwrap()).unwrap();
         let signer = to_sm2_key(&key).unwrap();
         signer.verifying_key().verify(b"text", &signature).unwrap();
-        let signature = ed25519_dalek::Signature::from_slice(signed("ed25519").as_bytes().unwrap()).unwrap();
-        to_ed25519_key(&key).unwrap().verify(b"text", &signature).unwrap();
+        let signature = ed25519_consensus::Signature::try_from(signed("ed25519").as_bytes().unwrap()).unwrap();
+        let public = to_ed25519_key(&key).unwrap().verification_key();
+        public.verify(&signature, b"text").unwrap();
     }
 
     #[test]

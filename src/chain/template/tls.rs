@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ed25519_dalek::{Signer as _, SigningKey};
+use ed25519_consensus::SigningKey;
+use p256::ecdsa::signature::Signer as _;
 use serde_json::{Value, json};
 use trialnet_model::KeySeed;
 use trialnet_model::spec::Addresses;
@@ -62,7 +63,7 @@ pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Valu
     });
     let names = encode(OCTET_STRING, &[&encode(SEQUENCE, &[&names.collect::<Vec<u8>>()])]);
     let is_ca = encode(OCTET_STRING, &[&encode(SEQUENCE, &[TRUE])]);
-    let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from_bytes(&secret(seed, Purpose::Node, name)));
+    let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from(secret(seed, Purpose::Node, name)));
     let ca = issue(
         (ISSUER, &issuer),
         1,
@@ -107,7 +108,7 @@ impl CertificateKey for SigningKey {
     const SIGNATURE_ALGORITHM: &[u8] = ED25519;
 
     fn public_bytes(&self) -> Vec<u8> {
-        self.verifying_key().as_bytes().to_vec()
+        self.verification_key().as_bytes().to_vec()
     }
 
     fn signature_of(&self, message: &[u8]) -> Vec<u8> {

@@ -21,11 +21,12 @@ const BASELINE_FACTOR: u64 = 4;
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
 /// A delayed connection counts as too slow if it takes longer than 1.5 times the expected time plus this margin.
 const DELAY_SLACK: Ms = Ms(50);
-/// A link that never meets its bound is too slow once its attempts with a fast baseline outnumber the others by this.
+/// The score at which a link that never meets its bound is too slow. An attempt adds 1 if its baseline was fast, and
+/// otherwise subtracts 1.
 ///
 /// If a busy host spares a baseline with probability q, it spares a connection through the proxy with q³. For any q,
-/// independent attempts then reach a lead of n with a probability below 0.6ⁿ, which is 3 in a million.
-const CONCLUSIVE_LEAD: i32 = 25;
+/// independent attempts then reach a score of n with a probability below 0.6ⁿ, which is 3 in a million.
+const CONCLUSIVE_SCORE: i32 = 25;
 
 /// A delayed link, with the bounds of its one-way delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Prober {
         let byte_timeout = Ms(2 * round_trip.0) + Ms::secs(1);
         let mut attempts = Attempts::new(timeout + Ms(round_trip.0 * enough as u64));
         loop {
-            let lead_before = tracker.highest_lead();
+            let score_before = tracker.highest_score();
             let measured = self
                 .probe_links(&tracker.links_to_probe(enough), byte_timeout, true)
                 .await;
@@ -80,7 +81,7 @@ impl Prober {
                 Ok(()) => {}
                 Err(failure) if failure.mismatches > 0 || tracker.slow < enough => return Err(failure),
                 // Attempts over a link with a long delay are slow.
-                Err(_) if tracker.highest_lead() > lead_before.max(0) => {}
+                Err(_) if tracker.highest_score() > score_before.max(0) => {}
                 Err(_) => break,
             }
         }
@@ -136,7 +137,7 @@ struct DelayTracker {
     bounds: BTreeMap<LinkId, Ms>,
     /// The links that have delivered a first byte in time at least once; `bounds` holds the time limits.
     within_bound: BTreeSet<LinkId>,
-    /// For each link that has always been slower than its entry in `bounds`: its lead (see [`CONCLUSIVE_LEAD`]), and a
+    /// For each link that has always been slower than its entry in `bounds`: its score (see [`CONCLUSIVE_SCORE`]), and a
     /// description of the latest attempt.
     late: BTreeMap<LinkId, (i32, String)>,
     /// The number of attempts that confirmed the delay: a link was slow while a connection that bypassed it was fast.
@@ -180,8 +181,8 @@ impl DelayTracker {
         left.cloned().collect()
     }
 
-    fn highest_lead(&self) -> i32 {
-        self.late.values().map(|(lead, _)| *lead).max().unwrap_or(0)
+    fn highest_score(&self) -> i32 {
+        self.late.values().map(|(score, _)| *score).max().unwrap_or(0)
     }
 
     /// Adds the measurements of one probe attempt. `enough` is the number of attempts that must confirm the delays.
@@ -224,13 +225,13 @@ impl DelayTracker {
                 self.slow
             )));
         }
-        let late = || self.late.iter().filter(|(_, (lead, _))| *lead > 0);
+        let late = || self.late.iter().filter(|(_, (score, _))| *score > 0);
         let Some((_, (_, observed))) = late().next() else {
             return Ok(());
         };
         Err(ProbeFailure {
             observed: observed.clone(),
-            mismatches: u32::from(self.highest_lead() >= CONCLUSIVE_LEAD),
+            mismatches: u32::from(self.highest_score() >= CONCLUSIVE_SCORE),
             collateral: endpoints_by_count(late().map(|(link, _)| link)),
         })
     }

@@ -20,7 +20,7 @@ use trialnet_model::{Ms, NodeName};
 
 use super::failure::StepFailure;
 use super::revisions::Revisions;
-use super::tx_results::{is_malformed, wait_for_failure, with_advice, with_current_fees};
+use super::tx_results::{is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
 use crate::network::Network;
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
@@ -230,16 +230,14 @@ impl ValidatorSet {
         self.wait_for_pending_power(network, &change.validator).await?;
         let mut refusal = Refusal::NoNode;
         let is_defined = network.plan.network.has_set_validator();
-        let mut targets: Vec<_> = request_targets(network, membership).collect();
-        if is_defined {
-            // The request may build on the node's validator set, which is outdated on a node that lags.
-            let statuses = join_all(targets.iter().map(|(_, rpc)| rpc.status())).await;
-            let heights = statuses.into_iter().map(|status| Some(status.ok()?.height));
-            let mut ranked: Vec<_> = heights.zip(targets).collect();
-            ranked.sort_by_key(|(height, _)| Reverse(*height));
-            targets = ranked.into_iter().map(|(_, target)| target).collect();
-        }
-        for (node, rpc) in targets {
+        // A node that lags has an outdated validator set, and may not accept transactions yet.
+        let ranks = request_targets(network, membership).map(|(node, rpc)| async move {
+            let status = rpc.status().await.ok();
+            (status.map(|status| (!status.catching_up, status.height)), node, rpc)
+        });
+        let mut targets = join_all(ranks).await;
+        targets.sort_by_key(|(rank, ..)| Reverse(*rank));
+        for (_, node, rpc) in targets {
             if change.power == 0
                 && let Err(error) = self.check_removable(network, rpc, &change.validator).await
             {
@@ -256,7 +254,7 @@ impl ValidatorSet {
                     .await
                     .map_err(|error| Refusal::NotSent(error.to_string()))?;
                 let bytes = power_tx(network.chain, &plan, &lock(&self.keys), id, change, &version)?;
-                rpc.send_tx(&bytes).await
+                send_when_synced(network, rpc, &bytes).await
             };
             match sent {
                 Err(RpcError::Failed {

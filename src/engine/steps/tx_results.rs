@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use trialnet_chain::rpc::RpcError;
-use trialnet_chain::rpc::{Committed, Rpc};
+use tokio::time::Instant;
+use trialnet_chain::Queries;
+use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_model::Plan;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, TxEvent};
@@ -27,12 +28,26 @@ pub(crate) async fn is_lost(network: &Network, rpc: &Rpc, hash: &str, height: u6
     if !network.plan.network.reports_finalized() && !network.plan.network.may_lose_blocks() {
         return true;
     }
-    let depth = effects::finality_depth(&network.plan);
-    let final_height = rpc
-        .status()
-        .await
-        .map(|status| status.finalized.unwrap_or(status.height.saturating_sub(depth)));
+    let final_height = read_final_height(network, rpc).await;
     final_height.is_ok_and(|reached| reached >= height) && rpc.tx(hash).await == Ok(None)
+}
+
+/// Returns the height of a node's latest final block.
+pub(super) async fn read_final_height(network: &Network, rpc: &Rpc) -> Result<u64, RpcError> {
+    let depth = effects::finality_depth(&network.plan);
+    let status = rpc.status().await?;
+    Ok(status.finalized.unwrap_or(status.height.saturating_sub(depth)))
+}
+
+/// Returns whether a node responds to a transaction only after its commit.
+pub(super) fn commits_on_send(network: &Network) -> bool {
+    network.plan.network.queries().is_some_and(Queries::commits_on_send)
+}
+
+/// Returns whether a node's error proves that it has not accepted a transaction. A node that waits for the commit also
+/// returns an error when that wait times out.
+pub(super) fn is_rejection(network: &Network, error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused { .. }) && !commits_on_send(network)
 }
 
 /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
@@ -81,6 +96,21 @@ pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
         let reason = tx.describe_failure();
         let event = TxEvent::Failed { reason };
         network.engine.record(Record::Tx { id, event });
+    }
+}
+
+/// Sends a transaction. While the node rejects it and is catching up, sends it again, for up to `timeouts.settle`:
+/// CometBFT closes its mempool until it has left block sync, and an application checks against an outdated state.
+pub(super) async fn send_when_synced(network: &Network, rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
+    let deadline = Instant::now() + network.plan.timeouts.settle.duration();
+    loop {
+        let was_synced = rpc.status().await.is_ok_and(|status| !status.catching_up);
+        match rpc.send_tx(bytes).await {
+            Err(error) if is_rejection(network, &error) && !was_synced && Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL.duration()).await;
+            }
+            result => return result,
+        }
     }
 }
 

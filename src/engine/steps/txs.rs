@@ -18,7 +18,8 @@ use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
 use super::revisions::Revisions;
 use super::tx_results::{
-    LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, is_lost, is_malformed, record_tx_failure, with_advice, with_current_fees,
+    LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, is_lost, is_malformed, record_tx_failure, send_when_synced, with_advice,
+    with_current_fees,
 };
 use crate::backend::unsupported;
 use crate::environment::Environment;
@@ -83,7 +84,7 @@ impl Transactions {
             self.prepare_tx(network, &plan, tx).await.map_err(refused)?
         };
         let node = tx.node.clone();
-        let hash = match rpc.send_tx(&bytes).await {
+        let hash = match send_when_synced(network, rpc, &bytes).await {
             Ok(hash) => hash,
             // The node did not respond, so it may or may not have the transaction.
             Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),

@@ -54,7 +54,7 @@ impl Check for HeightRegression {
         let Some((i, sample)) = view.new_sample() else { return };
         let node = &view.nodes[i];
         let floor = node.floor;
-        let least = floor.saturating_sub(view.chain.finality_depth.saturating_sub(1));
+        let least = floor.saturating_sub(view.chain.net.consensus.max_height_decrease(view.chain.finality_depth));
         let least = least.min(node.finalized.unwrap_or(u64::MAX));
         if sample.height >= least || sample.sent < node.wiped {
             return self.check_finalized(view, i, sample, findings);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::expect::conditions::describe_finality;
 
-/// The number of sealers that gives a finality depth of two blocks.
+/// The number of sealers that gives a finality depth of three blocks.
 const SEALERS: usize = 3;
 
 fn clique() -> Plan {
@@ -43,13 +43,13 @@ fn a_reorg_near_the_tip_is_allowed() {
     let (mut sim, tip) = running();
     sim.wrong_hashes.insert((2, tip + 1), "OTHER".to_owned());
     sim.wrong_hashes.insert((2, tip + 2), "OTHER'S CHILD".to_owned());
-    sim.run(2 * BLOCK);
+    sim.run(3 * BLOCK);
     sim.state(2, tip + 1, "OTHER STATE");
-    assert_eq!(sim.tip, tip + 2);
-    // Only blocks with two confirmations count, and by then the node agrees with the others.
+    assert_eq!(sim.tip, tip + 3);
+    // Only blocks with three confirmations count, and by then the node agrees with the others.
     sim.wrong_hashes.clear();
     sim.state(2, tip + 1, &format!("S{}", tip + 1));
-    sim.headers(2, tip + 1, tip + 2);
+    sim.headers(2, tip + 1, tip + 3);
     sim.run(2000);
     assert_passed(&sim.finish());
 }
@@ -57,7 +57,7 @@ fn a_reorg_near_the_tip_is_allowed() {
 #[test]
 fn a_reorg_of_final_blocks_is_reported() {
     let (mut sim, tip) = running();
-    sim.run(2 * BLOCK);
+    sim.run(3 * BLOCK);
     sim.wrong_hashes.insert((2, tip), "OTHER".to_owned());
     sim.headers(2, tip, tip);
     // The block has enough confirmations to be final.
@@ -96,7 +96,7 @@ fn a_diverging_state_is_reported_once_it_is_final() {
 }
 
 #[test]
-fn a_height_may_decrease_by_less_than_the_finality_depth() {
+fn a_height_may_decrease_only_as_far_as_a_reorg_explains() {
     for (by, violated) in [(1, false), (2, true)] {
         let (mut sim, tip) = running();
         sim.at += 1;

@@ -303,7 +303,7 @@ fn container(
     let spec_path = format!("{SPEC}/{}", spec_file(&component.name));
     let fields = json!({
         "name": component.name,
-        "command": agent_command(&["supervise", "--spec", &spec_path]),
+        "command": agent_command(&[&trialnet_agent::SUPERVISE[..], &[&spec_path]].concat()),
         "ports": ports(spec, component, addresses).map(port).collect_vec(),
         "resources": {
             "requests": {

@@ -241,9 +241,9 @@ fn misbehaving_power_counts_against_f() {
 }
 
 #[test]
-fn clique_finality_depth_is_a_majority_of_sealers() {
+fn a_final_clique_block_outweighs_the_branch_of_a_minority() {
     let depths = [1, 2, 3, 4, 5, 21].map(|sealers| ConsensusModel::Clique.finality_depth(sealers));
-    assert_eq!(depths, [1, 2, 2, 3, 3, 11]);
+    assert_eq!(depths, [1, 3, 3, 5, 5, 21]);
     assert_eq!(ConsensusModel::Bft.finality_depth(4), 0);
     assert_eq!(ConsensusModel::LongestChain { depth: 6 }.finality_depth(4), 6);
     assert_eq!(

@@ -15,7 +15,7 @@ pub(super) struct Draft {
     pub(super) candidate: Candidate,
     /// The steps that must follow at some point: they heal the active faults, and start the remaining nodes.
     pub(super) deferred: Vec<CandidateStep>,
-    /// The steps that wait for the recovery from each fault for which no step has waited yet.
+    /// The steps that wait for the recovery from each fault or late start for which no step has waited yet.
     pub(super) recoveries: Vec<CandidateStep>,
     /// The number of the part that is being added.
     part: usize,

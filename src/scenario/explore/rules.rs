@@ -13,6 +13,7 @@ use crate::quorum_analysis::analyze_plan;
 pub(super) fn check(plan: &Plan) -> Result<(), String> {
     check_progress(plan)?;
     check_links_in_use(plan)?;
+    check_slowdowns(plan)?;
     check_clock_steps(plan)?;
     check_fault_model(plan)
 }
@@ -79,6 +80,24 @@ fn check_links_in_use(plan: &Plan) -> Result<(), String> {
                         return Err(format!("`{}` affects no link between running nodes", fault.id));
                     }
                 }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Overlapping slowdowns of one kind add up. Delays could then exceed a fixed timeout, such as that of a Raft election.
+fn check_slowdowns(plan: &Plan) -> Result<(), String> {
+    let mut active: Vec<&Fault> = Vec::new();
+    for step in &plan.steps {
+        match &step.action {
+            Action::Heal { faults } => active.retain(|fault| !faults.contains(&fault.id)),
+            Action::Fault(fault) if fault.impact().only_degrades() => {
+                if let Some(other) = active.iter().find(|other| other.keyword == fault.keyword) {
+                    return Err(format!("`{}` adds to the effect of `{}`", fault.id, other.id));
+                }
+                active.push(fault);
             }
             _ => {}
         }

@@ -113,11 +113,14 @@ fn add_nodes(builder: &mut Builder<'_>, features: &Features, group: &str) {
     }
     if is_drawn(builder, features, LATE_JOIN) {
         table["start"] = "manual".into();
+        let timeout = builder.timeout();
+        let catch_up = format!("expect.lag = {{ nodes = [\"{LATE}-0\"], at_most = 1, within = {timeout} }}");
         builder.try_add(|draft| {
             draft.set(Some(LATE_JOIN), path_of(&format!("groups.{LATE}")), table);
             draft
                 .deferred
                 .push(draft.step(format!("start = {{ nodes = [\"{LATE}-0\"] }}")));
+            draft.recoveries.push(draft.step(catch_up));
         });
     }
 }

@@ -68,7 +68,8 @@ fn a_candidate_that_a_correct_chain_may_fail_is_rejected() {
     let generator = create(BackendKind::Local, "").unwrap();
     let wipe = "restart = { nodes = ['validator-0'], wipe = true }";
     let halt = "kill.nodes = ['validator-0', 'validator-1']";
-    for steps in [[wipe], [halt]] {
+    let delay = "delay = { latency = '300ms', nodes = ['validator-0'] }";
+    for steps in [[wipe], [halt], [delay]] {
         generator.base().load(&with_steps(&steps), None).unwrap();
     }
     for steps in [
@@ -76,6 +77,7 @@ fn a_candidate_that_a_correct_chain_may_fail_is_rejected() {
         &["twin = { nodes = ['validator-0', 'validator-1'], unsafe_double_sign = true }"],
         &["clock_skew = { nodes = ['validator-0', 'validator-1'], offset = '2s' }"],
         &["clock_skew = { nodes = ['validator-0'], offset = '-1m' }"],
+        &[delay, delay],
         &["validators.powers.validator-0 = 100", wipe],
         &[halt, "expect.progress = { blocks = 2, within = '9s' }"],
         &[halt, "cut_link.between = [['validator-0'], ['validator-2']]"],

@@ -83,3 +83,32 @@ async fn removing_an_unconfirmed_validator_is_refused() {
     ended.assert_verdict(Verdict::ExpectationFailed);
     assert_eq!(ended.codes(), [("membership/refused", None)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_waits_for_a_node_that_catches_up_but_not_forever() {
+    for (until, is_refused) in [(20, false), (u64::MAX, true)] {
+        let tx = trialnet_model::Tx {
+            id: "write".to_owned(),
+            body: trialnet_model::TxBody::Raw("a=b".to_owned()),
+            node: "validator-0".to_owned(),
+        };
+        for (plan, code) in [
+            (plan(vec![("write", Action::Tx(tx))]), "expect/tx-refused"),
+            (plan_power_change(20, Ms::secs(10)), "membership/refused"),
+        ] {
+            let ended = run_with(plan, Tamper::None, |memory, _, event| {
+                if matches!(event, Event::Record(first) if matches!(first.record, Record::Begin { .. })) {
+                    memory.add_defect("validator-0", trialnet_testkit::NodeDefect::SyncsUntil(until));
+                }
+            })
+            .await;
+            assert_eq!(
+                ended.codes().iter().any(|(found, _)| *found == code),
+                is_refused,
+                "{:?}",
+                ended.codes()
+            );
+            assert_eq!(ended.memory.count_txs(), usize::from(!is_refused));
+        }
+    }
+}

@@ -10,6 +10,7 @@ use trialnet_chain::sender;
 use trialnet_chain::workload::{Bank, Workload};
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
+use trialnet_model::effects::finality_depth;
 use trialnet_model::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
 
 use super::client::{Client, Shared};
@@ -213,16 +214,17 @@ const fn subtract(minuend: u128, subtrahend: u128) -> Tokens {
 async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[NodeName]) -> Result<(), WorkloadEvent> {
     let Shared { network, load, .. } = shared;
     let plan = &network.plan;
-    let find_height = |judge: &Judge| {
+    let depth = finality_depth(plan);
+    let find_height = move |judge: &Judge| {
         let must_commit = judge.view().must_progress() && judge.view().is_settled();
-        must_commit.then(|| judge.view().lowest_final_height() + 1)
+        must_commit.then(|| judge.view().lowest_final_height() + depth + 1)
     };
     let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
-    clients[0].awaited_commit = network.engine.query(find_height).await.filter(|_| is_active);
+    clients[0].awaited_height = network.engine.query(find_height).await.filter(|_| is_active);
     let deadline = Instant::now() + plan.timeouts.settle.duration();
     let mut turns = interval(plan.network.block_time.duration());
     let mut was_answered = false;
-    while clients[0].awaited_commit.is_some() || clients.iter().all(|client| client.acknowledged.is_empty()) {
+    while clients[0].awaited_height.is_some() || clients.iter().all(|client| client.acknowledged.is_empty()) {
         let client = &mut clients[0];
         if Instant::now() > deadline {
             return Err(match (&client.error, &client.rejection) {
@@ -234,8 +236,9 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
             });
         }
         turns.tick().await;
+        let looks_up = client.has_pending();
         client.take_turn(shared).await;
-        was_answered |= client.error.is_none();
+        was_answered |= looks_up && client.error.is_none();
     }
     Ok(())
 }

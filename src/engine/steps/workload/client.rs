@@ -5,17 +5,19 @@ use std::sync::{Arc, Mutex};
 
 use trialnet_chain::rpc::RpcError;
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
-use trialnet_chain::{Queries, SENDERS, load_tx, sender};
+use trialnet_chain::{SENDERS, load_tx, sender};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::{Load, NodeName};
 
 use crate::network::Network;
-use crate::steps::tx_results::{is_final, with_current_fees};
+use crate::steps::tx_results::{commits_on_send, is_final, is_rejection, read_final_height, with_current_fees};
 
 /// For how many uncommitted writes a client keeps asking.
 const MAX_PENDING_WRITES: usize = 8;
+/// After how many turns without a result a client also reads the result of its transfer from the balances.
+const LOOKUP_TURNS: u64 = 8;
 
 /// What all clients of a load use.
 pub(super) struct Shared {
@@ -55,27 +57,21 @@ impl Shared {
         let number = write.number * SENDERS + write.client;
         String::from_utf8_lossy(&load_tx(self.network.plan.seed, &self.load.id, number, self.load.size)).into_owned()
     }
-
-    fn commits_on_send(&self) -> bool {
-        self.network
-            .plan
-            .network
-            .queries()
-            .is_some_and(Queries::commits_on_send)
-    }
 }
 
 #[derive(Default)]
 pub(super) struct Client {
     pub(super) number: u64,
     turns: u64,
+    /// The turn in which the pending transfers were signed.
+    signing_turn: u64,
     /// The operations whose commit the client waits for, with their hashes.
     pending: VecDeque<(Operation, String)>,
-    /// The acknowledged operations, each with the height of its block, or 0 if that is unknown.
+    /// The acknowledged operations, each with a height at which it was committed, or 0 if none is known.
     pub(super) acknowledged: Vec<(Operation, u64)>,
     /// The height at or above which an operation must still succeed, in a final block or not. An operation that is
     /// committed on sending always counts.
-    pub(super) awaited_commit: Option<u64>,
+    pub(super) awaited_height: Option<u64>,
     /// All transfers that the client has signed: two for each nonce.
     pub(super) transfers: Vec<(Operation, SignedTransfer)>,
     /// The balances of the sender and the recipient before the first transfer.
@@ -96,6 +92,10 @@ impl Client {
         }
     }
 
+    pub(super) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Asks for the pending operations, and sends the next ones.
     pub(super) async fn take_turn(&mut self, shared: &Shared) {
         self.turns += 1;
@@ -103,6 +103,12 @@ impl Client {
         match shared.workload {
             Workload::Writes => self.send_write(shared).await,
             Workload::Transfers(bank) => {
+                if self.error.is_none()
+                    && self.turns > self.signing_turn + LOOKUP_TURNS
+                    && let Some((operation, height)) = self.find_unindexed_transfer(shared, bank).await
+                {
+                    self.acknowledge(shared, operation, height);
+                }
                 if let Err(error) = self.send_transfers(shared, bank).await {
                     self.error = Some(error);
                 }
@@ -120,7 +126,7 @@ impl Client {
         for (operation, hash) in self.pending.clone() {
             let found = shared.network.rpc[node].tx(&hash).await?;
             let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
-            self.awaited_commit.take_if(|awaited| height >= Some(*awaited));
+            self.awaited_height.take_if(|awaited| height >= Some(*awaited));
             match found.filter(|tx| is_final(&shared.network, tx)) {
                 Some(tx) if tx.code == 0 => self.acknowledge(shared, operation, tx.height),
                 Some(tx) => self.rejection = Some(format!("failed {}", tx.describe_failure())),
@@ -128,6 +134,24 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Returns the pending transfer that a node's final state shows, and the height of that state. A node that stops
+    /// right after a commit may never index that block, and the client would then use the same nonce forever.
+    async fn find_unindexed_transfer(&self, shared: &Shared, bank: &dyn Bank) -> Option<(Operation, u64)> {
+        let Shared { network, load, .. } = shared;
+        let (sender, rpc) = (sender(load, self.number), &network.rpc[self.node(shared, 0)]);
+        let height = read_final_height(network, rpc).await.ok()?;
+        let balances = bank.read_balances(&network.plan, &sender, rpc, height).await.ok()?;
+        Some((self.find_transfer_by_balance(balances.recipient)?, height))
+    }
+
+    /// Returns the pending transfer after which the recipient has `balance`.
+    fn find_transfer_by_balance(&self, balance: u128) -> Option<Operation> {
+        let paid: u64 = self.acknowledged.iter().map(|(operation, _)| operation.amount).sum();
+        let received = balance.checked_sub(self.initial_balances?.recipient)?;
+        let mut pending = self.pending.iter().map(|(operation, _)| *operation);
+        pending.find(|operation| u128::from(paid + operation.amount) == received)
     }
 
     fn acknowledge(&mut self, shared: &Shared, operation: Operation, height: u64) {
@@ -143,8 +167,8 @@ impl Client {
             amount: 0,
         };
         match self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
-            Some(_) if shared.commits_on_send() => {
-                self.awaited_commit = None;
+            Some(_) if commits_on_send(&shared.network) => {
+                self.awaited_height = None;
                 self.acknowledge(shared, write, 0);
             }
             Some(hash) => self.pending.push_back((write, hash)),
@@ -177,6 +201,7 @@ impl Client {
             let height = rpc.status().await?.height;
             self.initial_balances = Some(bank.read_balances(&plan, &sender, rpc, height).await?);
         }
+        self.signing_turn = self.turns;
         let nonce = self.transfers.len() as u64 / 2;
         for amount in [1, 2] {
             let operation = Operation {
@@ -201,8 +226,7 @@ impl Client {
                 cause: RpcFailure::Refused,
                 ..
             }) => Submission::Rejected,
-            // A node that waits for the commit also returns an error when that wait times out.
-            Err(RpcError::Refused { .. }) if !shared.commits_on_send() => Submission::Rejected,
+            Err(error) if is_rejection(&shared.network, error) => Submission::Rejected,
             Err(_) => Submission::Unknown,
         };
         shared.observe(WorkloadEvent::Sent(operation, node.clone(), submission));
@@ -212,5 +236,30 @@ impl Client {
             Ok(_) => self.was_accepted = true,
         }
         result.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_balance_identifies_a_transfer_only_if_exactly_one_has_succeeded() {
+        let transfer = |number, amount| Operation {
+            client: 0,
+            number,
+            amount,
+        };
+        let client = Client {
+            initial_balances: Some(TransferBalances {
+                sender: 100,
+                recipient: 10,
+            }),
+            acknowledged: vec![(transfer(0, 2), 5)],
+            pending: [1, 2].map(|amount| (transfer(1, amount), String::new())).into(),
+            ..Client::new(0)
+        };
+        let found = [0, 12, 13, 14, 15].map(|balance| client.find_transfer_by_balance(balance));
+        assert_eq!(found, [None, None, Some(transfer(1, 1)), Some(transfer(1, 2)), None]);
     }
 }
