@@ -29,6 +29,15 @@ jobs:
           key: gate-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run --all
 
+  # Unlike the part `local-scenarios`, this skips a scenario whose binaries are missing.
+  scenarios:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: cargo nextest run --workspace --profile full --test scenarios
+
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     name: ${{ matrix.parts }}

@@ -9,11 +9,11 @@ mod results;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
 
 use self::parts::{PARTS, Part};
 use self::results::{Attempt, Outcome, SuiteResults};
 use crate::command::{read_output, target_dir};
+use crate::nextest::TestResult;
 
 /// The page of the book whose last section, from [`HEADING`], has the results.
 const PAGE: &str = "docs/tested.md";
@@ -112,19 +112,27 @@ impl Suite {
         let tests = self.results.parts[part.name]
             .iter()
             .filter(|(_, attempts)| is_due(Outcome::of(attempts)));
-        for name in Vec::from_iter(tests.map(|(name, _)| name.clone())) {
-            part.check_cluster()?;
-            let start = Instant::now();
-            let failure = part.run_test(&name, &self.results.seed)?;
-            let seconds = start.elapsed().as_secs();
-            if identify_revision()? != self.revision {
-                return Err("the working tree has changed".to_owned());
-            }
-            let tests = self.results.parts.entry(part.name.to_owned()).or_default();
-            tests.entry(name).or_default().push(Attempt { seconds, failure });
-            self.results.save(&self.path).map_err(|error| error.to_string())?;
+        let names: Vec<String> = tests.map(|(name, _)| name.clone()).collect();
+        if names.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        part.check_cluster()?;
+        let seed = self.results.seed.clone();
+        part.run_tests(&names, &seed, |result| {
+            let has_failed = result.failure.is_some();
+            self.record(part, result)?;
+            // Without the cluster, all remaining tests would be recorded as failed.
+            if has_failed { part.check_cluster() } else { Ok(()) }
+        })
+    }
+
+    fn record(&mut self, part: &Part, TestResult { name, seconds, failure }: TestResult) -> Result<(), String> {
+        if identify_revision()? != self.revision {
+            return Err("the working tree has changed".to_owned());
+        }
+        let tests = self.results.parts.entry(part.name.to_owned()).or_default();
+        tests.entry(name).or_default().push(Attempt { seconds, failure });
+        self.results.save(&self.path).map_err(|error| error.to_string())
     }
 
     fn write_page(&self) -> std::io::Result<()> {

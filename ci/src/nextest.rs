@@ -1,7 +1,9 @@
-//! Runs a profile of `.config/nextest.toml` and reads the results from its JUnit report.
+//! Runs a profile of `.config/nextest.toml` and reads each result as soon as its test has finished.
 
-use std::path::PathBuf;
+use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+
+use serde::Deserialize;
 
 use crate::command::{self, cargo};
 
@@ -12,6 +14,9 @@ const UNEXPECTED_VERDICT: &str = "unexpected verdict: ";
 
 /// The verdicts that say nothing about the chain or about trialnet's judgement, because the host can cause them.
 const RETRYABLE_VERDICTS: [&str; 2] = ["infrastructure", "inconclusive"];
+
+/// Nextest's exit code if the tests have run and some have failed.
+const TEST_RUN_FAILED: i32 = 100;
 
 /// One invocation of `cargo nextest run`.
 #[derive(Clone)]
@@ -24,6 +29,7 @@ pub(crate) struct Nextest {
 /// The result of one test.
 pub(crate) struct TestResult {
     pub(crate) name: String,
+    pub(crate) seconds: f64,
     /// The test's output if it failed; `None` if it passed.
     pub(crate) failure: Option<String>,
 }
@@ -52,28 +58,53 @@ impl Nextest {
     /// # Errors
     /// If nextest fails for any other reason, such as a compile error or a filter that selects no test.
     pub(crate) fn run(&self) -> Result<Vec<TestResult>, String> {
+        let mut results = Vec::new();
+        self.run_with(|result| {
+            results.push(result);
+            Ok(())
+        })?;
+        Ok(results)
+    }
+
+    /// Like [`Self::run`], but passes each result to `record` at once. An error of `record` cancels the run.
+    pub(crate) fn run_with(&self, mut record: impl FnMut(TestResult) -> Result<(), String>) -> Result<(), String> {
         command::require_subcommand("nextest")?;
-        let report = self.report_path();
-        if report.exists() {
-            std::fs::remove_file(&report).map_err(|error| format!("remove {}: {error}", report.display()))?;
-        }
         // Tests that call the library register their networks here instead of in the user's state directory.
         let state = tempfile::tempdir().map_err(|error| format!("create a state directory: {error}"))?;
-        let status = command::run(self.command("run").env("TRIALNET_STATE_DIR", state.path()));
-        let results = std::fs::read_to_string(&report)
-            .map_err(|error| format!("read {}: {error}", report.display()))
-            .and_then(|xml| parse_junit(&xml));
-        match (status, results) {
-            (Err(_), Ok(results)) if results.iter().any(|test| test.failure.is_some()) => Ok(results),
-            (status, results) => status.and(results),
+        let mut nextest = self
+            .command(&[
+                "run",
+                "--message-format=libtest-json-plus",
+                "--message-format-version=0.1",
+            ])
+            .env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1")
+            .env("TRIALNET_STATE_DIR", state.path())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| format!("start nextest: {error}"))?;
+        let events = BufReader::new(nextest.stdout.take().expect("the output is piped"));
+        let mut has_failure = false;
+        // An error closes the pipe, after which nextest starts no further test.
+        let recorded = events
+            .lines()
+            .map_while(Result::ok)
+            .filter_map(|line| parse_result(&line))
+            .inspect(|result| has_failure |= result.failure.is_some())
+            .try_for_each(&mut record);
+        let status = nextest.wait().map_err(|error| format!("wait for nextest: {error}"))?;
+        recorded?;
+        match status.code() {
+            Some(0) => Ok(()),
+            Some(TEST_RUN_FAILED) if has_failure => Ok(()),
+            _ => Err(format!("nextest failed ({status})")),
         }
     }
 
     /// Builds the tests, and returns the names of those that would run.
     pub(crate) fn list(&self) -> Result<Vec<String>, String> {
         command::require_subcommand("nextest")?;
-        let mut command = self.command("list");
-        let lines = command::read_output(command.arg("--message-format=oneline").stderr(Stdio::inherit()))?;
+        let mut command = self.command(&["list", "--message-format=oneline"]);
+        let lines = command::read_output(command.stderr(Stdio::inherit()))?;
         // Each line starts with the ID of the test's binary.
         Ok(lines
             .lines()
@@ -113,15 +144,13 @@ impl Nextest {
         }
     }
 
-    fn command(&self, subcommand: &str) -> Command {
-        let mut command = cargo(&["nextest", subcommand, "--workspace", "--profile", self.profile]);
+    fn command(&self, subcommand: &[&str]) -> Command {
+        let mut command = cargo(&["nextest"]);
+        command
+            .args(subcommand)
+            .args(["--workspace", "--profile", self.profile]);
         command.args(&self.arguments).envs(self.env.iter().cloned());
         command
-    }
-
-    /// Nextest writes below `target` in the workspace even if `CARGO_TARGET_DIR` is set.
-    fn report_path(&self) -> PathBuf {
-        ["target", "nextest", self.profile, "junit.xml"].iter().collect()
     }
 }
 
@@ -139,19 +168,25 @@ pub(crate) fn require_success(results: &[TestResult]) -> Result<(), String> {
     }
 }
 
-/// Reads the format described at <https://nexte.st/docs/machine-readable/junit/>.
-fn parse_junit(xml: &str) -> Result<Vec<TestResult>, String> {
-    let document = roxmltree::Document::parse(xml).map_err(|error| format!("parse the JUnit report: {error}"))?;
-    let cases = document.descendants().filter(|node| node.has_tag_name("testcase"));
-    let result = |case: roxmltree::Node<'_, '_>| {
-        let failed = (case.children()).any(|child| child.has_tag_name("failure") || child.has_tag_name("error"));
-        let output: Vec<&str> = case.children().filter_map(|child| child.text()).collect();
-        TestResult {
-            name: case.attribute("name").unwrap_or_default().to_owned(),
-            failure: failed.then(|| output.join("\n")),
-        }
-    };
-    Ok(cases.map(result).collect())
+/// Parses a line in the format of <https://nexte.st/docs/machine-readable/libtest-json/>. Returns `None` for any event
+/// but the end of a test.
+fn parse_result(line: &str) -> Option<TestResult> {
+    #[derive(Deserialize)]
+    struct FinishedTest {
+        event: String,
+        /// `BINARY$TEST`.
+        name: String,
+        exec_time: f64,
+        #[serde(default, alias = "reason")]
+        stdout: String,
+    }
+
+    let test: FinishedTest = serde_json::from_str(line).ok()?;
+    Some(TestResult {
+        name: test.name.split_once('$')?.1.to_owned(),
+        seconds: test.exec_time,
+        failure: (test.event != "ok").then_some(test.stdout),
+    })
 }
 
 /// Returns the verdict that allows a retry, if the output reports one and no other unexpected verdict.
@@ -173,19 +208,24 @@ fn unmatched_names<'a>(filter: &'a str, results: &[TestResult]) -> Vec<&'a str> 
 mod tests {
     use super::*;
 
-    const REPORT: &str = r#"<testsuites><testsuite name="it">
-        <testcase name="local::passes"/>
-        <testcase name="local::fails"><failure type="test failure">panicked at local.rs:1:
-unexpected verdict: inconclusive (expected passed)</failure><system-out>running 1 test</system-out></testcase>
-        <testcase name="local::aborts"><error type="execution failure"/></testcase>
-    </testsuite></testsuites>"#;
+    const EVENTS: &str = r#"
+{"type":"test","event":"started","name":"trialnet::it$local::passes"}
+{"type":"test","event":"ok","name":"trialnet::it$local::passes","exec_time":0.5}
+{"type":"test","event":"ignored","name":"trialnet::it$local::renamed"}
+{"type":"test","event":"failed","name":"it$local::fails","exec_time":1,"stdout":"\nunexpected verdict: inconclusive"}
+{"type":"test","event":"failed","name":"trialnet::it$local::hangs","exec_time":600,"reason":"time limit exceeded"}
+{"type":"suite","event":"failed","passed":1,"failed":2,"exec_time":601.5}"#;
+
+    fn sample_results() -> Vec<TestResult> {
+        EVENTS.lines().filter_map(parse_result).collect()
+    }
 
     #[test]
     fn failed_tests_are_read_with_their_output() {
-        let results = parse_junit(REPORT).unwrap();
+        let results = sample_results();
         assert_eq!(
             require_success(&results).unwrap_err(),
-            "2 of 3 tests failed: local::fails, local::aborts"
+            "2 of 3 tests failed: local::fails, local::hangs"
         );
         assert_eq!(require_success(&results[..1]), Ok(()));
         let output = results[1].failure.as_deref().unwrap();
@@ -208,7 +248,7 @@ unexpected verdict: inconclusive (expected passed)</failure><system-out>running 
 
     #[test]
     fn a_listed_test_that_did_not_run_is_reported() {
-        let results = parse_junit(REPORT).unwrap();
+        let results = sample_results();
         let filter = "test(=local::passes)\n| test(=local::renamed) | test(=local::fails)";
         assert_eq!(unmatched_names(filter, &results), ["local::renamed"]);
     }

@@ -17,6 +17,7 @@ pub mod watch;
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable as _};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Request;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -305,15 +306,27 @@ impl Api {
             .map_err(|error| operation.failure(self.context(), Cause::Busy, format!("invalid response: {error}")))
     }
 
+    /// Builds a request from the operation's path, and passes it to [`Self::send_with_retries`].
+    ///
+    /// This function is not `async` and boxes its future, so that the compiler does not instantiate and analyze the
+    /// retry loop again for each caller.
+    fn call<'a>(
+        &'a self,
+        operation: &'a Operation<'_>,
+        request: impl FnOnce(Path) -> Result<Request<Vec<u8>>, kube::core::request::Error>,
+    ) -> BoxFuture<'a, Result<Value, Failure>> {
+        let path = Path::new(DynamicObject::url_path(&operation.resource, operation.namespace));
+        Box::pin(self.send_with_retries(operation, request(path)))
+    }
+
     /// Sends a request, and retries it until it succeeds, fails permanently, or the client's total timeout expires.
-    async fn call(
+    async fn send_with_retries(
         &self,
         operation: &Operation<'_>,
-        request: impl FnOnce(Path) -> Result<Request<Vec<u8>>, kube::core::request::Error>,
+        request: Result<Request<Vec<u8>>, kube::core::request::Error>,
     ) -> Result<Value, Failure> {
         let failure = |cause, message| operation.failure(self.context(), cause, message);
-        let path = Path::new(DynamicObject::url_path(&operation.resource, operation.namespace));
-        let request = request(path).map_err(|error| failure(Cause::Invalid, error.to_string()))?;
+        let request = request.map_err(|error| failure(Cause::Invalid, error.to_string()))?;
         let deadline = Instant::now() + self.total_timeout;
         let backoff = ExponentialBuilder::new()
             .with_min_delay(INITIAL_BACKOFF)

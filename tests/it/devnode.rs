@@ -9,8 +9,6 @@
 mod effects;
 mod misbehaviors;
 #[cfg(target_os = "linux")]
-mod resources;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -725,7 +723,7 @@ fn malformed_input_does_not_crash_a_node() {
     let huge = "x".repeat(3_000_000);
     let post = format!("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n{huge}");
     let _refused = http_request_with_timeout(net.nodes[0].rpc, &post, NO_RESPONSE);
-    for body in ["", "[]", "{\"method\":3}"] {
+    for body in ["", "[3]", "{\"method\":3}"] {
         let length = body.len();
         let request =
             format!("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");

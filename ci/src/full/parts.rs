@@ -1,8 +1,9 @@
 //! The parts of the full suite, with what they need and what cannot affect them.
 
 use std::process::Command;
+use std::time::Instant;
 
-use crate::nextest::{self, Nextest};
+use crate::nextest::{self, Nextest, TestResult};
 use crate::{agent, bench, mutants, tiers};
 
 pub(super) struct Part {
@@ -14,7 +15,7 @@ pub(super) struct Part {
     work: Work,
 }
 
-/// What a part runs. The tests of a filterset run one at a time, and each has its own result.
+/// What a part runs. Each test of a filterset has its own result.
 enum Work {
     /// The `#[ignore]`d tests that match a filterset.
     Tests(&'static str),
@@ -45,6 +46,20 @@ const THREE_WORKERS: Cluster = Cluster {
 const KUBERNETES_BACKEND: &[&str] = &["src/kubernetes/", "tests/it/kubernetes/"];
 const TESTS: &[&str] = &["tests/it/"];
 const TESTS_AND_SCENARIOS: &[&str] = &["tests/", "scenarios/", "fixtures/"];
+
+/// The scenarios of `cluster-scenarios`. The others differ from one of these only in what the chain or the judge does,
+/// which `local-scenarios` covers.
+const POD_SCENARIOS: &str = "
+    test(#*/kubernetes-*) - test(scenarios/cluster/) - test(two-clusters)
+  | test(scenarios/helm/)
+  | test(scenarios/steps/)
+  | test(#*/quickstart)
+  | test(#*/devnode/{chaos,clock-and-disk,commands,large-file,late-joiner})
+  | test(#*/cometbft/{corrupt-wal,light-client,restored,seed-node,tmkms,triggers,twin,two-networks,wipe-validator})
+  | test(#*/cosmos-sdk/{state-sync,upgrade-from-export})
+  | test(#*/upgrades/{cometbft-configuration,cometbft-key-moves,geth-hard-fork,wasmd-plan})
+  | test(#*/{etcd/faults,ethereum/one-down,ibc/timeout,litecoin/partition,own-chain/components})
+  | test(#*fixtures/scenarios/{command-fails,no-fsync,service-exits,start-timeout,unexpected-exit})";
 
 pub(super) const PARTS: &[Part] = &[
     Part {
@@ -80,13 +95,11 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         name: "cluster-scenarios",
-        description: "all scenarios on the Kubernetes backend, except those of the parts below",
+        description: "the scenarios that need Kubernetes, and in pods one for each chain and mechanism",
         cluster: Some(KIND),
         ignores: TESTS,
-        // The chain of `own-chain/majority` is a Python script, from which trialnet cannot build an image.
         work: Work::Scenarios {
-            filter: "not (test(scenarios/cluster/) | test(scenarios/cosmos-operator/) | test(two-clusters) \
-                     | test(own-chain/majority))",
+            filter: POD_SCENARIOS,
             required: "chains,cluster",
         },
     },
@@ -226,15 +239,28 @@ impl Part {
         }
     }
 
-    /// Runs one of [`Self::list_tests`], and returns its output if it has failed.
-    pub(super) fn run_test(&self, name: &str, seed: &str) -> Result<Option<String>, String> {
+    /// Runs some of [`Self::list_tests`], and passes each result to `record`, whose error cancels the rest.
+    pub(super) fn run_tests(
+        &self,
+        names: &[String],
+        seed: &str,
+        mut record: impl FnMut(TestResult) -> Result<(), String>,
+    ) -> Result<(), String> {
         let tests = match self.work {
             Work::Tests(filter) => select_ignored_tests(filter, seed),
             Work::Scenarios { filter, required } => self.select_scenarios(filter, required),
-            Work::Task(run) => return Ok(run(seed).err()),
+            Work::Task(run) => {
+                let start = Instant::now();
+                let failure = run(seed).err();
+                return record(TestResult {
+                    name: self.name.to_owned(),
+                    seconds: start.elapsed().as_secs_f64(),
+                    failure,
+                });
+            }
         };
-        let results = tests.args(&["--", "--exact", name]).run()?;
-        Ok(results.into_iter().find_map(|result| result.failure))
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        tests.args(&["--", "--exact"]).args(&names).run_with(record)
     }
 
     /// Each scenario generates its own seed and prints it on failure. It is skipped only if it is written for the other

@@ -16,7 +16,7 @@ pub(super) struct SuiteResults {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Attempt {
-    pub(super) seconds: u64,
+    pub(super) seconds: f64,
     /// The output of a failed attempt.
     pub(super) failure: Option<String>,
 }
@@ -80,9 +80,9 @@ impl SuiteResults {
     }
 
     fn format_row(&self, part: &str) -> String {
-        let (mut passed, mut seconds, mut failed) = (0, 0, Vec::new());
+        let (mut passed, mut seconds, mut failed) = (0, 0.0, Vec::new());
         for (name, attempts) in self.tests_of(part) {
-            seconds += attempts.iter().map(|attempt| attempt.seconds).sum::<u64>();
+            seconds += attempts.iter().map(|attempt| attempt.seconds).sum::<f64>();
             match Outcome::of(attempts) {
                 Outcome::Passed => passed += 1,
                 Outcome::NotRun => {}
@@ -96,7 +96,7 @@ impl SuiteResults {
             Outcome::Flaky => "FLAKY",
             Outcome::Failed => "FAILED",
         };
-        let (total, minutes) = (self.tests_of(part).count(), seconds.div_ceil(60));
+        let (total, minutes) = (self.tests_of(part).count(), (seconds / 60.0).ceil());
         format!(
             "| {part} | {result} | {passed} of {total} | {minutes} | {} |\n",
             failed.join(", ")
@@ -113,7 +113,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("full/results.json");
         let attempt = |has_passed: &bool| Attempt {
-            seconds: 60,
+            seconds: 60.0,
             failure: (!has_passed).then(String::new),
         };
         for (attempts, row) in [

@@ -81,9 +81,10 @@ impl EthClient {
 
     /// Returns the fee in wei that the committed transaction with this `hash` has paid, according to its receipt.
     pub(crate) async fn paid_fee(&self, hash: &str) -> Result<u128, RpcError> {
-        let gas: PaidGas = self
+        let receipt: Option<PaidGas> = self
             .call("eth_getTransactionReceipt", json!([format!("0x{hash}")]))
             .await?;
+        let gas = receipt.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
         gas.gas_used
             .0
             .checked_mul(gas.effective_gas_price.0)

@@ -37,7 +37,10 @@ impl Manifest {
         value["kind"] = K::kind(&()).into();
         remove_unset(&mut value);
         debug_assert_eq!(
-            K::deserialize(&value).ok().map(|typed| json!(typed)).as_ref(),
+            serde_json::from_value::<K>(value.clone())
+                .ok()
+                .map(|typed| json!(typed))
+                .as_ref(),
             Some(&value)
         );
         let resource = ApiResource::erase::<K>(&());

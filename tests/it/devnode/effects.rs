@@ -130,7 +130,12 @@ fn a_memory_leak_grows_with_each_block() {
     net.nodes[0].start();
     net.nodes[1].start_with(&["leak-memory=16", "freeze@8"]);
     net.wait_for_height(8);
-    let mib = |index: usize| resources::resource_usage(net.nodes[index].child.as_ref().unwrap().id()).1 / 1024;
+    let mib = |index: usize| {
+        let pid = net.nodes[index].child.as_ref().unwrap().id();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        resident.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+    };
     assert!(mib(1) > mib(0) + 64, "{} MiB, and {} without a leak", mib(1), mib(0));
 }
 

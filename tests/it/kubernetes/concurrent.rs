@@ -13,6 +13,20 @@ use super::harness::ForeignObjects;
 use super::opt_in::{cluster, trialnet};
 use crate::killed::find_processes;
 
+/// Small networks whose steps wait for the chain instead of following a fixed schedule.
+const SCENARIOS: [&str; 10] = [
+    "quickstart",
+    "devnode/kill-one",
+    "devnode/kill-two-must-halt",
+    "devnode/late-joiner",
+    "devnode/partition-2-2",
+    "devnode/partition-minority",
+    "devnode/pause-proposer",
+    "devnode/restart-storm",
+    "devnode/slow-links",
+    "devnode/unequal-power",
+];
+
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn ten_concurrent_scenarios_do_not_interfere() {
@@ -20,23 +34,7 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
     let foreign = ForeignObjects::create(&api).await;
     let dir = tempfile::tempdir().unwrap();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files: Vec<PathBuf> = std::fs::read_dir(root.join("scenarios/devnode"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
-        // `chaos` and `flapping` inject faults on a fixed schedule regardless of load, and `chaos` has seven
-        // nodes. `matrix` expands to several runs, and `bandwidth-limit` measures throughput. `cut-link` would be
-        // the eleventh.
-        .filter(|path| {
-            let stem = path.file_stem().unwrap();
-            !["chaos", "flapping", "matrix", "bandwidth-limit", "cut-link"]
-                .iter()
-                .any(|other| stem == *other)
-        })
-        .chain([root.join("scenarios/quickstart.toml")])
-        .collect();
-    files.sort();
-    assert_eq!(files.len(), 10, "{files:?}");
+    let files = SCENARIOS.map(|name| root.join(format!("scenarios/{name}.toml")));
     // Forty pods run at once on a host that may have only two CPUs. Longer timeouts and slower blocks prevent
     // starvation; this test does not measure speed.
     let pace = ("chain = \"devnode\"\n", "chain = \"devnode\"\nblock_time = \"500ms\"\n");
