@@ -48,7 +48,8 @@ jobs:
         include:
           - { parts: seeded agent }
           - { parts: mutants }
-          - { parts: cluster cgroup-v2 shared-cluster, cluster: kind }
+          - { parts: cluster cgroup-v2, cluster: kind }
+          - { parts: shared-cluster, cluster: kind, as_root: true } # One test creates a PID namespace.
           - { parts: benchmarks soak, cluster: kind }
           - { parts: multi-node multi-node-scenarios, cluster: kind, workers: 3 }
           - { parts: minikube, cluster: minikube }
@@ -68,7 +69,8 @@ jobs:
         run: |
           minikube start --profile trialnet --driver docker --container-runtime containerd --nodes 3
           echo TRIALNET_TEST_CONTEXT=trialnet >>"$GITHUB_ENV"
-      - run: cargo xtask full ${{ matrix.parts }}
+      - run: pipx install pytest
+      - run: ${{ matrix.as_root && 'sudo -E env "PATH=$PATH" ' || '' }}cargo xtask full ${{ matrix.parts }}
       - if: always()
         uses: actions/upload-artifact@v4
         with:

@@ -119,10 +119,11 @@ impl Suite {
         part.check_cluster()?;
         let seed = self.results.seed.clone();
         part.run_tests(&names, &seed, |result| {
-            let has_failed = result.failure.is_some();
-            self.record(part, result)?;
-            // Without the cluster, all remaining tests would be recorded as failed.
-            if has_failed { part.check_cluster() } else { Ok(()) }
+            // The loss of the cluster is not a failure of this test, nor of the remaining ones.
+            if result.failure.is_some() {
+                part.check_cluster()?;
+            }
+            self.record(part, result)
         })
     }
 

@@ -43,7 +43,11 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     arguments.test_threads.get_or_insert_with(threads);
     let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
     let list = || -> Result<Vec<Trial>, Failed> {
-        let (backend, seed, files) = (env::backend()?, env::seed()?, files::expand(&paths)?);
+        let (backend, seed, mut files) = (env::backend()?, env::seed()?, files::expand(&paths)?);
+        // Nextest starts a process for each test, which must not validate all the other files again.
+        if let (true, Some(selected)) = (arguments.exact, &arguments.filter) {
+            files.retain(|file| selected.contains(&test_name(file, backend)));
+        }
         Ok(files.iter().flat_map(|file| trials(file, backend, seed)).collect())
     };
     // A run with zero tests would pass, so report a listing error as a failing test.
@@ -51,13 +55,18 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the test of a scenario file, or one test per run if the file has a `[matrix]`.
-fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
+/// Returns the name of a scenario file's test. The tests of a `[matrix]` add the name of their run.
+fn test_name(file: &Path, backend: BackendKind) -> String {
     let path = file.with_extension("").display().to_string().replace('\\', "/");
-    let path = match backend {
+    match backend {
         BackendKind::Kubernetes => format!("kubernetes::{path}"),
         BackendKind::Local | BackendKind::Memory => path,
-    };
+    }
+}
+
+/// Returns the test of a scenario file, or one test per run if the file has a `[matrix]`.
+fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
+    let path = test_name(file, backend);
     let cluster_file = env::var(env::CLUSTER_FILE).map(PathBuf::from);
     let configure = |runs| run::apply_cluster_file(file, runs, cluster_file.as_deref(), &run::options(backend, seed));
     let loaded = run::load_all(file, backend, seed);
@@ -71,7 +80,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
                 };
                 let (ignored, needs) = prerequisite(&run.plan, backend);
                 let file = file.to_owned();
-                Trial::test(name, move || check(&file, run))
+                Trial::test(name, move || check(&file, run).inspect_err(print_for_nextest))
                     .with_kind(if ignored { needs } else { String::new() })
                     .with_ignored_flag(ignored)
             };
@@ -127,6 +136,14 @@ fn missing_binary(plan: &Plan) -> Option<String> {
         Program::Chain { binary, .. } => binary.filter(|binary| find_binary(binary).is_none()),
         Program::Trialnet | Program::Attached => None,
     })
+}
+
+/// Prints a failure before the test's result, because nextest's JSON events omit the output after that line.
+#[expect(clippy::print_stderr, reason = "this is the output of a test")]
+fn print_for_nextest(failure: &Failed) {
+    if env::var(env::NEXTEST_JSON).is_some() {
+        eprintln!("{}", failure.message().unwrap_or_default());
+    }
 }
 
 /// Runs a scenario and checks the result against its `outcome`.

@@ -31,6 +31,8 @@ pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
 pub const CLUSTER_FILE: &str = "TRIALNET_CLUSTER_FILE";
 /// kind's variable for the container engine that runs its cluster nodes; docker if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
+/// Set if nextest reports the scenario tests as JSON events.
+pub const NEXTEST_JSON: &str = "NEXTEST_EXPERIMENTAL_LIBTEST_JSON";
 /// The base of the state directory if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
 /// Any value disables color, unless `--color always` is given (no-color.org).

@@ -38,8 +38,8 @@ fn downstream_scenarios_can_be_listed_filtered_and_run_as_tests() {
     assert!(ok && names == ["scenarios/fails", "scenarios/grows"], "{text}");
     let (ok, text) = facade(&["--exact", names[1], "--nocapture"]);
     assert!(
-        ok && text.contains("1 passed") && text.contains("1 filtered out"),
-        "{text}"
+        ok && text.contains("1 passed") && text.contains("0 filtered out"),
+        "the other file must not be loaded: {text}"
     );
     let (ok, text) = facade(&[]);
     assert!(ok && text.contains("2 passed"), "{text}");

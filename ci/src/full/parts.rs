@@ -1,5 +1,6 @@
 //! The parts of the full suite, with what they need and what cannot affect them.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -46,6 +47,8 @@ const THREE_WORKERS: Cluster = Cluster {
 const KUBERNETES_BACKEND: &[&str] = &["src/kubernetes/", "tests/it/kubernetes/"];
 const TESTS: &[&str] = &["tests/it/"];
 const TESTS_AND_SCENARIOS: &[&str] = &["tests/", "scenarios/", "fixtures/"];
+/// The pages of the book whose examples run in the part `shared-cluster`.
+const EXECUTED_PAGES: [&str; 2] = ["docs/in-cluster.md", "docs/shared-clusters.md"];
 
 /// The scenarios of `cluster-scenarios`. The others differ from one of these only in what the chain or the judge does,
 /// which `local-scenarios` covers.
@@ -192,7 +195,7 @@ pub(super) const PARTS: &[Part] = &[
         name: "benchmarks",
         description: "the benchmarks of the performance targets, logs and records",
         cluster: Some(KIND),
-        ignores: TESTS_AND_SCENARIOS,
+        ignores: &["tests/", "fixtures/"],
         work: Work::Task(|_| bench::run(&[]).and(bench::run(&["logs", "records"]))),
     },
     Part {
@@ -212,11 +215,10 @@ pub(super) const PARTS: &[Part] = &[
 ];
 
 impl Part {
-    /// Markdown affects no part: the tests of the book do not depend on a seed, so the gate covers them.
+    /// Other Markdown than [`EXECUTED_PAGES`] affects no part: the gate has all the tests of the book.
     pub(super) fn is_affected_by(&self, path: &str) -> bool {
-        let is_prose = std::path::Path::new(path)
-            .extension()
-            .is_some_and(|extension| extension == "md");
+        let is_markdown = Path::new(path).extension().is_some_and(|extension| extension == "md");
+        let is_prose = is_markdown && !EXECUTED_PAGES.contains(&path);
         !is_prose && !self.ignores.iter().any(|dir| path.starts_with(dir))
     }
 
@@ -280,6 +282,8 @@ fn select_tests(seed: &str) -> Nextest {
         .env("TRIALNET_TEST_FULL", "1")
         .env("TRIALNET_SEED", seed)
         .env("PROPTEST_RNG_SEED", seed)
+        // A new file in the working tree would be a new revision. The seed reproduces the failure.
+        .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
 }
 
 fn select_ignored_tests(filter: &str, seed: &str) -> Nextest {

@@ -1,7 +1,8 @@
 //! Nodes and jobs in images as upstream projects build them. Each test builds a look-alike from a binary on `PATH`.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -25,9 +26,12 @@ pub(super) struct Image<'a> {
 impl Image<'_> {
     /// Loads the image into the test cluster and returns its name, which is the same for the same content.
     pub(super) fn load(&self) -> String {
-        let binary = fs::read(require_binary(self.binary.0)).unwrap();
+        let binary = require_binary(self.binary.0);
+        let mut files = read_libraries(&binary);
+        files.push((self.binary.1.to_owned(), fs::read(binary).unwrap()));
+        let files = files.iter().map(|(path, bytes)| (&**path, Some(&**bytes)));
         let directories = self.private.iter().map(|path| (*path, None));
-        let layer = archive(directories.chain([(self.binary.1, Some(binary.as_slice()))]));
+        let layer = archive(directories.chain(files));
         let config = json!({
             "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
             "os": "linux",
@@ -54,6 +58,15 @@ impl Image<'_> {
         assert!(output.status.success(), "{output:?}");
         name
     }
+}
+
+/// Returns the shared libraries of a binary, by their paths in an image. A static binary has none.
+fn read_libraries(binary: &Path) -> Vec<(String, Vec<u8>)> {
+    let listed = String::from_utf8(Command::new("ldd").arg(binary).output().unwrap().stdout).unwrap();
+    let paths = listed.split_whitespace().filter(|word| word.starts_with('/'));
+    paths
+        .map(|path| (path[1..].to_owned(), fs::read(path).unwrap()))
+        .collect()
 }
 
 /// Returns a tar archive of executable files. An entry without content becomes a private directory.
@@ -131,7 +144,7 @@ async fn geth_ignores_the_data_directory_of_its_image() {
 #[ignore = "needs a cluster and chain binaries"]
 async fn a_cosmos_sdk_chain_runs_in_a_scratch_image() {
     let image = Image {
-        binary: ("simd-0.46.16", "simd"),
+        binary: ("wasmd-0.55.1", "simd"),
         private: &[],
         config: json!({ "Env": ["SIMD_RPC_LADDR=tcp://127.0.0.1:1"], "Entrypoint": ["/simd"] }),
     };
