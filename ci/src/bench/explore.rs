@@ -43,7 +43,12 @@ const RELEASES: &[Release] = &[
     Release {
         project: "etcd",
         parameter: "binary=etcd-3.5.4",
-        bugs: &[(14370, "safety/tx-lost"), (15069, "max entry size limit exceeded")],
+        bugs: &[(14370, "safety/tx-lost")],
+    },
+    Release {
+        project: "etcd",
+        parameter: "binary=etcd-3.5.6",
+        bugs: &[(15069, "max entry size limit exceeded")],
     },
 ];
 
