@@ -75,3 +75,22 @@ fn a_chain_without_a_transaction_index_is_not_blamed() {
     "#;
     assert_run_gives(scenario, Verdict::Inconclusive);
 }
+
+/// `settle` is five blocks, like the default for slow chains, and a transfer is final after five confirmations.
+#[test]
+#[ignore = "needs chain binaries"]
+fn the_audit_waits_for_the_last_transfer_to_become_final() {
+    let scenario = r#"
+        format = 2
+        name = "slow-finality"
+        timeouts.settle = "10s"
+        load = { rate = 1, checked = true }
+        steps = [{ wait = "3s" }]
+
+        [network]
+        chain = "ethereum-clique"
+        block_time = "2s"
+        groups.validator = { role = "validator", count = 4 }
+    "#;
+    assert_run_gives(scenario, Verdict::Passed);
+}

@@ -337,7 +337,9 @@ impl Links for Memory {
                 });
                 return Ok(());
             }
-            Tamper::DelayMore => (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency),
+            Tamper::DelayMore | Tamper::DelayMoreOnBusyHost => {
+                (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency);
+            }
             Tamper::CutMore | Tamper::DelayOthers => {
                 if let Some(first) = state.shapes.first() {
                     requested = world.every_link(first);
@@ -352,7 +354,10 @@ impl Links for Memory {
 
     async fn probe_links(&self, links: &[LinkId], options: LinkProbeOptions) -> Result<Vec<LinkEvidence>, InfraError> {
         // Advance virtual time; otherwise a polling caller would spin forever.
-        tokio::time::sleep(LINK_PROBE_TIME.duration()).await;
+        let is_busy = self.lock().tamper == Tamper::DelayMoreOnBusyHost;
+        tokio::time::sleep(if is_busy { Ms::secs(2) } else { LINK_PROBE_TIME }.duration()).await;
+        self.lock().link_probes += 1;
+        let has_baseline = options.baseline && !(is_busy && self.lock().link_probes.is_multiple_of(5));
         let collect_evidence = || {
             let world = self.lock();
             let evidence = |link: &LinkId| {
@@ -370,7 +375,7 @@ impl Links for Memory {
                 LinkEvidence {
                     link: link.clone(),
                     first_byte,
-                    baseline: (responds && options.baseline).then_some(Ms(0)),
+                    baseline: (responds && has_baseline).then_some(Ms(0)),
                     open: Some(BTreeMap::from([(1, bytes)])),
                     accepted: Some(BTreeMap::from([(1, bytes)])),
                 }

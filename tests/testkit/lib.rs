@@ -81,6 +81,8 @@ pub enum Tamper {
     CutMore,
     /// `set_links` doubles the requested latency.
     DelayMore,
+    /// Like `DelayMore`, but each link probe takes two seconds, and every fifth lacks its baseline.
+    DelayMoreOnBusyHost,
     /// `set_links` delays all links instead of some.
     DelayOthers,
     /// `set_links` returns at once, but the last cut or delay is removed only after this time.
@@ -218,6 +220,7 @@ impl Memory {
             ignores_quorum: false,
             exhausted: None,
             fragile: false,
+            link_probes: 0,
             destroyed: false,
         };
         let records = events.clone();

@@ -58,6 +58,8 @@ pub(crate) struct World {
     pub(crate) exhausted: Option<Resource>,
     /// The chain needs every validator, although it is declared as BFT.
     pub(crate) fragile: bool,
+    /// How often the links have been probed.
+    pub(crate) link_probes: u64,
     pub(crate) destroyed: bool,
 }
 

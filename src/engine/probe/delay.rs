@@ -27,6 +27,8 @@ const DELAY_SLACK: Ms = Ms(50);
 /// If a busy host spares a baseline with probability q, it spares a connection through the proxy with q³. For any q,
 /// independent attempts then reach a score of n with a probability below 0.6ⁿ, which is 3 in a million.
 const CONCLUSIVE_SCORE: i32 = 25;
+/// How many attempts may follow the timeout, for a link's score to reach either 0 or [`CONCLUSIVE_SCORE`].
+const MAX_EXTRA_ATTEMPTS: u32 = 100;
 
 /// A delayed link, with the bounds of its one-way delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,8 +62,8 @@ impl Prober {
         // A second round trip, in case the node needs a handshake first.
         let byte_timeout = Ms(2 * round_trip.0) + Ms::secs(1);
         let mut attempts = Attempts::new(timeout + Ms(round_trip.0 * enough as u64));
+        let mut extra_attempts = 0;
         loop {
-            let score_before = tracker.highest_score();
             let measured = self
                 .probe_links(&tracker.links_to_probe(enough), byte_timeout, true)
                 .await;
@@ -80,9 +82,9 @@ impl Prober {
             match attempts.retry(failure).await {
                 Ok(()) => {}
                 Err(failure) if failure.mismatches > 0 || tracker.slow < enough => return Err(failure),
-                // Attempts over a link with a long delay are slow.
-                Err(_) if tracker.highest_score() > score_before.max(0) => {}
-                Err(_) => break,
+                // A link seems too slow, but few attempts fit into the timeout if its delay is long.
+                Err(_) if extra_attempts < MAX_EXTRA_ATTEMPTS => extra_attempts += 1,
+                Err(failure) => return Err(failure),
             }
         }
         Ok(vec![Evidence::Delay {

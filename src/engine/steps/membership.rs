@@ -104,7 +104,7 @@ impl ValidatorSet {
         network: &Network,
         membership: &Membership,
     ) -> Result<(), StepFailure> {
-        let deadline = Instant::now() + membership.within.duration();
+        let mut deadline = Instant::now() + membership.within.duration();
         for change in &membership.changes {
             let mut failure = None;
             if membership.by == ChangeMethod::Unjail {
@@ -114,7 +114,10 @@ impl ValidatorSet {
             }
             // The chain jails validators on its own.
             if membership.by != ChangeMethod::Jail {
+                let begun = Instant::now();
                 let (through, hash) = self.request_change(network, membership, change).await?;
+                // The request may have waited for a node to catch up, and the chain could not apply it before then.
+                deadline += begun.elapsed();
                 let sent = through.first().map(|node| &network.rpc[node]).zip(hash);
                 failure = sent.map(|(rpc, hash)| async move { wait_for_failure(rpc, &hash).await });
                 record_change(network, membership, change, MembershipState::Requested { through });
@@ -248,13 +251,13 @@ impl ValidatorSet {
                 let id = self.key_of(network, &change.validator)?.public;
                 rpc.set_validator(&id, change.power).await
             } else {
-                let id = &membership.id;
-                let version = self.revisions.version_of(&network.plan, node);
-                let plan = with_current_fees(network, rpc)
-                    .await
-                    .map_err(|error| Refusal::NotSent(error.to_string()))?;
-                let bytes = power_tx(network.chain, &plan, &lock(&self.keys), id, change, &version)?;
-                send_when_synced(network, rpc, &bytes).await
+                let version = &self.revisions.version_of(&network.plan, node);
+                let build = || async move {
+                    let plan = with_current_fees(network, rpc).await;
+                    let plan = plan.map_err(|error| Refusal::NotSent(error.to_string()))?;
+                    power_tx(network.chain, &plan, &self.keys(), &membership.id, change, version).map_err(Refusal::from)
+                };
+                send_when_synced(network, rpc, build).await?
             };
             match sent {
                 Err(RpcError::Failed {

@@ -99,18 +99,34 @@ pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
     }
 }
 
-/// Sends a transaction. While the node rejects it and is catching up, sends it again, for up to `timeouts.settle`:
-/// CometBFT closes its mempool until it has left block sync, and an application checks against an outdated state.
-pub(super) async fn send_when_synced(network: &Network, rpc: &Rpc, bytes: &[u8]) -> Result<String, RpcError> {
+/// Sends the transaction that `build` returns, and returns the node's response. While that fails on a node that is
+/// catching up, builds and sends it again, for up to `timeouts.settle`: CometBFT closes its mempool until it has left
+/// block sync, and the accounts and validators that such a node reports are outdated.
+///
+/// # Errors
+/// The last error of `build`.
+pub(super) async fn send_when_synced<E, F>(
+    network: &Network,
+    rpc: &Rpc,
+    build: impl Fn() -> F,
+) -> Result<Result<String, RpcError>, E>
+where
+    F: Future<Output = Result<Vec<u8>, E>>,
+{
     let deadline = Instant::now() + network.plan.timeouts.settle.duration();
     loop {
-        let was_synced = rpc.status().await.is_ok_and(|status| !status.catching_up);
-        match rpc.send_tx(bytes).await {
-            Err(error) if is_rejection(network, &error) && !was_synced && Instant::now() < deadline => {
-                tokio::time::sleep(POLL_INTERVAL.duration()).await;
-            }
-            result => return result,
+        let is_syncing = rpc.status().await.ok().map(|status| status.catching_up);
+        let has_time = || Instant::now() < deadline;
+        match build().await {
+            Ok(bytes) => match rpc.send_tx(&bytes).await {
+                // A node without a status may have started between the two requests.
+                Err(error) if is_rejection(network, &error) && is_syncing != Some(false) && has_time() => {}
+                response => return Ok(response),
+            },
+            Err(_) if is_syncing == Some(true) && has_time() => {}
+            Err(error) => return Err(error),
         }
+        tokio::time::sleep(POLL_INTERVAL.duration()).await;
     }
 }
 

@@ -12,7 +12,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::command::Exit;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::{BalancesResult, Query, Record, RpcFailure, TxEvent};
-use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Tx, TxBody, effects};
+use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Plan, Tx, TxBody, effects};
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
@@ -56,35 +56,10 @@ impl Transactions {
 
     /// Sends a transaction to one node, and starts polling every node for its commit.
     pub(super) async fn submit_tx(&self, network: &Arc<Network>, tx: &Tx) -> Result<(), StepFailure> {
-        let expected = || format!("{} accepts the transaction", tx.node);
-        let refused = |refusal: Refusal| StepFailure::unmet(FindingCode::ExpectTxRefused, expected(), refusal);
-        let (rpc, bytes) = if let TxBody::Messages(messages) = &tx.body {
-            let failed = |error: InfraError| StepFailure::infra(error.code(), expected(), error);
-            let signed = Box::pin(self.sign_messages(network, tx, messages))
-                .await
-                .map_err(failed)?;
-            (&network.rpc[&tx.node], signed)
-        } else if let TxBody::Transfer(transfer) = &tx.body {
-            let signed = Box::pin(crate::ibc::sign_transfer(
-                network,
-                &self.environment,
-                &tx.node,
-                transfer,
-            ))
-            .await;
-            let signed = signed.map_err(|error| StepFailure::infra(error.code(), expected(), error))?;
-            let closed = format!("no transfer channel to {} is open", transfer.network);
-            (
-                &network.rpc[&tx.node],
-                signed.ok_or_else(|| refused(Refusal::NotSent(closed)))?,
-            )
-        } else {
-            let plan = with_current_fees(network, &network.rpc[&tx.node]).await;
-            let plan = plan.map_err(|error| StepFailure::infra(InfraCode::Rpc, expected(), error))?;
-            self.prepare_tx(network, &plan, tx).await.map_err(refused)?
-        };
+        let expected = || describe_acceptance(tx);
+        let rpc = network.rpc.get(&tx.node).ok_or_else(|| refused(tx, Refusal::NoNode))?;
         let node = tx.node.clone();
-        let hash = match send_when_synced(network, rpc, &bytes).await {
+        let hash = match send_when_synced(network, rpc, || Box::pin(self.build_tx(network, rpc, tx))).await? {
             Ok(hash) => hash,
             // The node did not respond, so it may or may not have the transaction.
             Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),
@@ -98,7 +73,7 @@ impl Transactions {
             Err(error) => {
                 let reason = error.to_string();
                 record_tx(network, &tx.id, TxEvent::Refused { node, reason });
-                return Err(refused(error.into()));
+                return Err(refused(tx, error.into()));
             }
         };
         if let TxBody::Power { validator, power } = &tx.body {
@@ -121,15 +96,30 @@ impl Transactions {
         Ok(())
     }
 
-    /// Encodes a transaction, and returns the RPC client of the node to send it to and the bytes. For a voting power
-    /// change, first waits for any earlier change to the same validator, and checks that a removal is valid.
-    async fn prepare_tx<'a>(
-        &self,
-        network: &'a Network,
-        plan: &trialnet_model::Plan,
-        tx: &Tx,
-    ) -> Result<(&'a Rpc, Vec<u8>), Refusal> {
-        let rpc = network.rpc.get(&tx.node).ok_or(Refusal::NoNode)?;
+    /// Returns the signed transaction of a step, for the current state of the node behind `rpc`.
+    async fn build_tx(&self, network: &Network, rpc: &Rpc, tx: &Tx) -> Result<Vec<u8>, StepFailure> {
+        let failed = |error: InfraError| StepFailure::infra(error.code(), describe_acceptance(tx), error);
+        match &tx.body {
+            TxBody::Messages(messages) => self.sign_messages(network, tx, messages).await.map_err(failed),
+            TxBody::Transfer(transfer) => {
+                let signed = crate::ibc::sign_transfer(network, &self.environment, &tx.node, transfer).await;
+                let closed = format!("no transfer channel to {} is open", transfer.network);
+                signed
+                    .map_err(failed)?
+                    .ok_or_else(|| refused(tx, Refusal::NotSent(closed)))
+            }
+            _ => {
+                let plan = with_current_fees(network, rpc).await;
+                let plan = plan.map_err(|error| StepFailure::infra(InfraCode::Rpc, describe_acceptance(tx), error))?;
+                let encoded = self.encode_tx(network, rpc, &plan, tx).await;
+                encoded.map_err(|refusal| refused(tx, refusal))
+            }
+        }
+    }
+
+    /// Encodes a transaction with the chain's adapter. For a voting power change, first waits for any earlier change to
+    /// the same validator, and checks that a removal is valid.
+    async fn encode_tx(&self, network: &Network, rpc: &Rpc, plan: &Plan, tx: &Tx) -> Result<Vec<u8>, Refusal> {
         let version = self.revisions.version_of(&network.plan, &tx.node);
         let bytes = tx_bytes(network.chain, plan, &self.validators.keys(), tx, &version)?;
         if let TxBody::Power { validator, power } = &tx.body {
@@ -138,7 +128,7 @@ impl Transactions {
                 self.validators.check_removable(network, rpc, validator).await?;
             }
         }
-        Ok((rpc, bytes))
+        Ok(bytes)
     }
 
     /// Has the binary of the receiving node encode the messages of a `tx` step, and returns the signed transaction.
@@ -184,6 +174,14 @@ impl Transactions {
         let mut aliases = programs.iter().flat_map(|(_, program)| program.aliases());
         Ok(aliases.next().unwrap_or_default())
     }
+}
+
+fn describe_acceptance(tx: &Tx) -> String {
+    format!("{} accepts the transaction", tx.node)
+}
+
+fn refused(tx: &Tx, refusal: Refusal) -> StepFailure {
+    StepFailure::unmet(FindingCode::ExpectTxRefused, describe_acceptance(tx), refusal)
 }
 
 fn record_tx(network: &Network, id: &str, event: TxEvent) {

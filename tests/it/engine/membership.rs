@@ -84,31 +84,55 @@ async fn removing_an_unconfirmed_validator_is_refused() {
     assert_eq!(ended.codes(), [("membership/refused", None)]);
 }
 
+/// Runs an action on `validator-0`, which catches up from the start of the steps until the height `until`.
+async fn run_while_syncing(action: Action, until: u64) -> EndedRun {
+    let plan = plan(vec![("", Action::Wait(Ms(100))), ("sent", action)]);
+    run_with(plan, Tamper::None, |memory, _, event| {
+        if matches!(event, Event::Record(timed) if matches!(timed.record, Record::Phase(Phase::Running))) {
+            memory.add_defect("validator-0", NodeDefect::SyncsUntil(until));
+        }
+    })
+    .await
+}
+
+fn send(body: TxBody) -> Action {
+    Action::Tx(Tx {
+        id: "sent".to_owned(),
+        body,
+        node: "validator-0".to_owned(),
+    })
+}
+
+fn change_power(within: Ms) -> Action {
+    plan_power_change(20, within).steps.remove(0).action
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_transaction_waits_for_a_node_that_catches_up_but_not_forever() {
     for (until, is_refused) in [(20, false), (u64::MAX, true)] {
-        let tx = trialnet_model::Tx {
-            id: "write".to_owned(),
-            body: trialnet_model::TxBody::Raw("a=b".to_owned()),
-            node: "validator-0".to_owned(),
-        };
-        for (plan, code) in [
-            (plan(vec![("write", Action::Tx(tx))]), "expect/tx-refused"),
-            (plan_power_change(20, Ms::secs(10)), "membership/refused"),
+        for (action, code) in [
+            (send(TxBody::Raw("a=b".to_owned())), "expect/tx-refused"),
+            (change_power(Ms(500)), "membership/refused"),
         ] {
-            let ended = run_with(plan, Tamper::None, |memory, _, event| {
-                if matches!(event, Event::Record(first) if matches!(first.record, Record::Begin { .. })) {
-                    memory.add_defect("validator-0", trialnet_testkit::NodeDefect::SyncsUntil(until));
-                }
-            })
-            .await;
-            assert_eq!(
-                ended.codes().iter().any(|(found, _)| *found == code),
-                is_refused,
-                "{:?}",
-                ended.codes()
-            );
+            let ended = run_while_syncing(action, until).await;
+            let codes = ended.codes();
+            assert_eq!(codes.iter().any(|(found, _)| *found == code), is_refused, "{codes:?}");
             assert_eq!(ended.memory.count_txs(), usize::from(!is_refused));
         }
+    }
+}
+
+/// Without the validators' keys the double applies no change, so both steps fail. They must not fail early.
+#[tokio::test(start_paused = true)]
+async fn a_change_is_judged_only_after_its_node_has_caught_up() {
+    let removal = TxBody::Power {
+        validator: "validator-3".to_owned(),
+        power: 0,
+    };
+    // Height 40 follows 2 s after the start, and the steps begin within the first 200 ms.
+    let (sync_time, within) = (Ms(1800), Ms::secs(1));
+    for (action, shortest) in [(send(removal), sync_time), (change_power(within), sync_time + within)] {
+        let timings = run_while_syncing(action, 40).await.finished.report.timings;
+        assert!(timings["run"] >= shortest.0, "{timings:?}");
     }
 }

@@ -115,9 +115,13 @@ async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
             ["validator-0", "validator-1", "validator-2"].as_slice(),
         ),
         (slow(100), Tamper::DelayMore, &["validator-0", "validator-1"]),
+        (slow(100), Tamper::DelayMoreOnBusyHost, &["validator-0", "validator-1"]),
         (slow(100), Tamper::DelayOthers, &["validator-2", "validator-3"]),
     ] {
-        let ended = run(plan(vec![("", progress(2)), ("f", step.clone())]), tamper).await;
+        let mut tampered = plan(vec![("", progress(2)), ("f", step.clone())]);
+        // The probe of a busy host takes minutes. Slow blocks keep the simulation of that time cheap.
+        (tampered.timeouts.run, tampered.network.block_time) = (Ms::secs(300), Ms(500));
+        let ended = run(tampered, tamper).await;
         ended.assert_verdict(Verdict::Infrastructure);
         let mut findings = ended.finished.report.findings.iter();
         let finding = findings.find(|finding| finding.code == "infra/fault-exceeded-scope");

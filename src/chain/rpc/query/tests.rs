@@ -346,3 +346,20 @@ async fn a_block_with_a_null_state_may_be_pruned() {
     let error = rpc(queries).await.app_state(2).await.unwrap_err();
     assert!(crate::history::is_absence(&error), "{error}");
 }
+
+#[test]
+fn a_server_error_means_not_found_only_if_it_names_the_item() {
+    for (code, message, expected) in [
+        (404, "no tx: Not Found", true),
+        (500, "tx (AB12) not found", true),
+        (500, "leader not found", false),
+        (14, "leader not found", false),
+        (METHOD_NOT_FOUND, "method not found", false),
+    ] {
+        let error = RpcError::Refused {
+            code,
+            message: message.to_owned(),
+        };
+        assert_eq!(is_not_found(&error, "0xab12"), expected, "{message}");
+    }
+}

@@ -221,7 +221,8 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
     };
     let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
     clients[0].awaited_height = network.engine.query(find_height).await.filter(|_| is_active);
-    let deadline = Instant::now() + plan.timeouts.settle.duration();
+    // A client sends its next transfer only once the previous one is final.
+    let deadline = Instant::now() + (plan.timeouts.settle + plan.network.block_time * depth).duration();
     let mut turns = interval(plan.network.block_time.duration());
     let mut was_answered = false;
     while clients[0].awaited_height.is_some() || clients.iter().all(|client| client.acknowledged.is_empty()) {
@@ -238,7 +239,8 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
         turns.tick().await;
         let looks_up = client.has_pending();
         client.take_turn(shared).await;
-        was_answered |= looks_up && client.error.is_none();
+        // An accepted operation is answered only by its lookup in the next turn.
+        was_answered |= (looks_up || !client.has_pending()) && client.error.is_none();
     }
     Ok(())
 }
