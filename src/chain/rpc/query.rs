@@ -115,7 +115,7 @@ impl QueryClient {
         };
         match self.look_up(query, ("height", height.into()), number).await {
             // Ethereum's execution clients return an error until the first block is finalized.
-            Err(error) if is_not_found(&error, "finalized") => Ok(Some(0)),
+            Err(error) if is_not_found(&error) => Ok(Some(0)),
             found => Ok(Some(found?.unwrap_or_default().min(height))),
         }
     }
@@ -144,7 +144,7 @@ impl QueryClient {
             height.map(|height| Ok((height, code.unwrap_or(Ok(0))?))).transpose()
         };
         let found = match self.look_up(&tx.query, ("hash", id.into()), decode).await {
-            Err(error) if is_not_found(&error, id) => None,
+            Err(error) if is_not_found(&error) => None,
             Err(RpcError::Refused { message, .. }) if tx.not_found.iter().any(|text| message.contains(text)) => None,
             found => found?.flatten(),
         };
@@ -158,19 +158,15 @@ impl QueryClient {
     }
 }
 
-/// Returns whether a node reports that it lacks `item`, as opposed to the requested JSON-RPC method.
-fn is_not_found(error: &RpcError, item: &str) -> bool {
+/// Returns whether a node reports that it lacks the requested item, as opposed to the requested JSON-RPC method.
+fn is_not_found(error: &RpcError) -> bool {
     let RpcError::Refused { code, message } = error else {
         return false;
     };
     let message = message.to_lowercase();
-    let is_about_item = match *code {
-        METHOD_NOT_FOUND => false,
-        // A server error may be about something else, as in "leader not found". 14 is gRPC's UNAVAILABLE.
-        14 | 500..600 => message.contains(item.to_lowercase().trim_start_matches("0x")),
-        _ => true,
-    };
-    is_about_item && (message.contains("not found") || message.contains("unknown block"))
+    // A server error, such as "leader not found", says nothing about the item. 14 is gRPC's UNAVAILABLE.
+    !matches!(*code, METHOD_NOT_FOUND | 14 | 500..600)
+        && (message.contains("not found") || message.contains("unknown block"))
 }
 
 impl NodeClient for QueryClient {
@@ -351,7 +347,7 @@ impl NodeClient for QueryClient {
                 text.ok_or_else(|| RpcError::invalid_value(value, "a string"))
             };
             match self.look_up(query, ("key", key.into()), decode).await {
-                Err(error) if is_not_found(&error, key) => Ok(String::new()),
+                Err(error) if is_not_found(&error) => Ok(String::new()),
                 found => Ok(found?.unwrap_or_default()),
             }
         })

@@ -347,19 +347,11 @@ async fn a_block_with_a_null_state_may_be_pruned() {
     assert!(crate::history::is_absence(&error), "{error}");
 }
 
+/// The message quotes the request, so it names the item even if the error is about something else.
 #[test]
-fn a_server_error_means_not_found_only_if_it_names_the_item() {
-    for (code, message, expected) in [
-        (404, "no tx: Not Found", true),
-        (500, "tx (AB12) not found", true),
-        (500, "leader not found", false),
-        (14, "leader not found", false),
-        (METHOD_NOT_FOUND, "method not found", false),
-    ] {
-        let error = RpcError::Refused {
-            code,
-            message: message.to_owned(),
-        };
-        assert_eq!(is_not_found(&error, "0xab12"), expected, "{message}");
+fn a_server_error_never_means_that_an_item_is_missing() {
+    for (code, expected) in [(404, true), (503, false), (14, false), (METHOD_NOT_FOUND, false)] {
+        let message = "GET /tx/AB12; received `Not Found`".to_owned();
+        assert_eq!(is_not_found(&RpcError::Refused { code, message }), expected, "{code}");
     }
 }
