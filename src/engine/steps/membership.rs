@@ -20,7 +20,7 @@ use trialnet_model::{Ms, NodeName};
 
 use super::failure::StepFailure;
 use super::revisions::Revisions;
-use super::tx_results::{is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
+use super::tx_results::{SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
 use crate::network::Network;
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
@@ -232,7 +232,6 @@ impl ValidatorSet {
     ) -> Result<Request, Refusal> {
         self.wait_for_pending_power(network, &change.validator).await?;
         let mut refusal = Refusal::NoNode;
-        let is_defined = network.plan.network.has_set_validator();
         // A node that lags has an outdated validator set, and may not accept transactions yet.
         let ranks = request_targets(network, membership).map(|(node, rpc)| async move {
             let status = rpc.status().await.ok();
@@ -247,33 +246,51 @@ impl ValidatorSet {
                 refusal = Refusal::on_node(node, error);
                 continue;
             }
-            let sent = if is_defined {
-                let id = self.key_of(network, &change.validator)?.public;
-                rpc.set_validator(&id, change.power).await
-            } else {
-                let version = &self.revisions.version_of(&network.plan, node);
-                let build = || async move {
-                    let plan = with_current_fees(network, rpc).await;
-                    let plan = plan.map_err(|error| Refusal::NotSent(error.to_string()))?;
-                    power_tx(network.chain, &plan, &self.keys(), &membership.id, change, version).map_err(Refusal::from)
-                };
-                send_when_synced(network, rpc, build).await?
+            let send = || self.send_change_to(network, node, rpc, membership, change);
+            let error = match send_when_synced(network, rpc, send).await {
+                Ok(hash) => return Ok((vec![node.clone()], Some(hash))),
+                Err(SendError::Build(refusal)) => return Err(refusal),
+                Err(SendError::Rpc(error)) => error,
             };
-            match sent {
-                Err(RpcError::Failed {
+            match error {
+                RpcError::Failed {
                     cause: RpcFailure::NotSent,
                     detail,
-                }) => return Err(Refusal::NotSent(detail)),
-                Ok(hash) => return Ok((vec![node.clone()], Some(hash))),
+                } => return Err(Refusal::NotSent(detail)),
                 // The request may still have arrived; the validator set will show that.
-                Err(RpcError::Failed { cause, .. }) if cause != RpcFailure::Refused => {
+                RpcError::Failed { cause, .. } if cause != RpcFailure::Refused => {
                     return Ok((vec![node.clone()], None));
                 }
-                Err(error @ RpcError::Failed { .. }) => refusal = Refusal::on_node(node, error),
-                Err(refused) => return Err(Refusal::on_node(node, refused)),
+                RpcError::Failed { .. } => refusal = Refusal::on_node(node, error),
+                _ => return Err(Refusal::on_node(node, error)),
             }
         }
         Err(refusal)
+    }
+
+    /// Sends a voting power change to `node` once, with the chain definition's request or as a transaction of the
+    /// adapter, and returns the transaction's hash.
+    async fn send_change_to(
+        &self,
+        network: &Network,
+        node: &NodeName,
+        rpc: &Rpc,
+        membership: &Membership,
+        change: &PowerChange,
+    ) -> Result<String, SendError<Refusal>> {
+        if network.plan.network.has_set_validator() {
+            let key = self.key_of(network, &change.validator).map_err(SendError::Build)?;
+            return rpc
+                .set_validator(&key.public, change.power)
+                .await
+                .map_err(SendError::Rpc);
+        }
+        let plan = with_current_fees(network, rpc).await;
+        let plan = plan.map_err(|error| SendError::Build(Refusal::NotSent(error.to_string())))?;
+        let version = self.revisions.version_of(&network.plan, node);
+        let bytes = power_tx(network.chain, &plan, &self.keys(), &membership.id, change, &version);
+        let bytes = bytes.map_err(|error| SendError::Build(error.into()))?;
+        rpc.send_tx(&bytes).await.map_err(SendError::Rpc)
     }
 
     /// Checks that a node is in the validator set before its removal is sent. Removing a non-validator would halt every

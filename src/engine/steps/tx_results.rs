@@ -99,32 +99,37 @@ pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
     }
 }
 
-/// Sends the transaction that `build` returns, and returns the node's response. While that fails on a node that is
-/// catching up, builds and sends it again, for up to `timeouts.settle`: CometBFT closes its mempool until it has left
+/// The reason why an attempt to send a transaction has returned no hash.
+pub(super) enum SendError<E> {
+    /// The transaction could not be built, so nothing was sent.
+    Build(E),
+    /// The request to the node has failed.
+    Rpc(RpcError),
+}
+
+/// Calls `send`, which builds and sends a transaction, and returns the transaction's hash. While that fails on a node
+/// that is catching up, calls it again, for up to `timeouts.settle`: CometBFT closes its mempool until it has left
 /// block sync, and the accounts and validators that such a node reports are outdated.
 ///
 /// # Errors
-/// The last error of `build`.
+/// The last error of `send`.
 pub(super) async fn send_when_synced<E, F>(
     network: &Network,
     rpc: &Rpc,
-    build: impl Fn() -> F,
-) -> Result<Result<String, RpcError>, E>
+    send: impl Fn() -> F,
+) -> Result<String, SendError<E>>
 where
-    F: Future<Output = Result<Vec<u8>, E>>,
+    F: Future<Output = Result<String, SendError<E>>>,
 {
     let deadline = Instant::now() + network.plan.timeouts.settle.duration();
     loop {
         let is_syncing = rpc.status().await.ok().map(|status| status.catching_up);
         let has_time = || Instant::now() < deadline;
-        match build().await {
-            Ok(bytes) => match rpc.send_tx(&bytes).await {
-                // A node without a status may have started between the two requests.
-                Err(error) if is_rejection(network, &error) && is_syncing != Some(false) && has_time() => {}
-                response => return Ok(response),
-            },
-            Err(_) if is_syncing == Some(true) && has_time() => {}
-            Err(error) => return Err(error),
+        match send().await {
+            // A node without a status may have started between the two requests.
+            Err(SendError::Rpc(error)) if is_rejection(network, &error) && is_syncing != Some(false) && has_time() => {}
+            Err(SendError::Build(_)) if is_syncing == Some(true) && has_time() => {}
+            result => return result,
         }
         tokio::time::sleep(POLL_INTERVAL.duration()).await;
     }

@@ -18,8 +18,8 @@ use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
 use super::revisions::Revisions;
 use super::tx_results::{
-    LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, is_lost, is_malformed, record_tx_failure, send_when_synced, with_advice,
-    with_current_fees,
+    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_lost, is_malformed, record_tx_failure, send_when_synced,
+    with_advice, with_current_fees,
 };
 use crate::backend::unsupported;
 use crate::environment::Environment;
@@ -59,18 +59,27 @@ impl Transactions {
         let expected = || describe_acceptance(tx);
         let rpc = network.rpc.get(&tx.node).ok_or_else(|| refused(tx, Refusal::NoNode))?;
         let node = tx.node.clone();
-        let hash = match send_when_synced(network, rpc, || Box::pin(self.build_tx(network, rpc, tx))).await? {
+        let send = || async move {
+            let bytes = Box::pin(self.build_tx(network, rpc, tx))
+                .await
+                .map_err(SendError::Build)?;
+            rpc.send_tx(&bytes).await.map_err(SendError::Rpc)
+        };
+        let hash = match send_when_synced(network, rpc, send).await {
             Ok(hash) => hash,
+            Err(SendError::Build(failure)) => return Err(failure),
             // The node did not respond, so it may or may not have the transaction.
-            Err(error @ RpcError::Failed { .. }) => return Err(StepFailure::infra(InfraCode::Rpc, expected(), error)),
-            Err(error) if is_malformed(network, &error.to_string()) => {
+            Err(SendError::Rpc(error @ RpcError::Failed { .. })) => {
+                return Err(StepFailure::infra(InfraCode::Rpc, expected(), error));
+            }
+            Err(SendError::Rpc(error)) if is_malformed(network, &error.to_string()) => {
                 return Err(StepFailure::infra(
                     InfraCode::InvalidTx,
                     expected(),
                     with_advice(network, &error.to_string()),
                 ));
             }
-            Err(error) => {
+            Err(SendError::Rpc(error)) => {
                 let reason = error.to_string();
                 record_tx(network, &tx.id, TxEvent::Refused { node, reason });
                 return Err(refused(tx, error.into()));
