@@ -1,7 +1,7 @@
 //! The full suite: everything that is too slow or too dependent on timing for the gate.
 //!
 //! It takes hours, and its parts need different clusters. So each result is stored at once, and a later invocation on
-//! the same revision runs only the tests that have none.
+//! the same revision runs only the tests that have none. The table in the book collects the parts from several hosts.
 
 mod parts;
 mod results;
@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::process::Command;
 
-use self::parts::{PARTS, Part};
+use self::parts::{EXECUTED_PAGES, PARTS, Part};
 use self::results::{Attempt, Outcome, SuiteResults};
 use crate::command::{read_output, target_dir};
 use crate::nextest::TestResult;
@@ -18,6 +18,7 @@ use crate::nextest::TestResult;
 /// The page of the book whose last section, from [`HEADING`], has the results.
 const PAGE: &str = "docs/tested.md";
 const HEADING: &str = "## The full suite";
+const INTRODUCTION: &str = "`cargo xtask full --write` writes the latest result of each part here.";
 
 /// Runs the parts that the arguments select, and prints a table of their results.
 pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
@@ -30,7 +31,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
             println!("cannot run {}: {error}", part.name);
         }
     }
-    println!("\n{}", suite.results.format_table(parts.iter().map(|part| part.name)));
+    println!(
+        "\n{}",
+        suite.results.format_table(parts.iter().map(|part| part.name), "")
+    );
     if arguments.contains(&"--write") {
         suite.write_page().map_err(|error| error.to_string())?;
     }
@@ -79,7 +83,6 @@ fn select_parts(arguments: &[&str]) -> Result<Vec<&'static Part>, String> {
 
 /// The suite on the revision in the working tree.
 struct Suite {
-    revision: String,
     /// The file of the results.
     path: PathBuf,
     results: SuiteResults,
@@ -90,12 +93,8 @@ impl Suite {
         let revision = identify_revision()?;
         let suffix = std::env::var("TRIALNET_SEED").map_or(String::new(), |seed| format!("-seed-{seed}"));
         let path = target_dir().join(format!("full/{revision}{suffix}.json"));
-        let results = SuiteResults::load(&path).map_err(|error| error.to_string())?;
-        Ok(Self {
-            revision,
-            path,
-            results,
-        })
+        let results = SuiteResults::load(&path, revision).map_err(|error| error.to_string())?;
+        Ok(Self { path, results })
     }
 
     /// Runs the tests of a part that have no result, and with `retry` also those that have failed.
@@ -124,11 +123,16 @@ impl Suite {
                 part.check_cluster()?;
             }
             self.record(part, result)
-        })
+        })?;
+        let tests = self.results.parts[part.name].iter();
+        for (name, _) in tests.filter(|(_, attempts)| attempts.is_empty()) {
+            println!("not run, because a binary is missing: {name}");
+        }
+        Ok(())
     }
 
     fn record(&mut self, part: &Part, TestResult { name, seconds, failure }: TestResult) -> Result<(), String> {
-        if identify_revision()? != self.revision {
+        if identify_revision()? != self.results.revision {
             return Err("the working tree has changed".to_owned());
         }
         let tests = self.results.parts.entry(part.name.to_owned()).or_default();
@@ -138,19 +142,23 @@ impl Suite {
 
     fn write_page(&self) -> std::io::Result<()> {
         let page = fs_err::read_to_string(PAGE)?;
-        let kept = page.split(HEADING).next().unwrap_or_default().trim_end();
-        let source = format!(
-            "Written by `cargo xtask full --write` for commit `{}`, with the seed {}.",
-            self.revision, self.results.seed
-        );
-        let table = self.results.format_table(PARTS.iter().map(|part| part.name));
-        fs_err::write(PAGE, format!("{kept}\n\n{HEADING}\n\n{source}\n\n{table}"))
+        let (kept, previous) = page.split_once(HEADING).unwrap_or((&page, ""));
+        let table = self.results.format_table(PARTS.iter().map(|part| part.name), previous);
+        fs_err::write(
+            PAGE,
+            format!("{}\n\n{HEADING}\n\n{INTRODUCTION}\n\n{table}", kept.trim_end()),
+        )
     }
 }
 
-/// Returns the abbreviated commit, followed by a hash of the uncommitted changes that can affect a part.
+/// Returns the last commit that can affect a part, abbreviated, followed by a hash of the uncommitted changes that
+/// can. Committing the table therefore does not invalidate its results.
 fn identify_revision() -> Result<String, String> {
-    let commit = read_git(&["rev-parse", "--short=10", "HEAD"])?.trim().to_owned();
+    let last_change = |paths: &[&str]| read_git(&[&["log", "-1", "--format=%H", "--"], paths].concat());
+    let candidates = [last_change(&[".", ":!*.md"])?, last_change(&EXECUTED_PAGES)?];
+    let latest = ["log", "-1", "--topo-order", "--format=%h", "--abbrev=10"];
+    let commit = read_git(&[&latest[..], &candidates.each_ref().map(|hash| hash.trim())].concat())?;
+    let commit = commit.trim().to_owned();
     let mut changes = list_changed_files("HEAD")?;
     changes.retain(|path| PARTS.iter().any(|part| part.is_affected_by(path)));
     if changes.is_empty() {

@@ -7,8 +7,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+const TABLE_HEADER: &str = "\
+| part | result | passed tests | minutes | commit | seed | failed at least once |
+|---|---|--:|--:|---|---|---|
+";
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct SuiteResults {
+    pub(super) revision: String,
     pub(super) seed: String,
     /// The attempts of each test, by part and test name. A test that has not run yet has none.
     pub(super) parts: BTreeMap<String, BTreeMap<String, Vec<Attempt>>>,
@@ -43,13 +49,14 @@ impl Outcome {
 }
 
 impl SuiteResults {
-    /// Reads the results. Without a file, starts new ones with `TRIALNET_SEED` or a random seed.
-    pub(super) fn load(path: &Path) -> io::Result<Self> {
+    /// Reads the results. Without a file, starts new ones for `revision`, with `TRIALNET_SEED` or a random seed.
+    pub(super) fn load(path: &Path, revision: String) -> io::Result<Self> {
         if path.exists() {
             return Ok(serde_json::from_slice(&fs_err::read(path)?)?);
         }
         let random_seed = (RandomState::new().hash_one(0) >> 32).to_string();
         Ok(Self {
+            revision,
             seed: std::env::var("TRIALNET_SEED").unwrap_or(random_seed),
             parts: BTreeMap::new(),
         })
@@ -73,13 +80,18 @@ impl SuiteResults {
         outcomes.max().unwrap_or(Outcome::NotRun)
     }
 
-    /// Returns a Markdown table of these parts.
-    pub(super) fn format_table<'a>(&self, parts: impl Iterator<Item = &'a str>) -> String {
-        let header = "| part | result | passed tests | minutes | failed at least once |\n|---|---|--:|--:|---|\n";
-        header.to_owned() + &parts.map(|part| self.format_row(part)).collect::<String>()
+    /// Returns a Markdown table of these parts. A part without any result keeps its row of the `previous` table.
+    pub(super) fn format_table<'a>(&self, parts: impl Iterator<Item = &'a str>, previous: &str) -> String {
+        let rows = parts.map(|part| {
+            let previous_row = previous.lines().find(|row| row.starts_with(&format!("| {part} |")));
+            let row = self.format_row(part).or(previous_row.map(str::to_owned));
+            row.unwrap_or_else(|| format!("| {part} | not run | | | | | |")) + "\n"
+        });
+        TABLE_HEADER.to_owned() + &rows.collect::<String>()
     }
 
-    fn format_row(&self, part: &str) -> String {
+    /// Returns `None` if no test of the part has run.
+    fn format_row(&self, part: &str) -> Option<String> {
         let (mut passed, mut seconds, mut failed) = (0, 0.0, Vec::new());
         for (name, attempts) in self.tests_of(part) {
             seconds += attempts.iter().map(|attempt| attempt.seconds).sum::<f64>();
@@ -91,16 +103,16 @@ impl SuiteResults {
         }
         let result = match self.outcome_of(part) {
             Outcome::Passed => "passed",
-            Outcome::NotRun if passed == 0 => return format!("| {part} | not run | | | |\n"),
+            Outcome::NotRun if passed == 0 => return None,
             Outcome::NotRun => "incomplete",
             Outcome::Flaky => "FLAKY",
             Outcome::Failed => "FAILED",
         };
         let (total, minutes) = (self.tests_of(part).count(), (seconds / 60.0).ceil());
-        format!(
-            "| {part} | {result} | {passed} of {total} | {minutes} | {} |\n",
-            failed.join(", ")
-        )
+        let (revision, seed, failed) = (&self.revision, &self.seed, failed.join(", "));
+        Some(format!(
+            "| {part} | {result} | {passed} of {total} | {minutes} | {revision} | {seed} | {failed} |"
+        ))
     }
 }
 
@@ -108,30 +120,52 @@ impl SuiteResults {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_part_passes_only_if_every_test_passes_at_its_first_attempt() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("full/results.json");
+    /// Returns results in which the test `a` of the part `local` has passed, and `b` has made these attempts.
+    fn sample_results(attempts: &[bool]) -> SuiteResults {
         let attempt = |has_passed: &bool| Attempt {
             seconds: 60.0,
             failure: (!has_passed).then(String::new),
         };
+        let tests = [("a", &[true][..]), ("b", attempts)];
+        let tests = tests.map(|(name, attempts)| (name.to_owned(), attempts.iter().map(attempt).collect()));
+        SuiteResults {
+            revision: "abc".to_owned(),
+            seed: "7".to_owned(),
+            parts: [("local".to_owned(), tests.into())].into(),
+        }
+    }
+
+    #[test]
+    fn a_part_passes_only_if_every_test_passes_at_its_first_attempt() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("full/results.json");
         for (attempts, row) in [
-            (&[][..], "incomplete | 1 of 2 | 1 | "),
-            (&[true], "passed | 2 of 2 | 2 | "),
-            (&[false], "FAILED | 1 of 2 | 2 | `b`"),
-            (&[false, true], "FLAKY | 1 of 2 | 3 | `b`"),
+            (&[][..], "incomplete | 1 of 2 | 1 | abc | 7 | "),
+            (&[true], "passed | 2 of 2 | 2 | abc | 7 | "),
+            (&[false], "FAILED | 1 of 2 | 2 | abc | 7 | `b`"),
+            (&[false, true], "FLAKY | 1 of 2 | 3 | abc | 7 | `b`"),
         ] {
-            let mut results = SuiteResults::load(&path).unwrap();
-            let tests = results.parts.entry("local".to_owned()).or_default();
-            tests.insert("a".to_owned(), vec![attempt(&true)]);
-            tests.insert("b".to_owned(), attempts.iter().map(attempt).collect());
-            results.save(&path).unwrap();
-            assert_eq!(
-                SuiteResults::load(&path).unwrap().format_row("local"),
-                format!("| local | {row} |\n")
-            );
+            sample_results(attempts).save(&path).unwrap();
+            let results = SuiteResults::load(&path, "abc".to_owned()).unwrap();
+            assert_eq!(results.format_row("local"), Some(format!("| local | {row} |")));
             assert_eq!(results.outcome_of("cluster"), Outcome::NotRun);
         }
+    }
+
+    #[test]
+    fn a_table_keeps_the_rows_of_the_parts_that_ran_elsewhere() {
+        let previous = "\
+| local | FAILED | 1 of 2 | 2 | old | 1 | `b` |
+| cluster-scenarios | passed | 9 of 9 | 5 | old | 1 | |
+| deleted | passed | 1 of 1 | 1 | old | 1 | |
+";
+        let expected = "\
+| local | passed | 2 of 2 | 2 | abc | 7 |  |
+| cluster | not run | | | | | |
+| cluster-scenarios | passed | 9 of 9 | 5 | old | 1 | |
+";
+        let parts = ["local", "cluster", "cluster-scenarios"];
+        let table = sample_results(&[true]).format_table(parts.into_iter(), previous);
+        assert_eq!(table, format!("{TABLE_HEADER}{expected}"));
     }
 }
