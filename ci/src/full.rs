@@ -93,19 +93,25 @@ impl Suite {
         let revision = identify_revision()?;
         let suffix = std::env::var("TRIALNET_SEED").map_or(String::new(), |seed| format!("-seed-{seed}"));
         let path = target_dir().join(format!("full/{revision}{suffix}.json"));
-        let results = SuiteResults::load(&path, revision).map_err(|error| error.to_string())?;
+        let results = SuiteResults::update(&path, &revision, |_| {}).map_err(|error| error.to_string())?;
         Ok(Self { path, results })
+    }
+
+    fn update_results(&mut self, change: impl FnOnce(&mut SuiteResults)) -> Result<(), String> {
+        let updated = SuiteResults::update(&self.path, &self.results.revision, change);
+        self.results = updated.map_err(|error| error.to_string())?;
+        Ok(())
     }
 
     /// Runs the tests of a part that have no result, and with `retry` also those that have failed.
     fn run_part(&mut self, part: &Part, retry: bool) -> Result<(), String> {
         if !self.results.parts.contains_key(part.name) {
             part.check_cluster()?;
-            let tests = part
-                .list_tests(&self.results.seed)?
-                .into_iter()
-                .map(|name| (name, Vec::new()));
-            self.results.parts.insert(part.name.to_owned(), tests.collect());
+            let names = part.list_tests(&self.results.seed)?;
+            let tests = names.into_iter().map(|name| (name, Vec::new())).collect();
+            self.update_results(|results| {
+                results.parts.entry(part.name.to_owned()).or_insert(tests);
+            })?;
         }
         let is_due = |outcome| outcome == Outcome::NotRun || retry && outcome == Outcome::Failed;
         let tests = self.results.parts[part.name]
@@ -135,9 +141,10 @@ impl Suite {
         if identify_revision()? != self.results.revision {
             return Err("the working tree has changed".to_owned());
         }
-        let tests = self.results.parts.entry(part.name.to_owned()).or_default();
-        tests.entry(name).or_default().push(Attempt { seconds, failure });
-        self.results.save(&self.path).map_err(|error| error.to_string())
+        self.update_results(|results| {
+            let tests = results.parts.entry(part.name.to_owned()).or_default();
+            tests.entry(name).or_default().push(Attempt { seconds, failure });
+        })
     }
 
     fn write_page(&self) -> std::io::Result<()> {

@@ -49,22 +49,33 @@ impl Outcome {
 }
 
 impl SuiteResults {
+    /// Applies `change` to the stored results and returns them. The file is locked meanwhile, because parts that use
+    /// different clusters may run at the same time.
+    pub(super) fn update(path: &Path, revision: &str, change: impl FnOnce(&mut Self)) -> io::Result<Self> {
+        fs_err::create_dir_all(path.parent().unwrap_or(path))?;
+        let lock = fs_err::File::create(path.with_extension("lock"))?;
+        lock.file().lock()?;
+        let mut results = Self::load(path, revision)?;
+        change(&mut results);
+        results.save(path)?;
+        Ok(results)
+    }
+
     /// Reads the results. Without a file, starts new ones for `revision`, with `TRIALNET_SEED` or a random seed.
-    pub(super) fn load(path: &Path, revision: String) -> io::Result<Self> {
+    fn load(path: &Path, revision: &str) -> io::Result<Self> {
         if path.exists() {
             return Ok(serde_json::from_slice(&fs_err::read(path)?)?);
         }
         let random_seed = (RandomState::new().hash_one(0) >> 32).to_string();
         Ok(Self {
-            revision,
+            revision: revision.to_owned(),
             seed: std::env::var("TRIALNET_SEED").unwrap_or(random_seed),
             parts: BTreeMap::new(),
         })
     }
 
     /// Replaces the file atomically.
-    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
-        fs_err::create_dir_all(path.parent().unwrap_or(path))?;
+    fn save(&self, path: &Path) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
         fs_err::write(&temporary, serde_json::to_vec_pretty(self)?)?;
         fs_err::rename(temporary, path)
@@ -145,11 +156,27 @@ mod tests {
             (&[false], "FAILED | 1 of 2 | 2 | abc | 7 | `b`"),
             (&[false, true], "FLAKY | 1 of 2 | 3 | abc | 7 | `b`"),
         ] {
-            sample_results(attempts).save(&path).unwrap();
-            let results = SuiteResults::load(&path, "abc".to_owned()).unwrap();
+            SuiteResults::update(&path, "abc", |results| *results = sample_results(attempts)).unwrap();
+            let results = SuiteResults::load(&path, "abc").unwrap();
             assert_eq!(results.format_row("local"), Some(format!("| local | {row} |")));
             assert_eq!(results.outcome_of("cluster"), Outcome::NotRun);
         }
+    }
+
+    #[test]
+    fn concurrent_updates_are_all_stored() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.json");
+        let add_part = |index: usize| {
+            let change = |results: &mut SuiteResults| results.parts.extend([(index.to_string(), BTreeMap::new())]);
+            SuiteResults::update(&path, "abc", change).unwrap();
+        };
+        std::thread::scope(|scope| {
+            for index in 0..16 {
+                scope.spawn(move || add_part(index));
+            }
+        });
+        assert_eq!(SuiteResults::load(&path, "abc").unwrap().parts.len(), 16);
     }
 
     #[test]
