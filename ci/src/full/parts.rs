@@ -256,6 +256,8 @@ impl Part {
             .args(&["--test=scenarios", "--filterset", filter])
             .env("TRIALNET_BACKEND", backend)
             .env("TRIALNET_REQUIRE", required)
+            // The suite's seed would replace the `seed` in a file, on which its expectations may depend.
+            .env("TRIALNET_SEED", "")
     }
 }
 
