@@ -1,7 +1,7 @@
 //! `trialnet render`: checks the manifests of every shipped scenario against a security policy and a real API server.
 
-use std::ffi::OsStr;
 use std::io::Write as _;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
@@ -74,32 +74,22 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     runs
 }
 
-/// Renders with an empty `PATH`, so that chains come from their published images whatever is installed.
+/// Renders without the host's `PATH`, so that the result does not depend on what is installed. A chain comes from its
+/// published image. If it has none, `/bin/true` stands in for its binary, which rendering only hashes.
 fn render(file: &Path, arguments: &[&str]) -> String {
-    render_with_path(file, arguments, OsStr::new(""))
-}
-
-/// Renders with the chain binaries on `PATH`, which chains without a published image need.
-fn render_with_binaries(file: &Path, arguments: &[&str]) -> String {
-    render_with_path(file, arguments, &std::env::var_os("PATH").unwrap_or_default())
-}
-
-fn render_with_path(file: &Path, arguments: &[&str], path: &OsStr) -> String {
-    let python = "binary = \"python3\"";
-    let text = std::fs::read_to_string(file).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let mut file = file.to_path_buf();
-    if text.contains(python) {
-        // On some hosts `python3` is a script, from which no image can be built, so use a published image.
-        let image = format!("{python}\nimage = \"python:3-slim\"\nprogram = \"python3\"");
-        file = dir.path().join(file.file_name().unwrap());
-        std::fs::write(&file, text.replace(python, &image)).unwrap();
+    let (dir, binaries) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    loop {
+        let mut command = support::trialnet(dir.path());
+        command.current_dir(root()).env("PATH", binaries.path());
+        let output = command.arg("render").arg(file).args(arguments).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let missing = stderr.split_once("found neither the binary ");
+        let Some((name, _)) = missing.and_then(|(_, rest)| rest.split_once(' ')) else {
+            assert!(output.status.success(), "{}: {stderr}", file.display());
+            return String::from_utf8(output.stdout).unwrap();
+        };
+        symlink("/bin/true", binaries.path().join(name)).unwrap_or_else(|error| panic!("{error}: {stderr}"));
     }
-    let mut command = support::trialnet(dir.path());
-    command.current_dir(root()).env("PATH", path);
-    let output = command.arg("render").arg(&file).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{}: {output:?}", file.display());
-    String::from_utf8(output.stdout).unwrap()
 }
 
 fn documents(stream: &str) -> Vec<Value> {
@@ -260,7 +250,7 @@ fn the_disruption_budget_keeps_three_of_four_validators() {
 }
 
 /// Checks the objects of one run of a scenario against the policy. Returns them as rendered, with their secrets.
-fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str]) -> String {
+fn check_policy(file: &Path, arguments: &[&str]) -> String {
     let stream = render(file, &[arguments, &["--show-secrets"]].concat());
     let objects = documents(&stream);
     assert_eq!(policy_violations(&objects), [""; 0], "{}", file.display());
@@ -285,7 +275,7 @@ fn check_policy(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[
 }
 
 /// Checks that rendering again gives `stream` again, and that secrets are redacted by default.
-fn check_repeatable_and_redacted(render: fn(&Path, &[&str]) -> String, file: &Path, arguments: &[&str], stream: &str) {
+fn check_repeatable_and_redacted(file: &Path, arguments: &[&str], stream: &str) {
     let again = render(file, &[arguments, &["--show-secrets"]].concat());
     assert_eq!(stream, again, "rendering must be deterministic");
     for content in secret_values(&documents(&render(file, arguments))) {
@@ -305,19 +295,19 @@ fn secret_values(objects: &[Value]) -> Vec<Vec<u8>> {
 #[test]
 fn the_quickstart_complies_with_the_policy() {
     let file = root().join("scenarios/quickstart.toml");
-    let stream = check_policy(render, &file, &[]);
-    check_repeatable_and_redacted(render, &file, &[], &stream);
+    let stream = check_policy(&file, &[]);
+    check_repeatable_and_redacted(&file, &[], &stream);
 }
 
 #[test]
-#[ignore = "needs chain binaries; slow"]
+#[ignore = "slow"]
 fn every_shipped_scenario_complies_with_the_policy() {
     for (file, run) in scenarios() {
         let arguments: Vec<&str> = run.iter().map(String::as_str).collect();
-        let stream = check_policy(render_with_binaries, &file, &arguments);
-        // Each rendering hashes all binaries, which is slow.
+        let stream = check_policy(&file, &arguments);
+        // Each rendering hashes the agent, which is slow.
         if is_full_suite() {
-            check_repeatable_and_redacted(render_with_binaries, &file, &arguments, &stream);
+            check_repeatable_and_redacted(&file, &arguments, &stream);
         }
     }
 }
@@ -489,20 +479,20 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
 }
 
 #[test]
-#[ignore = "needs a cluster and chain binaries"]
+#[ignore = "needs a cluster"]
 fn a_real_api_server_accepts_every_shipped_scenario() {
     let (files, namespace) = (scenarios(), &TestNamespace::new());
     // Apply in batches, because each kubectl process first downloads the server's schemas.
     for batch in files.chunks(16) {
         let streams = batch.iter().map(|(file, run)| {
             let run = run.iter().map(String::as_str);
-            render_with_binaries(file, &run.chain(["--namespace", &namespace.0]).collect::<Vec<_>>())
+            render(file, &run.chain(["--namespace", &namespace.0]).collect::<Vec<_>>())
         });
         let (accepted, stderr) = namespace.dry_run(&streams.collect::<Vec<_>>().join("---\n"));
         assert!(accepted && !stderr.contains("Warning"), "{batch:?}: {stderr}");
     }
     // Negative control: the server does report invalid manifests.
-    let stream = render_with_binaries(&files[0].0, &["--namespace", &namespace.0]);
+    let stream = render(&files[0].0, &["--namespace", &namespace.0]);
     let (_, stderr) = namespace.dry_run(&stream.replace("runAsNonRoot: true", "runAsNonRoot: false"));
     assert!(stderr.contains("would violate PodSecurity"), "{stderr}");
     let (accepted, stderr) =
