@@ -10,6 +10,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::process::Command;
 
+pub(crate) use self::parts::validate_filtersets;
 use self::parts::{EXECUTED_PAGES, PARTS, Part};
 use self::results::{Attempt, Outcome, SuiteResults};
 use crate::command::{read_output, target_dir};

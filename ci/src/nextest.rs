@@ -112,6 +112,13 @@ impl Nextest {
             .collect())
     }
 
+    /// Builds the tests and lets nextest validate the arguments, without starting a test binary.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        command::require_subcommand("nextest")?;
+        let mut command = self.command(&["list", "--list-type=binaries-only"]);
+        command::run(command.stdout(Stdio::null()))
+    }
+
     /// Runs each failed test whose verdict was *infrastructure* or *inconclusive* once more, and replaces its result.
     pub(crate) fn retry(&self, results: &mut [TestResult]) -> Result<(), String> {
         for test in results {

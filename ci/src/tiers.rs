@@ -41,8 +41,9 @@ pub(crate) fn run_unit(filters: &[&str]) -> Result<(), String> {
     nextest::require_success(&Nextest::new("unit").args(filters).run()?)
 }
 
-/// Runs the gate's tests on real processes.
+/// Validates the filtersets of the full suite, and runs the gate's tests on real processes.
 pub(crate) fn run_process(filters: &[&str]) -> Result<(), String> {
+    crate::full::validate_filtersets()?;
     run_listed("process", filters)
 }
 

@@ -53,13 +53,13 @@ const POD_SCENARIOS: &str = "
     test(#*/kubernetes-*) - test(scenarios/cluster/) - test(two-clusters)
   | test(scenarios/helm/)
   | test(scenarios/steps/)
-  | test(#*/quickstart)
-  | test(#*/devnode/{chaos,clock-and-disk,commands,large-file,late-joiner})
-  | test(#*/cometbft/{corrupt-wal,light-client,restored,seed-node,tmkms,triggers,twin,two-networks,wipe-validator})
-  | test(#*/cosmos-sdk/{state-sync,upgrade-from-export})
-  | test(#*/upgrades/{cometbft-configuration,cometbft-key-moves,geth-hard-fork,wasmd-plan})
-  | test(#*/{etcd/faults,ethereum/one-down,ibc/timeout,litecoin/partition,own-chain/components})
-  | test(#*fixtures/scenarios/{command-fails,no-fsync,service-exits,start-timeout,unexpected-exit})";
+  | test(/.quickstart$/)
+  | test(/devnode.(chaos|clock-and-disk|commands|large-file|late-joiner)$/)
+  | test(/cometbft.(corrupt-wal|light-client|restored|seed-node|tmkms|triggers|twin|two-networks|wipe-validator)$/)
+  | test(/cosmos-sdk.(state-sync|upgrade-from-export)$/)
+  | test(/upgrades.(cometbft-configuration|cometbft-key-moves|geth-hard-fork|wasmd-plan)$/)
+  | test(/(etcd.faults|ethereum.one-down|ibc.timeout|litecoin.partition|own-chain.components)$/)
+  | test(/fixtures.scenarios.(command-fails|no-fsync|service-exits|start-timeout|unexpected-exit)$/)";
 
 pub(super) const PARTS: &[Part] = &[
     Part {
@@ -195,6 +195,17 @@ pub(super) const PARTS: &[Part] = &[
         work: Work::Task(|_| agent::build(&[])),
     },
 ];
+
+/// Checks the syntax of each part's filterset, so that the gate reports a mistake in one.
+pub(crate) fn validate_filtersets() -> Result<(), String> {
+    let mut nextest = Nextest::new("full");
+    for part in PARTS {
+        if let Work::Tests(filter) | Work::Scenarios(filter) = part.work {
+            nextest = nextest.args(&["--filterset", filter]);
+        }
+    }
+    nextest.validate()
+}
 
 impl Part {
     /// Other Markdown than [`EXECUTED_PAGES`] affects no part: the gate has all the tests of the book.
