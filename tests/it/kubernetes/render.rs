@@ -48,14 +48,12 @@ fn root() -> &'static Path {
 fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     let mut files = Vec::new();
     let mut dirs = vec![root().join("scenarios")];
-    // Chain definitions, and scenarios whose pods come from a chart or an operator.
-    let skipped = ["chains", "helm", "cosmos-operator"];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             match path.extension() {
-                None if path.is_dir() && !skipped.iter().any(|name| path.ends_with(name)) => dirs.push(path),
-                Some(extension) if extension == "toml" => files.push(path),
+                None if path.is_dir() && !path.ends_with("scenarios/chains") => dirs.push(path),
+                Some(extension) if extension == "toml" && !has_deployed_group(&path) => files.push(path),
                 _ => {}
             }
         }
@@ -72,6 +70,15 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     }
     assert!(runs.len() >= 20, "{runs:?}");
     runs
+}
+
+/// Returns whether some pods of a scenario come from a chart or an operator, and not from trialnet.
+fn has_deployed_group(file: &Path) -> bool {
+    let scenario: toml::Value = toml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
+    let groups = scenario
+        .get("network")
+        .and_then(|network| network.get("groups")?.as_table());
+    groups.is_some_and(|groups| groups.values().any(|group| group.get("deploy").is_some()))
 }
 
 /// Renders without the host's `PATH`, so that the result does not depend on what is installed. A chain comes from its
