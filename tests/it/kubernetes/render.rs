@@ -155,7 +155,11 @@ fn check_pod_spec(pod: &Value, ensure: &mut impl FnMut(bool, &str)) {
         "mounts a service account token",
     );
     for volume in pod["volumes"].as_array().into_iter().flatten() {
-        let kinds = ["configMap", "secret", "emptyDir", "persistentVolumeClaim"];
+        let kinds = ["configMap", "secret", "projected", "emptyDir", "persistentVolumeClaim"];
+        ensure(
+            !has_key(volume, "serviceAccountToken"),
+            "mounts a service account token",
+        );
         ensure(
             kinds.iter().any(|kind| !volume[kind].is_null()),
             "unexpected volume type",
