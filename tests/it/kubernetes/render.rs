@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use trialnet_scenario::run_names;
 
 use super::opt_in::{test_cluster, tool};
-use crate::support::{self, is_full_suite};
+use crate::support;
 
 /// Keys that must not appear anywhere in a run's objects.
 const FORBIDDEN_KEYS: [&str; 9] = [
@@ -85,9 +85,13 @@ fn has_deployed_group(file: &Path) -> bool {
 /// published image. If it has none, `/bin/true` stands in for its binary, which rendering only hashes.
 fn render(file: &Path, arguments: &[&str]) -> String {
     let (dir, binaries) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    // Otherwise trialnet hashes its own binary for the image tag, which takes 95 % of the time.
+    let cluster_file = dir.path().join("cluster.toml");
+    std::fs::write(&cluster_file, "agent_image = \"registry.example/trialnet:1\"").unwrap();
     loop {
         let mut command = support::trialnet(dir.path());
         command.current_dir(root()).env("PATH", binaries.path());
+        command.env("TRIALNET_CLUSTER_FILE", &cluster_file);
         let output = command.arg("render").arg(file).args(arguments).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
         let missing = stderr.split_once("found neither the binary ");
@@ -260,8 +264,9 @@ fn the_disruption_budget_keeps_three_of_four_validators() {
     assert_eq!(budget["spec"]["minAvailable"], 3);
 }
 
-/// Checks the objects of one run of a scenario against the policy. Returns them as rendered, with their secrets.
-fn check_policy(file: &Path, arguments: &[&str]) -> String {
+/// Checks the objects of one run of a scenario against the policy, that a second rendering is identical, and that
+/// secrets are redacted by default.
+fn check_policy(file: &Path, arguments: &[&str]) {
     let stream = render(file, &[arguments, &["--show-secrets"]].concat());
     let objects = documents(&stream);
     assert_eq!(policy_violations(&objects), [""; 0], "{}", file.display());
@@ -282,11 +287,6 @@ fn check_policy(file: &Path, arguments: &[&str]) -> String {
         !known || keys.len() >= nodes,
         "each node must have a key in a Secret: {keys:?}"
     );
-    stream
-}
-
-/// Checks that rendering again gives `stream` again, and that secrets are redacted by default.
-fn check_repeatable_and_redacted(file: &Path, arguments: &[&str], stream: &str) {
     let again = render(file, &[arguments, &["--show-secrets"]].concat());
     assert_eq!(stream, again, "rendering must be deterministic");
     for content in secret_values(&documents(&render(file, arguments))) {
@@ -305,9 +305,7 @@ fn secret_values(objects: &[Value]) -> Vec<Vec<u8>> {
 
 #[test]
 fn the_quickstart_complies_with_the_policy() {
-    let file = root().join("scenarios/quickstart.toml");
-    let stream = check_policy(&file, &[]);
-    check_repeatable_and_redacted(&file, &[], &stream);
+    check_policy(&root().join("scenarios/quickstart.toml"), &[]);
 }
 
 #[test]
@@ -315,11 +313,7 @@ fn the_quickstart_complies_with_the_policy() {
 fn every_shipped_scenario_complies_with_the_policy() {
     for (file, run) in scenarios() {
         let arguments: Vec<&str> = run.iter().map(String::as_str).collect();
-        let stream = check_policy(&file, &arguments);
-        // Each rendering hashes the agent, which is slow.
-        if is_full_suite() {
-            check_repeatable_and_redacted(&file, &arguments, &stream);
-        }
+        check_policy(&file, &arguments);
     }
 }
 
