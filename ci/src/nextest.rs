@@ -203,10 +203,14 @@ fn retryable_verdict(output: &str) -> Option<&'static str> {
     retryable.collect::<Option<Vec<_>>>()?.pop()
 }
 
-/// Returns the arguments of the `test(=NAME)` predicates in `filter` that have no result.
+/// Returns the arguments of the `test(=NAME)` predicates in `filter`.
+pub(crate) fn list_exact_names(filter: &str) -> impl Iterator<Item = &str> {
+    filter.split("test(=").skip(1).filter_map(|rest| rest.split(')').next())
+}
+
+/// Returns the names that `filter` lists and that have no result.
 fn unmatched_names<'a>(filter: &'a str, results: &[TestResult]) -> Vec<&'a str> {
-    let names = filter.split("test(=").skip(1).filter_map(|rest| rest.split(')').next());
-    names
+    list_exact_names(filter)
         .filter(|name| !results.iter().any(|test| test.name == *name))
         .collect()
 }

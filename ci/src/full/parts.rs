@@ -53,13 +53,39 @@ const POD_SCENARIOS: &str = "
     test(#*/kubernetes-*) - test(scenarios/cluster/) - test(two-clusters)
   | test(scenarios/helm/)
   | test(scenarios/steps/)
-  | test(/.quickstart$/)
-  | test(/devnode.(chaos|clock-and-disk|commands|large-file|late-joiner)$/)
-  | test(/cometbft.(corrupt-wal|light-client|restored|seed-node|tmkms|triggers|twin|two-networks|wipe-validator)$/)
-  | test(/cosmos-sdk.(state-sync|upgrade-from-export)$/)
-  | test(/upgrades.(cometbft-configuration|cometbft-key-moves|geth-hard-fork|wasmd-plan)$/)
-  | test(/(etcd.faults|ethereum.one-down|ibc.timeout|litecoin.partition|own-chain.components)$/)
-  | test(/fixtures.scenarios.(command-fails|no-fsync|service-exits|start-timeout|unexpected-exit)$/)";
+  | test(=kubernetes::fixtures/scenarios/command-fails)
+  | test(=kubernetes::fixtures/scenarios/no-fsync)
+  | test(=kubernetes::fixtures/scenarios/service-exits)
+  | test(=kubernetes::fixtures/scenarios/start-timeout)
+  | test(=kubernetes::fixtures/scenarios/unexpected-exit)
+  | test(=kubernetes::scenarios/cometbft/corrupt-wal)
+  | test(=kubernetes::scenarios/cometbft/light-client)
+  | test(=kubernetes::scenarios/cometbft/quickstart)
+  | test(=kubernetes::scenarios/cometbft/restored)
+  | test(=kubernetes::scenarios/cometbft/seed-node)
+  | test(=kubernetes::scenarios/cometbft/tmkms)
+  | test(=kubernetes::scenarios/cometbft/triggers)
+  | test(=kubernetes::scenarios/cometbft/twin)
+  | test(=kubernetes::scenarios/cometbft/two-networks)
+  | test(=kubernetes::scenarios/cometbft/wipe-validator)
+  | test(=kubernetes::scenarios/cosmos-sdk/quickstart)
+  | test(=kubernetes::scenarios/cosmos-sdk/state-sync)
+  | test(=kubernetes::scenarios/cosmos-sdk/upgrade-from-export)
+  | test(=kubernetes::scenarios/devnode/chaos)
+  | test(=kubernetes::scenarios/devnode/clock-and-disk)
+  | test(=kubernetes::scenarios/devnode/commands)
+  | test(=kubernetes::scenarios/devnode/large-file)
+  | test(=kubernetes::scenarios/devnode/late-joiner)
+  | test(=kubernetes::scenarios/etcd/faults)
+  | test(=kubernetes::scenarios/ethereum/one-down)
+  | test(=kubernetes::scenarios/ibc/timeout)
+  | test(=kubernetes::scenarios/litecoin/partition)
+  | test(=kubernetes::scenarios/own-chain/components)
+  | test(=kubernetes::scenarios/quickstart)
+  | test(=kubernetes::scenarios/upgrades/cometbft-configuration)
+  | test(=kubernetes::scenarios/upgrades/cometbft-key-moves)
+  | test(=kubernetes::scenarios/upgrades/geth-hard-fork)
+  | test(=kubernetes::scenarios/upgrades/wasmd-plan)";
 
 pub(super) const PARTS: &[Part] = &[
     Part {
@@ -208,7 +234,7 @@ pub(crate) fn validate_filtersets() -> Result<(), String> {
 }
 
 impl Part {
-    /// Other Markdown than [`EXECUTED_PAGES`] affects no part: the gate has all the tests of the book.
+    /// Markdown files other than [`EXECUTED_PAGES`] affect no part: the gate has all the other tests of the book.
     pub(super) fn is_affected_by(&self, path: &str) -> bool {
         let is_markdown = Path::new(path).extension().is_some_and(|extension| extension == "md");
         let is_prose = is_markdown && !EXECUTED_PAGES.contains(&path);
@@ -294,4 +320,18 @@ fn run_seeded_unit_tests(seed: &str) -> Result<(), String> {
         .args(&["--release"])
         .args(&checks.each_ref().map(String::as_str));
     nextest::require_success(&tests.run()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_scenario_that_is_listed_by_name_exists() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for name in nextest::list_exact_names(POD_SCENARIOS) {
+            let file = root.join(name.trim_start_matches("kubernetes::"));
+            assert!(file.with_extension("toml").is_file(), "{name}");
+        }
+    }
 }
