@@ -30,6 +30,7 @@ mod obligations;
 mod overrules;
 mod process_events;
 mod properties;
+mod queries;
 mod readings;
 mod recovery_rules;
 mod repeated_heights;
@@ -49,7 +50,7 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
     FaultState, Header, NodeEvent, Phase, Query, Record, RpcFailure, Sample, StepState, TimedRecord,
 };
-use trialnet_model::verdict::{Class, Finding, Report, Verdict};
+use trialnet_model::verdict::{Class, Finding, ObligationState, Report, Verdict};
 use trialnet_model::*;
 
 use super::{Judge, StepOutcome};
@@ -165,6 +166,14 @@ fn plan(nodes: usize) -> Plan {
         network_name: None,
         chaos: None,
     }
+}
+
+/// Returns four validators, and node 4 as a full node whose only peer is node 3.
+fn plan_with_leaf_node() -> Plan {
+    let mut plan = plan(5);
+    (plan.network.nodes[4].role, plan.network.nodes[4].power) = (Role::Full, 0);
+    plan.network.links.retain(|&(a, b)| b != 4 || a == 3);
+    plan
 }
 
 fn names(nodes: &[usize]) -> Vec<String> {
@@ -744,6 +753,20 @@ fn summarize(findings: &[Finding]) -> Vec<String> {
         format!("{:?} {}{details}", finding.class, finding.code)
     };
     findings.iter().map(describe).collect()
+}
+
+/// Returns the states of a check, each with the number of its nodes.
+fn states(report: &Report, name: &str) -> Vec<(ObligationState, usize)> {
+    let check = report.checks.iter().find(|check| check.name == name).unwrap();
+    check
+        .obligations
+        .iter()
+        .map(|obligation| (obligation.state, obligation.nodes.len()))
+        .collect()
+}
+
+fn extent<'a>(report: &'a Report, name: &str) -> &'a str {
+    &report.checks.iter().find(|check| check.name == name).unwrap().extent
 }
 
 fn log_line(sim: &mut Sim, i: usize, pattern: &str, line: &str) {

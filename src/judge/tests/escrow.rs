@@ -1,12 +1,11 @@
 //! The closing audit of IBC channels.
 
-use trialnet_model::ibc::{ChannelEscrow, EscrowedToken, PacketState};
+use trialnet_model::ibc::{ChannelEscrow, EscrowedToken, PacketState, Transfer};
 use trialnet_model::reading::Reading;
 
 use super::*;
 
-fn audit(channels: Option<Result<Vec<ChannelEscrow>, String>>) -> Report {
-    let mut plan = plan(4);
+fn audit(mut plan: Plan, channels: Option<Result<Vec<ChannelEscrow>, String>>) -> Report {
     plan.network.connected = ["zone".to_owned()].into();
     let mut sim = Sim::up(&plan);
     sim.push(Record::Phase(Phase::Settling));
@@ -23,7 +22,7 @@ fn audit(channels: Option<Result<Vec<ChannelEscrow>, String>>) -> Report {
 
 /// Audits a channel with 100 tokens in escrow.
 fn audit_channel(minted: &str, pending: Option<&str>) -> Report {
-    audit(Some(Ok(vec![ChannelEscrow {
+    let channel = ChannelEscrow {
         channel: "channel-0".to_owned(),
         pending: pending.into_iter().map(str::to_owned).collect(),
         tokens: vec![EscrowedToken {
@@ -31,12 +30,15 @@ fn audit_channel(minted: &str, pending: Option<&str>) -> Report {
             escrowed: "100".to_owned(),
             minted: minted.to_owned(),
         }],
-    }])))
+    };
+    audit(plan(4), Some(Ok(vec![channel])))
 }
 
 #[test]
 fn escrowed_and_minted_amounts_must_be_equal() {
-    assert_passed(&audit_channel("100", None));
+    let report = audit_channel("100", None);
+    assert_passed(&report);
+    assert_eq!(states(&report, "escrow"), [(ObligationState::Held, 0)]);
     for minted in ["99", "101"] {
         assert_only_finding(
             &audit_channel(minted, None),
@@ -58,7 +60,31 @@ fn a_pending_packet_is_named_and_explains_only_missing_vouchers() {
 #[test]
 fn unread_amounts_do_not_pass() {
     for channels in [None, Some(Err("no response".to_owned()))] {
-        assert_eq!(audit(channels).verdict, Verdict::Inconclusive);
+        assert_eq!(audit(plan(4), channels).verdict, Verdict::Inconclusive);
+    }
+}
+
+#[test]
+fn a_missing_channel_is_acceptable_only_if_no_transfer_used_it() {
+    let mut with_transfer = plan(4);
+    let transfer = Tx {
+        id: "transfer".to_owned(),
+        node: names(&[0]).concat(),
+        body: TxBody::Transfer(Transfer {
+            from: "alice".to_owned(),
+            network: "zone".to_owned(),
+            to: "bob".to_owned(),
+            amount: "100".to_owned(),
+            denom: "coin".to_owned(),
+            timeout: Ms::secs(60),
+        }),
+    };
+    with_transfer.step(Some("transfer"), Action::Tx(transfer));
+    for (plan, state) in [
+        (plan(4), ObligationState::Waived),
+        (with_transfer, ObligationState::Unchecked),
+    ] {
+        assert_eq!(states(&audit(plan, Some(Ok(Vec::new()))), "escrow"), [(state, 0)]);
     }
 }
 

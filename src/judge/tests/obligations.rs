@@ -5,23 +5,9 @@ mod liveness;
 mod processes;
 mod steps;
 
-use trialnet_model::verdict::ObligationState::{self, Failed, Held, Unchecked, Waived};
+use trialnet_model::verdict::ObligationState::{Failed, Held, Unchecked, Waived};
 
 use super::*;
-
-/// Returns the states of a check, each with the number of its nodes.
-fn states(report: &Report, name: &str) -> Vec<(ObligationState, usize)> {
-    let check = report.checks.iter().find(|check| check.name == name).unwrap();
-    check
-        .obligations
-        .iter()
-        .map(|obligation| (obligation.state, obligation.nodes.len()))
-        .collect()
-}
-
-fn extent<'a>(report: &'a Report, name: &str) -> &'a str {
-    &report.checks.iter().find(|check| check.name == name).unwrap().extent
-}
 
 /// Runs a healthy network up to its audit.
 fn settled(plan: &Plan, time: u64) -> Sim {
@@ -456,5 +442,23 @@ fn a_finalized_height_may_fall_only_if_the_node_may_have_restarted() {
         sim.run(BLOCK);
         sim.finalized = Some(u64::MAX);
         assert_eq!(states(&sim.finish(), "height-regression"), [(state, 1)]);
+    }
+}
+
+#[test]
+fn an_invariant_that_the_chain_rules_out_is_waived_with_the_reason() {
+    let mut plan = plan(4);
+    plan.network.definition = Some(definition::Definition {
+        on_demand: true,
+        ..Default::default()
+    });
+    plan.invariants.disabled = plan.network.uncheckable_invariants();
+    let report = Sim::up(&plan).finish();
+    for (name, reason) in [
+        ("max-stall", "only steps make blocks"),
+        ("app-state", "the chain's definition does not provide the data"),
+    ] {
+        let check = report.checks.iter().find(|check| check.name == name).unwrap();
+        assert_eq!(check.obligations[0].reason, reason);
     }
 }

@@ -1,7 +1,5 @@
 //! Steps that overrule the quorum calculation, and the contradictions that the quorum analysis leaves to the judge.
 
-use trialnet_model::verdict::ObligationState;
-
 use super::*;
 
 const HELD: FaultDuration = FaultDuration::UntilHealed;
@@ -162,5 +160,31 @@ fn a_raft_member_that_starts_without_a_quorum_must_respond_once_it_has_one() {
         }
         sim.run(longer_than_timeouts);
         assert_eq!(sim.codes().is_empty(), responds, "{:?}", sim.codes());
+    }
+}
+
+#[test]
+fn only_a_raft_member_that_another_fault_separates_from_the_quorum_may_wait_for_it() {
+    for (consensus, is_isolated, awaits_quorum) in [
+        (ConsensusModel::Raft, true, true),
+        (ConsensusModel::Raft, false, false),
+        (ConsensusModel::Bft, true, false),
+    ] {
+        let mut plan = plan(4);
+        plan.network.consensus = consensus;
+        let isolate = plan.with_fault("isolate", sample::ISOLATE, &[0], HELD);
+        let restart = plan.with_fault("restart", sample::RESTART, &[0], FaultDuration::Immediate);
+        let mut sim = Sim::up(&plan);
+        if is_isolated {
+            sim.inject(isolate);
+        }
+        sim.kill(restart, 0);
+        sim.started(0, 2);
+        sim.run(2000);
+        assert_eq!(
+            sim.judge.view().awaits_quorum("validator-0"),
+            awaits_quorum,
+            "{consensus:?} {is_isolated}"
+        );
     }
 }

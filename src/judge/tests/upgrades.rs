@@ -535,6 +535,43 @@ fn a_running_node_has_halted_once_it_logs_the_halt_height() {
     }
 }
 
+#[test]
+fn a_node_that_logs_the_halt_has_halted_once_the_chain_has_passed_it() {
+    for (line, status) in [("halt at 12.", HaltStatus::Halted), ("out of gas", HaltStatus::Waiting)] {
+        let mut sim = at_halt_height();
+        sim.mode[1] = Mode::Stalled;
+        log_line(&mut sim, 1, "FAILURE", line);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-1", 12), HaltStatus::Waiting);
+        sim.live = true;
+        sim.run(2 * BLOCK);
+        assert_eq!(sim.judge.view().check_plan_halt("validator-1", 12), status);
+    }
+}
+
+#[test]
+fn a_node_has_reached_an_upgrade_one_block_before_it_or_when_it_logs_the_halt() {
+    let mut sim = at_halt_height();
+    log_line(&mut sim, 1, "FAILURE", "halt at 14.");
+    for (node, height, has_reached) in [(0, 13, true), (0, 14, false), (1, 14, true)] {
+        let node = names(&[node]).concat();
+        assert_eq!(sim.judge.view().has_reached_upgrade(&node, height), has_reached);
+    }
+}
+
+#[test]
+fn the_height_of_a_plan_is_known_once_the_chain_has_reached_it() {
+    let mut sim = Sim::up(&rolling(&[&[0]]));
+    sim.push(Record::Proposal {
+        id: "roll".to_owned(),
+        plan: "v2".to_owned(),
+        height: 4,
+        state: ProposalState::Passed,
+    });
+    assert_eq!(sim.judge.view().upgrade_height("roll"), None);
+    sim.run(1000);
+    assert_eq!(sim.judge.view().upgrade_height("roll"), Some(4));
+}
+
 /// A node that reaches the halt height while it starts or syncs exits with an error, every time.
 #[test]
 fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
@@ -556,6 +593,7 @@ fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
             };
             assert_eq!(sim.judge.view().halted_at_start("validator-1"), None);
             sim.node(1, event);
+            assert_eq!(sim.judge.view().exited_at_upgrade("validator-1"), is_halt.then_some(12));
             let expected = (is_halt && generation > 1).then_some(12);
             assert_eq!(sim.judge.view().halted_at_start("validator-1"), expected);
         }

@@ -1,6 +1,6 @@
 //! Checked loads.
 
-use trialnet_model::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
+use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, Tokens, WorkloadEvent};
 
 use super::*;
 
@@ -11,20 +11,22 @@ const FIRST: Operation = Operation {
 };
 const CONFLICTING: Operation = Operation { amount: 2, ..FIRST };
 
-/// Returns the codes of a run in which node 0 has acknowledged [`FIRST`], and whose audit has these events.
-fn judge_audit(audit: impl IntoIterator<Item = WorkloadEvent>) -> Vec<&'static str> {
-    let mut plan = plan(4);
-    let step = plan.step(
-        Some("l"),
-        Action::Load(Load {
-            id: "l".into(),
-            checked: true,
-            ..Load::for_blocks()
-        }),
-    );
+/// Adds a checked load to `plan`, and runs that step.
+fn start_load(mut plan: Plan) -> Sim {
+    let load = Load {
+        id: "l".into(),
+        checked: true,
+        ..Load::for_blocks()
+    };
+    let step = plan.step(Some("l"), Action::Load(load));
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.ended(step);
+    sim
+}
+
+/// Returns the report of a run in which node 0 has acknowledged [`FIRST`], and whose audit has these events.
+fn report_audit(mut sim: Sim, audit: impl IntoIterator<Item = WorkloadEvent>) -> Report {
     sim.push(Record::Phase(Phase::Settling));
     sim.run(6000);
     sim.audit();
@@ -33,9 +35,17 @@ fn judge_audit(audit: impl IntoIterator<Item = WorkloadEvent>) -> Vec<&'static s
         .chain(audit)
         .collect();
     sim.push(Record::Workload { id: "l".into(), events });
-    let mut codes = Vec::from_iter(sim.tear_down().findings.iter().map(|finding| finding.code.as_str()));
+    sim.tear_down()
+}
+
+fn list_codes(report: &Report) -> Vec<&'static str> {
+    let mut codes = Vec::from_iter(report.findings.iter().map(|finding| finding.code.as_str()));
     codes.dedup();
     codes
+}
+
+fn judge_audit(audit: impl IntoIterator<Item = WorkloadEvent>) -> Vec<&'static str> {
+    list_codes(&report_audit(start_load(plan(4)), audit))
 }
 
 fn read_back(node: usize, lost: bool) -> WorkloadEvent {
@@ -46,7 +56,7 @@ fn read_back(node: usize, lost: bool) -> WorkloadEvent {
 }
 
 /// Each execution costs a fee of 0 to 10. `changes` has the amounts spent and received on each node.
-fn judge_transfers(executed: &[(Operation, bool)], changes: &[(i128, i128)]) -> Vec<&'static str> {
+fn report_transfers(executed: &[(Operation, bool)], changes: &[(i128, i128)]) -> Report {
     let execute = |&(operation, succeeded): &(Operation, bool)| Execution {
         operation,
         height: 3,
@@ -65,7 +75,11 @@ fn judge_transfers(executed: &[(Operation, bool)], changes: &[(i128, i128)]) -> 
         };
         WorkloadEvent::Balances(names(&[node]).concat(), vec![change])
     });
-    judge_audit([ledger].into_iter().chain(balances))
+    report_audit(start_load(plan(4)), [ledger].into_iter().chain(balances))
+}
+
+fn judge_transfers(executed: &[(Operation, bool)], changes: &[(i128, i128)]) -> Vec<&'static str> {
+    list_codes(&report_transfers(executed, changes))
 }
 
 #[test]
@@ -104,4 +118,42 @@ fn balances_must_match_the_ledger_and_each_other() {
         judge_transfers(&[(FIRST, true)], &[(5, 1); 3]),
         ["evidence/not-evaluated"]
     );
+}
+
+#[test]
+fn a_violation_describes_the_transfers_and_the_range_of_fees() {
+    for (second, subject) in [(FIRST, "the same transfer"), (CONFLICTING, "two transfers")] {
+        let report = report_transfers(&[(FIRST, true), (second, true)], &[]);
+        assert_eq!(
+            report.findings[0].observed,
+            format!("{subject} succeeded at heights 3 and 3")
+        );
+    }
+    assert_eq!(
+        report_transfers(&[(FIRST, true)], &[(12, 1)]).findings[0].expected,
+        "client 0 has spent 1 to 11, and its recipient has received 1"
+    );
+}
+
+#[test]
+fn the_report_counts_the_requests_and_has_no_throughput() {
+    let sent = [Submission::Accepted, Submission::Rejected, Submission::Accepted]
+        .map(|submission| WorkloadEvent::Sent(FIRST, names(&[0]).concat(), submission));
+    let audit = sent.into_iter().chain((0..4).map(|node| read_back(node, false)));
+    let report = report_audit(start_load(plan(4)), audit);
+    assert_eq!(
+        extent(&report, "workload"),
+        "1 acknowledged operation (requests: 2 accepted, 1 rejected, 0 unknown)"
+    );
+    assert!(report.load.is_empty(), "{:?}", report.load);
+}
+
+#[test]
+fn a_node_whose_only_peer_is_down_need_not_have_the_writes() {
+    let mut plan = plan_with_leaf_node();
+    let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+    let mut sim = start_load(plan);
+    sim.kill(kill, 3);
+    sim.mode[4] = Mode::Stalled;
+    assert_passed(&report_audit(sim, (0..3).map(|node| read_back(node, false))));
 }

@@ -244,6 +244,8 @@ fn misbehaving_power_counts_against_f() {
 fn a_final_clique_block_outweighs_the_branch_of_a_minority() {
     let depths = [1, 2, 3, 4, 5, 21].map(|sealers| ConsensusModel::Clique.finality_depth(sealers));
     assert_eq!(depths, [1, 3, 3, 5, 5, 21]);
+    let decreases = depths.map(|depth| ConsensusModel::Clique.max_height_decrease(depth));
+    assert_eq!(decreases, [0, 1, 1, 2, 2, 10]);
     assert_eq!(ConsensusModel::Bft.finality_depth(4), 0);
     assert_eq!(ConsensusModel::LongestChain { depth: 6 }.finality_depth(4), 6);
     assert_eq!(
