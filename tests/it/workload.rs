@@ -56,6 +56,19 @@ fn the_audit_tells_lost_writes_from_failed_reads() {
 }
 
 #[test]
+#[ignore = "needs python3"]
+fn failed_lookups_hide_missing_commits_only_if_none_succeeds() {
+    let lookup = r#"tx = { request = "/tx/{{ hash }}", height = "/value" }"#;
+    let scenario = SCENARIO.replace(", commits = true", "") + lookup;
+    for (defect, verdict) in [
+        ("commits-nothing", Verdict::ExpectationFailed),
+        ("has-no-index", Verdict::Inconclusive),
+    ] {
+        assert_run_gives(&scenario.replace("DEFECT", defect), verdict);
+    }
+}
+
+#[test]
 #[ignore = "needs chain binaries"]
 fn a_chain_without_a_transaction_index_is_not_blamed() {
     let scenario = r#"
