@@ -318,3 +318,19 @@ fn the_progress_of_named_nodes_between_two_repetitions_does_not_count() {
     }
     assert!(matches!(sim.judge.step_outcome(1), StepOutcome::Inconclusive(_)));
 }
+
+#[test]
+fn the_nodes_outside_the_scope_of_a_fault_do_not_become_its_targets() {
+    let mut plan = plan(4);
+    let pause = plan.with_fault("p", sample::PAUSE, &[0], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.inject(pause);
+    sim.push(Record::Fault {
+        id: "p".to_owned(),
+        state: FaultState::ExceededScope,
+        targets: names(&[2]),
+        detail: "validator-2 does not respond".to_owned(),
+        evidence: Vec::new(),
+    });
+    assert_eq!(sim.tear_down().faults[0].targets, names(&[0]));
+}

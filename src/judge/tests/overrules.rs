@@ -1,6 +1,10 @@
 //! Steps that overrule the quorum calculation, and the contradictions that the quorum analysis leaves to the judge.
 
+use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::record::MembershipState;
+
 use super::*;
+use crate::overrules::find_declared_quorum;
 
 const HELD: FaultDuration = FaultDuration::UntilHealed;
 
@@ -108,15 +112,25 @@ fn a_halt_that_no_fault_explains_does_not_pass() {
 }
 
 #[test]
-fn a_pause_of_a_node_that_is_still_down_does_not_pass() {
-    for (paused, codes) in [(0, vec!["evidence/fault-unverified"]), (1, vec![])] {
+fn a_fault_that_needs_a_running_node_does_not_pass_while_a_timed_fault_keeps_it_down() {
+    let timed = FaultDuration::For(Ms::secs(60));
+    for (first, duration, second, target, is_reported) in [
+        (sample::KILL, timed, sample::PAUSE, 0, true),
+        (sample::KILL, timed, sample::PAUSE, 1, false),
+        (sample::KILL, timed, sample::ISOLATE, 0, false),
+        (sample::KILL, timed, sample::UPGRADE, 0, false),
+        (sample::KILL, HELD, sample::PAUSE, 0, false),
+        (sample::PAUSE, timed, sample::PAUSE, 0, false),
+    ] {
+        let case = format!("{first:?} {duration:?} {second:?} {target}");
         let mut plan = plan(7);
-        let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::For(Ms::secs(60)));
-        let pause = plan.with_fault("pause", sample::PAUSE, &[paused], HELD);
+        let first = plan.with_fault("first", first, &[0], duration);
+        let second = plan.with_fault("second", second, &[target], HELD);
         let mut sim = Sim::up(&plan);
-        sim.kill(kill, 0);
-        sim.inject(pause);
-        assert_eq!(sim.codes(), codes);
+        sim.inject(first);
+        sim.inject(second);
+        let expected = Vec::from_iter(is_reported.then_some("evidence/fault-unverified"));
+        assert_eq!(sim.codes(), expected, "{case}");
     }
 }
 
@@ -154,6 +168,7 @@ fn a_raft_member_that_starts_without_a_quorum_must_respond_once_it_has_one() {
         assert!(sim.codes().is_empty(), "{:?}", sim.codes());
 
         sim.restart("second", 1);
+        assert!(!sim.judge.view().awaits_quorum(&plan.network.nodes[0].name));
         if responds {
             sim.mode[0] = Mode::Follows;
             sim.live = true;
@@ -187,4 +202,92 @@ fn only_a_raft_member_that_another_fault_separates_from_the_quorum_may_wait_for_
             "{consensus:?} {is_isolated}"
         );
     }
+}
+
+#[test]
+fn allowed_progress_waives_nothing_while_a_quorum_remains() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("one", sample::KILL, &[0], HELD);
+    let progress = expect_progress(&mut plan);
+    allow_contradiction(&mut plan, progress);
+    let mut sim = Sim::up(&plan);
+    sim.kill(kill, 0);
+    sim.expect(progress, 6000);
+    assert_eq!(waived_checks(&sim.finish()), [""; 0]);
+}
+
+#[test]
+fn a_declared_quorum_needs_all_its_validators_and_no_full_node() {
+    for (stalled, grows) in [(2, false), (3, true)] {
+        let mut plan = plan(4);
+        (plan.network.nodes[3].role, plan.network.nodes[3].power) = (Role::Full, 0);
+        let kill = plan.with_fault("one", sample::KILL, &[0], HELD);
+        let progress = expect_progress(&mut plan);
+        allow_contradiction(&mut plan, progress);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 0);
+        sim.run(2000);
+        sim.mode[stalled] = Mode::Stalled;
+        sim.run(BLOCK);
+        assert_eq!(sim.judge.view().quorum_height() == sim.tip, grows);
+    }
+}
+
+#[test]
+fn allowed_progress_covers_a_fault_only_until_a_step_ends_it() {
+    let start = |nodes: &[usize]| Action::Start { nodes: names(nodes) };
+    let expect_recovery = Action::Expect(Expect {
+        condition: Condition::Recovery { of: "f".to_owned() },
+        nodes: None,
+        window: Window::Within(Ms::secs(5)),
+        any_node: false,
+    });
+    for (disruption, action, is_covered) in [
+        (sample::KILL, start(&[0, 1]), false),
+        (sample::KILL, start(&[0]), true),
+        (sample::PAUSE, start(&[0, 1]), true),
+        (sample::PAUSE, expect_recovery, false),
+    ] {
+        let mut plan = plan(4);
+        plan.with_fault("f", disruption, &[0, 1], HELD);
+        plan.step(None, action.clone());
+        let progress = expect_progress(&mut plan);
+        allow_contradiction(&mut plan, progress);
+        assert_eq!(
+            find_declared_quorum(&plan, &["f"]),
+            is_covered.then_some(progress),
+            "{action:?}"
+        );
+    }
+}
+
+#[test]
+fn an_allowed_halt_after_a_validator_change_lasts_until_the_next_change() {
+    let change_power = |id: &str, power| {
+        let validator = names(&[3]).concat();
+        Action::Membership(Membership {
+            id: id.to_owned(),
+            by: ChangeMethod::Request,
+            changes: vec![PowerChange { validator, power }],
+            through: names(&[0]),
+            within: Ms::secs(10),
+        })
+    };
+    let mut plan = plan(4);
+    let lower = plan.step(Some("lower"), change_power("lower", 5));
+    let halt = expect_halt(&mut plan, "lower", Ms::secs(1));
+    allow_contradiction(&mut plan, halt);
+    let restore = plan.step(Some("restore"), change_power("restore", 10));
+    let mut sim = Sim::up(&plan);
+    sim.began(lower);
+    sim.push(Record::Membership {
+        id: "lower".to_owned(),
+        node: names(&[3]).concat(),
+        power: 5,
+        state: MembershipState::InForce { height: 2 },
+    });
+    sim.ended(lower);
+    assert!(!sim.judge.view().must_progress());
+    sim.began(restore);
+    assert!(sim.judge.view().must_progress());
 }

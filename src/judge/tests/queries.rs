@@ -1,5 +1,7 @@
 //! The answers on which the engine bases its triggers, its requests and its choice of nodes.
 
+use trialnet_model::codes::InfraCode;
+
 use super::longest_chain::miners;
 use super::*;
 
@@ -83,4 +85,11 @@ fn nodes_that_are_down_or_have_lost_their_only_peer_do_not_follow_the_chain() {
     assert_eq!(sim.judge.view().following_nodes(), names(&[0, 1, 2, 3, 4]));
     sim.kill(kill, 3);
     assert_eq!(sim.judge.view().following_nodes(), names(&[0, 1, 2]));
+}
+
+#[test]
+fn only_a_deletion_ends_the_run_as_one() {
+    let sim = Sim::up(&plan(4));
+    assert!(sim.judge.view().ends_with_deletion(InfraCode::PodDeleted));
+    assert!(!sim.judge.view().ends_with_deletion(InfraCode::FaultFailed));
 }

@@ -132,3 +132,38 @@ fn a_node_without_voting_power_does_not_confirm_a_stall() {
     sim.run(1000);
     assert_eq!(sim.judge.view().stall_confirmed_until(), Some(last_polled));
 }
+
+#[test]
+fn a_fault_that_is_sent_during_the_run_is_judged_like_one_of_the_file() {
+    let mut sent = plan(4);
+    let kill = sent.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan(4));
+    sim.push(Record::StepSent(Box::new(sent::SentStep {
+        step: sent.steps[kill].clone(),
+        repeats: Vec::new(),
+        versions: indexmap::IndexMap::new(),
+        quorum: None,
+    })));
+    // The simulation needs the step, but the replay must learn it from the record.
+    sim.plan = sent;
+    sim.kill(kill, 3);
+    sim.plan = plan(4);
+    let report = sim.finish();
+    assert_passed(&report);
+    assert_eq!((report.steps.len(), report.faults.len()), (1, 1));
+}
+
+#[test]
+fn the_final_recovery_starts_again_when_a_revert_is_verified() {
+    let mut plan = plan(4);
+    let slow = plan.with_delay("slow", 10);
+    let mut sim = Sim::up(&plan);
+    sim.inject(slow);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.fault("slow", FaultState::Reverted);
+    sim.run(2000);
+    sim.fault("slow", FaultState::RevertVerified);
+    assert!(!sim.judge.view().is_settled());
+    sim.run(2000);
+    assert!(sim.judge.view().is_settled());
+}

@@ -3,6 +3,7 @@
 use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, Tokens, WorkloadEvent};
 
 use super::*;
+use crate::view::load::rates::LoadView;
 
 const FIRST: Operation = Operation {
     client: 0,
@@ -140,12 +141,13 @@ fn the_report_counts_the_requests_and_has_no_throughput() {
     let sent = [Submission::Accepted, Submission::Rejected, Submission::Accepted]
         .map(|submission| WorkloadEvent::Sent(FIRST, names(&[0]).concat(), submission));
     let audit = sent.into_iter().chain((0..4).map(|node| read_back(node, false)));
-    let report = report_audit(start_load(plan(4)), audit);
+    let sim = start_load(plan(4));
+    assert!(LoadView::find(sim.judge.view(), "l").is_none());
+    let report = report_audit(sim, audit);
     assert_eq!(
         extent(&report, "workload"),
         "1 acknowledged operation (requests: 2 accepted, 1 rejected, 0 unknown)"
     );
-    assert!(report.load.is_empty(), "{:?}", report.load);
 }
 
 #[test]
