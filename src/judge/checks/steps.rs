@@ -164,6 +164,7 @@ fn symptom_of(view: &View, code: FindingCode, since: Ms) -> Symptom {
         FindingCode::RunWhen
         | FindingCode::RunJoin
         | FindingCode::RunTimeout
+        | FindingCode::ExpectRollout
         | FindingCode::UpgradeGate
         | FindingCode::UpgradeUnreachable
         | FindingCode::MembershipNotInForce => Symptom::MissedDeadline {

@@ -266,6 +266,18 @@ fn a_poll_excuses_a_timeout_if_it_is_late_by_more_than_a_fifth_of_it() {
 }
 
 #[test]
+fn a_rollout_that_times_out_on_a_starved_host_is_inconclusive() {
+    for (starved, code) in [(&[0, 1, 2][..], "evidence/starved"), (&[], "expect/rollout")] {
+        let mut sim = Sim::up(&plan_with_steps(1));
+        sim.began(0);
+        sim.live = false;
+        starve(&mut sim, starved, 2);
+        fail_step(&mut sim, 0, "expect/rollout");
+        assert_eq!(sim.codes(), [code]);
+    }
+}
+
+#[test]
 fn a_wait_that_began_under_stress_excuses_nothing() {
     for (since_revert, code) in [(800, "liveness/stall"), (1000, "evidence/starved")] {
         let mut plan = plan(4);
