@@ -42,6 +42,7 @@ use crate::api::access::{self, Need};
 use crate::api::port_forward;
 use crate::api::watch::NamespaceView;
 use crate::attach::AttachedNetwork;
+use crate::faults::control::ConnectionWatch;
 use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
@@ -59,6 +60,8 @@ struct Inner {
     reserved_kube_nodes: OnceCell<ReservedKubeNodes>,
     /// Set once [`Deployer::apply`] has created the objects.
     deployment: OnceLock<Arc<Deployment>>,
+    /// The connections to the supervisors, for the message of a start timeout, which cancels [`Deployer::apply`].
+    connections: Mutex<Vec<ConnectionWatch>>,
 }
 
 /// The description of the network, collected from the engine's calls that precede [`Deployer::apply`].
@@ -86,6 +89,7 @@ impl Kubernetes {
             blueprint: Mutex::default(),
             reserved_kube_nodes: OnceCell::new(),
             deployment: OnceLock::new(),
+            connections: Mutex::default(),
         }))
     }
 
@@ -235,6 +239,7 @@ impl Deployer for Kubernetes {
         }
         let pods = self.0.run.track(&env.api, watcher, addresses)?;
         let mut network = Network::connect(Arc::clone(&pods), specs, &env.control_token, settings.link_faults);
+        *lock(&self.0.connections) = network.supervisors().iter().map(|one| one.control.watch()).collect();
         network.relays = Box::pin(relays::create_services(&pods, &remote, &options)).await?;
         env.api.apply(&objects).await?;
         self.0.run.record_milestone(Milestone::ObjectsApplied);
@@ -285,10 +290,21 @@ impl Deployer for Kubernetes {
     }
 
     fn pending_reason(&self) -> String {
-        match self.0.run.pods() {
-            Some(pods) => pods.watcher.with_view(NamespaceView::describe_pending),
-            None => "images are still being built and loaded".to_owned(),
-        }
+        let Some(pods) = self.0.run.pods() else {
+            return "images are still being built and loaded".to_owned();
+        };
+        pods.watcher
+            .with_view(NamespaceView::describe_pending)
+            .unwrap_or_else(|| {
+                let connections = lock(&self.0.connections);
+                let pending = Vec::from_iter(connections.iter().filter_map(ConnectionWatch::describe_pending));
+                match pending.is_empty() {
+                    true => {
+                        "all containers are running, but a node's process or a node agent has not started".to_owned()
+                    }
+                    false => pending.join(", "),
+                }
+            })
     }
 
     async fn exhausted_resource(&self) -> Option<InfraError> {

@@ -122,6 +122,26 @@ pub(crate) struct Control {
     _task: AbortOnDropHandle<()>,
 }
 
+/// Reads the state of a [`Control`] without keeping its connection open.
+#[derive(Debug)]
+pub(crate) struct ConnectionWatch {
+    node: NodeName,
+    component: String,
+    status: watch::Receiver<ControlStatus>,
+}
+
+impl ConnectionWatch {
+    /// Names the supervisor and the last error if trialnet has never connected to it.
+    pub(crate) fn describe_pending(&self) -> Option<String> {
+        let (node, component, status) = (&self.node, &self.component, self.status.borrow());
+        let reason = match status.reason.as_str() {
+            "" => "the first attempt has not ended",
+            reason => reason,
+        };
+        (!status.ever_connected).then(|| format!("{node}: cannot connect to the supervisor of {component}: {reason}"))
+    }
+}
+
 /// The state that a [`Control`] shares with the background task that keeps its connection open.
 #[derive(Debug)]
 struct Shared {
@@ -275,6 +295,15 @@ impl Control {
     /// Returns the current state of the connection and of the supervised process.
     pub(crate) fn status(&self) -> ControlStatus {
         self.shared.status.borrow().clone()
+    }
+
+    /// Returns a handle to the state of the connection, which keeps the last state after `self` is dropped.
+    pub(crate) fn watch(&self) -> ConnectionWatch {
+        ConnectionWatch {
+            node: self.shared.peer.node.clone(),
+            component: self.shared.peer.component.clone(),
+            status: self.shared.status.subscribe(),
+        }
     }
 
     /// Waits until the supervisor has connected once and, if `started` is set, has also started the node's process.

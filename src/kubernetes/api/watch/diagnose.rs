@@ -137,8 +137,9 @@ impl NamespaceView {
         })
     }
 
-    /// Describes why each node's pod is not running yet, for the message of a startup timeout.
-    pub(crate) fn describe_pending(&self) -> String {
+    /// Describes why each node's pod is not running yet, for the message of a startup timeout. Returns `None` if
+    /// all are running.
+    pub(crate) fn describe_pending(&self) -> Option<String> {
         let of_container = |Container { name, init, state, .. }: &Container| match state {
             State::Waiting { reason, .. } if reason.is_empty() => Some(format!("{name} has not started")),
             State::Waiting { reason, .. } => Some(format!("{name} is in {reason}")),
@@ -159,9 +160,8 @@ impl NamespaceView {
         });
         let waiting: Vec<String> = awaited.chain(self.pods.values().filter_map(of_pod)).collect();
         match waiting.as_slice() {
-            [] if self.pods.is_empty() => "no pod exists yet".to_owned(),
-            [] => "all containers are running, but trialnet has not connected to every one yet".to_owned(),
-            waiting => waiting.join(", "),
+            [] => self.pods.is_empty().then(|| "no pod exists yet".to_owned()),
+            waiting => Some(waiting.join(", ")),
         }
     }
 }

@@ -89,6 +89,27 @@ fn peer() -> Peer {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_supervisor_that_never_connected_is_described_with_the_last_error() {
+    let connector = fake_connector();
+    let (records, _received) = mpsc::unbounded_channel();
+    let control = Control::open(peer(), Arc::clone(&connector.connect), records.clone());
+    FakeSupervisor::open(&connector, "pod-a").hello(0).await;
+    control.wait_until_up(false).await;
+    assert_eq!(control.watch().describe_pending(), None);
+
+    let watch = {
+        let refuses = fake_connector().connect;
+        let control = Control::open(peer(), refuses, records);
+        tokio::time::sleep(TIMEOUT).await;
+        control.watch()
+    };
+    assert_eq!(
+        watch.describe_pending().unwrap(),
+        "n-0: cannot connect to the supervisor of core: no more connections"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cause_of_an_unrequested_termination_is_recorded_before_the_exit() {
     let connector = fake_connector();
     let (records, mut received) = mpsc::unbounded_channel();
