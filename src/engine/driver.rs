@@ -305,7 +305,7 @@ impl RunDriver {
             return Abort::Stopped(remote.network.clone());
         }
         let expected = format!("the last step ends within timeouts.run = {}", self.plan.timeouts.run);
-        let failure = StepFailure::unmet(
+        let failure = StepFailure::timeout(
             FindingCode::RunTimeout,
             expected,
             "the steps are still running; raise timeouts.run or shorten the steps",

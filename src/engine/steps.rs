@@ -195,7 +195,7 @@ impl StepRunner {
         self.network.record_step(step.index, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
-            let failure = StepFailure::unmet(
+            let failure = StepFailure::timeout(
                 FindingCode::RunJoin,
                 format!("{id} ends within {within}"),
                 "the step is still running",
@@ -268,7 +268,7 @@ impl StepRunner {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
                 let is_upgraded = move |judge: &Judge| judge.view().upgraded_count(&of) >= nodes;
                 if !self.network.engine.wait_until(within, is_upgraded).await {
-                    return Err(StepFailure::unmet(
+                    return Err(StepFailure::timeout(
                         FindingCode::RunWhen,
                         expected,
                         "too few nodes passed the health check",
@@ -281,7 +281,7 @@ impl StepRunner {
                     let expected = format!("the quorum reaches height {height} within {within}");
                     let observed = format!("the quorum is at height {}", self.network.quorum_height().await);
                     let cause = Cause::Chain(FindingCode::RunWhen, Class::LivenessFailed);
-                    return Err(StepFailure::new(cause, expected, observed));
+                    return Err(StepFailure::new(cause, expected, observed).with_timed_out(true));
                 }
             }
         }

@@ -20,6 +20,7 @@ pub(crate) struct StepFailure {
     cause: Cause,
     expected: String,
     observed: String,
+    timed_out: bool,
 }
 
 /// Whether trialnet or the chain caused a [`StepFailure`].
@@ -38,6 +39,7 @@ impl StepFailure {
             cause,
             expected,
             observed,
+            timed_out: false,
         }
     }
 
@@ -48,6 +50,16 @@ impl StepFailure {
     /// Creates the failure for an expectation that was not met.
     pub(crate) fn unmet(code: FindingCode, expected: String, observed: impl ToString) -> Self {
         Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
+    }
+
+    /// Creates the failure for an expectation that was still not met when its timeout expired.
+    pub(crate) fn timeout(code: FindingCode, expected: String, observed: impl ToString) -> Self {
+        Self::unmet(code, expected, observed).with_timed_out(true)
+    }
+
+    /// Sets whether the step failed because a timeout expired.
+    pub(super) fn with_timed_out(self, timed_out: bool) -> Self {
+        Self { timed_out, ..self }
     }
 
     pub(super) fn is_infra(&self) -> bool {
@@ -66,6 +78,7 @@ impl From<StepFailure> for StepState {
             class,
             expected: failure.expected,
             observed: failure.observed,
+            timed_out: failure.timed_out,
         }
     }
 }

@@ -59,9 +59,10 @@ pub(super) async fn pass_proposal(
     let passed = propose_and_vote(network, step, &proposal, nodes, within).await;
     let Proposal { plan, height, .. } = proposal;
     let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
-    passed.map(|()| height).map_err(|error| match error.is_infra(height) {
-        true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
-        false => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
+    passed.map(|()| height).map_err(|error| match error {
+        _ if error.is_infra(height) => StepFailure::infra(InfraCode::InvalidTx, expected, error),
+        ProposalError::TimedOut(_) => StepFailure::timeout(FindingCode::UpgradePlan, expected, error),
+        _ => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
     })
 }
 

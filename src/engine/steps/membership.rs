@@ -138,7 +138,7 @@ impl ValidatorSet {
                 let validators = network.engine.query(|judge| judge.view().describe_validators()).await;
                 let height = network.quorum_height().await;
                 let observed = format!("the validators are {validators}; the quorum is at height {height}");
-                return Err(StepFailure::unmet(
+                return Err(StepFailure::timeout(
                     FindingCode::MembershipNotInForce,
                     expected,
                     observed,

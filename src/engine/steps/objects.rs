@@ -232,7 +232,7 @@ fn find_ended_removals<'a>(steps: &'a [Step], step: &Step) -> Vec<&'a Fault> {
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.
 fn rollout_failure(expected: String, failure: &ProbeFailure) -> StepFailure {
     match failure.state() {
-        Some(_) => StepFailure::unmet(FindingCode::ExpectRollout, expected, failure),
+        Some(_) => StepFailure::timeout(FindingCode::ExpectRollout, expected, failure),
         None => StepFailure::infra(InfraCode::FaultFailed, expected, failure),
     }
 }

@@ -92,6 +92,8 @@ pub(super) struct FailedCheck {
     node: Option<NodeName>,
     expected: String,
     observed: String,
+    /// Whether the check failed because its timeout expired.
+    timed_out: bool,
 }
 
 /// Runs upgrades, rollbacks and key moves.
@@ -222,6 +224,7 @@ impl Upgrades {
                     code: failure.code,
                     expected: failure.expected.clone(),
                     observed: failure.observed.clone(),
+                    timed_out: failure.timed_out,
                 };
                 node.record(&network.engine, state);
             }
@@ -391,6 +394,7 @@ async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }
         Some(status) => status,
         None => network.engine.query(current).await,
     };
+    let timed_out = !is_final(&status);
     let (code, node, observed) = match status {
         GateStatus::Passed(height) => return Ok(height),
         GateStatus::Exited(node) => (
@@ -408,6 +412,7 @@ async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }
         node,
         expected,
         observed,
+        timed_out,
     }]))
 }
 
@@ -430,6 +435,7 @@ impl NodeUpgrade {
             node: Some(self.node.clone()),
             expected: format!("{} {expected}", self.node),
             observed,
+            timed_out: false,
         }
     }
 }
@@ -459,7 +465,12 @@ impl ExpectedHalt {
                 HaltStatus::Halted => Some(None),
                 HaltStatus::Deviated(observed) => Some(Some(observed)),
             };
-            let observed = match engine.wait_within(within, decided).await {
+            let decision = engine.wait_within(within, decided).await;
+            // A slow host does not explain why a node has continued past the height.
+            let name = node.clone();
+            let has_continued = move |judge: &Judge| judge.view().height(&name) > Some(height);
+            let timed_out = decision.is_none() && !engine.query(has_continued).await;
+            let observed = match decision {
                 Some(deviation) => deviation?,
                 None => format!(
                     "the node did not halt; the quorum is at height {}",
@@ -472,6 +483,7 @@ impl ExpectedHalt {
                 node: Some(node),
                 expected,
                 observed,
+                timed_out,
             })
         };
         let checked = join_all(nodes.iter().cloned().map(check_node)).await;
@@ -484,8 +496,9 @@ impl ExpectedHalt {
 pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
     let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
     let first = failures.into_iter().next();
+    let timed_out = first.as_ref().is_some_and(|first| first.timed_out);
     let (code, expected) = first.map_or((FindingCode::UpgradeGate, String::new()), |first| {
         (first.code, first.expected)
     });
-    StepFailure::unmet(code, expected, observed.join("; "))
+    StepFailure::unmet(code, expected, observed.join("; ")).with_timed_out(timed_out)
 }

@@ -106,6 +106,7 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         class,
         expected,
         observed,
+        timed_out,
     } = state
     else {
         return None;
@@ -133,7 +134,8 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         }
         _ => {}
     }
-    let symptom = symptom_of(view, *code, track.began.or(track.waiting).unwrap_or(view.run.now));
+    let since = track.began.or(track.waiting).unwrap_or(view.run.now);
+    let symptom = symptom_of(view, *code, *timed_out, since);
     let draft = DraftFinding::new(*code, view.steps.began(&view.run, step), expected, observed);
     Some(draft.with_class(*class).with_symptom(symptom).in_step(step))
 }
@@ -143,6 +145,7 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
         code,
         expected,
         observed,
+        timed_out,
     } = state
     else {
         return None;
@@ -154,20 +157,15 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
         Some(exit) => format!("{observed}: {exit}"),
         None => observed.clone(),
     };
-    let draft = DraftFinding::new(*code, begun, expected, observed).with_symptom(symptom_of(view, *code, begun));
+    let symptom = symptom_of(view, *code, *timed_out, begun);
+    let draft = DraftFinding::new(*code, begun, expected, observed).with_symptom(symptom);
     Some(draft.on_node(i).at_height(node.height()).in_step(step))
 }
 
-/// Returns how an action that began at `since` has failed, given the code that the engine has recorded.
-fn symptom_of(view: &View, code: FindingCode, since: Ms) -> Symptom {
+/// Returns how an action that began at `since` has failed, given what the engine has recorded.
+fn symptom_of(view: &View, code: FindingCode, timed_out: bool, since: Ms) -> Symptom {
     match code {
-        FindingCode::RunWhen
-        | FindingCode::RunJoin
-        | FindingCode::RunTimeout
-        | FindingCode::ExpectRollout
-        | FindingCode::UpgradeGate
-        | FindingCode::UpgradeUnreachable
-        | FindingCode::MembershipNotInForce => Symptom::MissedDeadline {
+        _ if timed_out => Symptom::MissedDeadline {
             since,
             timeout: view.run.now.since(since),
         },

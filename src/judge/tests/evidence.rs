@@ -334,6 +334,7 @@ fn a_failed_step_keeps_its_class() {
             class: Class::ExpectationFailed,
             expected: "an end".to_owned(),
             observed: "none".to_owned(),
+            timed_out: true,
         },
     });
     let report = sim.tear_down();

@@ -3,14 +3,24 @@
 use super::*;
 use crate::findings::{DraftFinding, FailureTimer, Findings};
 
-/// Records that the engine has given up on a step.
+/// Records that a step has failed with an error.
 pub(super) fn fail_step(sim: &mut Sim, step: usize, code: &str) {
+    record_step_failure(sim, step, code, false);
+}
+
+/// Records that the timeout of a step has expired.
+pub(super) fn time_out_step(sim: &mut Sim, step: usize, code: &str) {
+    record_step_failure(sim, step, code, true);
+}
+
+fn record_step_failure(sim: &mut Sim, step: usize, code: &str, timed_out: bool) {
     let code = parse_code(code);
     let state = StepState::Failed {
         code,
         class: code.class(),
         expected: "success".to_owned(),
         observed: "it failed".to_owned(),
+        timed_out,
     };
     sim.push(Record::Step { step, state });
 }
@@ -190,7 +200,7 @@ fn a_failed_upgrade_quotes_the_first_fatal_error_since_it_began() {
     sim.began(0);
     log_line(&mut sim, 1, "panic", "panic: first");
     log_line(&mut sim, 1, "panic", "panic: second");
-    fail_step(&mut sim, 0, "upgrade/gate");
+    time_out_step(&mut sim, 0, "upgrade/gate");
     assert_eq!(
         sim.tear_down().findings[0].observed,
         "it failed; log: validator-1: panic: first"
@@ -259,7 +269,7 @@ fn a_failed_change_of_validators_shows_the_part_that_took_effect() {
         power: 0,
         state: record::MembershipState::InForce { height: 2 },
     });
-    fail_step(&mut sim, step, "membership/not-in-force");
+    time_out_step(&mut sim, step, "membership/not-in-force");
     assert_eq!(
         sim.report().steps[step].observed,
         "validator-1=0 in the validator set at height 2; it failed"

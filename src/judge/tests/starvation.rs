@@ -1,6 +1,6 @@
 //! Failures while the nodes wait for a CPU.
 
-use super::explanations::{fail_step, plan_with_steps};
+use super::explanations::{fail_step, plan_with_steps, time_out_step};
 use super::*;
 
 /// Runs the network for `seconds`, during most of which the `nodes` wait for a CPU.
@@ -245,7 +245,7 @@ fn a_waiting_node_is_starved_unless_it_spins_or_keeps_pace() {
         wait_for_cpu(&mut sim, 1000, used, earlier * cost + 1000);
         sim.tip += blocks;
         sim.run(1000);
-        fail_step(&mut sim, 0, "run/when");
+        time_out_step(&mut sim, 0, "run/when");
         assert_eq!(sim.codes() == ["evidence/starved"], is_starved, "{case:?}");
     }
 }
@@ -260,19 +260,25 @@ fn a_poll_excuses_a_timeout_if_it_is_late_by_more_than_a_fifth_of_it() {
             by: Ms(by),
             interval: Ms(BLOCK),
         });
-        fail_step(&mut sim, 0, "run/when");
+        time_out_step(&mut sim, 0, "run/when");
         assert_eq!(sim.codes(), [code]);
     }
 }
 
 #[test]
-fn a_rollout_that_times_out_on_a_starved_host_is_inconclusive() {
-    for (starved, code) in [(&[0, 1, 2][..], "evidence/starved"), (&[], "expect/rollout")] {
+fn starvation_excuses_a_failed_step_only_if_it_timed_out() {
+    type Fail = fn(&mut Sim, usize, &str);
+    let cases: [(&[usize], Fail, &str); 3] = [
+        (&[0, 1, 2], time_out_step, "evidence/starved"),
+        (&[0, 1, 2], fail_step, "upgrade/plan"),
+        (&[], time_out_step, "upgrade/plan"),
+    ];
+    for (starved, fail, code) in cases {
         let mut sim = Sim::up(&plan_with_steps(1));
         sim.began(0);
         sim.live = false;
         starve(&mut sim, starved, 2);
-        fail_step(&mut sim, 0, "expect/rollout");
+        fail(&mut sim, 0, "upgrade/plan");
         assert_eq!(sim.codes(), [code]);
     }
 }

@@ -175,6 +175,7 @@ fn an_upgrade_that_the_teardown_cuts_short_has_not_failed() {
         code: parse_code("upgrade/gate"),
         expected: "new blocks".to_owned(),
         observed: "none".to_owned(),
+        timed_out: true,
     };
     sim.upgrade_state(0, false, failed);
     assert!(sim.findings.is_empty(), "{:#?}", sim.findings);
@@ -269,6 +270,7 @@ fn a_failed_batch_is_rolled_back() {
                 code: parse_code("upgrade/exited"),
                 expected: "it runs".to_owned(),
                 observed: "it ended".to_owned(),
+                timed_out: false,
             },
         );
         assert_eq!(
@@ -376,6 +378,7 @@ fn a_gate_applies_to_one_batch() {
                 code: parse_code("upgrade/gate"),
                 expected: "it catches up".to_owned(),
                 observed: "it did not".to_owned(),
+                timed_out: true,
             };
             sim.upgrade_state(0, false, failed);
         } else {
@@ -715,6 +718,7 @@ fn a_later_step_repairs_a_failed_batch() {
                 code: parse_code(&code),
                 expected,
                 observed,
+                timed_out: false,
             },
         );
         sim.fault("fix.1", FaultState::Planned);

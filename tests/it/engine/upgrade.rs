@@ -3,7 +3,7 @@
 use trialnet_judge::Judge;
 use trialnet_model::record::UpgradeState;
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
-use trialnet_testkit::Flaw;
+use trialnet_testkit::{Flaw, NodeDefect};
 
 use super::*;
 
@@ -330,6 +330,22 @@ async fn a_node_that_does_not_exit_at_the_halt_height_is_detected() {
         "{codes:?}"
     );
     assert_eq!(ended.memory.version("validator-0").as_deref(), Some("0.1.0"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_halt_times_out_only_on_a_node_that_has_not_passed_its_height() {
+    let mut plan = at_height(30);
+    plan.timeouts.start = Ms::secs(1);
+    plan.invariants.max_lag = 1000;
+    let ended = run_with_ready_hook(plan, |memory| memory.add_defect("validator-3", NodeDefect::Stalls)).await;
+    let timeouts = ended.records.iter().filter_map(|stamped| match stamped.record {
+        Record::Upgrade {
+            state: UpgradeState::Failed { timed_out, .. },
+            ..
+        } => Some(timed_out),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(timeouts), [false, false, false, true]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -94,7 +94,10 @@ async fn verify_upgraded(
             StartFailure::Unreachable(_) => FindingCode::UpgradeUnreachable,
         };
         let expected = format!("runs version {} and responds within {timeout}", node.to);
-        node.failure(code, expected, failure.to_string())
+        FailedCheck {
+            timed_out: matches!(failure, StartFailure::Unreachable(_)),
+            ..node.failure(code, expected, failure.to_string())
+        }
     })?;
     if let Some(version) = &node.expected_version
         && !trialnet_model::Version::matches(&reported_version, version)

@@ -76,7 +76,10 @@ async fn wait_for_version(network: &Network, node: &NodeUpgrade, height: u64) ->
             (Err(error), _) | (_, Err(error)) => (FindingCode::UpgradeUnreachable, error.to_string(), false),
         };
         if is_final || tokio::time::Instant::now() > deadline {
-            return Err(node.failure(code, expected, observed));
+            return Err(FailedCheck {
+                timed_out: !is_final,
+                ..node.failure(code, expected, observed)
+            });
         }
         tokio::time::sleep(network.plan.poll_interval().duration()).await;
     }

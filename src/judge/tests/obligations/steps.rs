@@ -5,18 +5,7 @@ use trialnet_model::load::LoadCounts;
 use trialnet_model::record::TxEvent;
 
 use super::*;
-
-/// Records that the engine has failed the first step.
-fn fail_step(sim: &mut Sim, code: &str) {
-    let code = parse_code(code);
-    let state = StepState::Failed {
-        code,
-        class: code.class(),
-        expected: "success".to_owned(),
-        observed: "failure".to_owned(),
-    };
-    sim.push(Record::Step { step: 0, state });
-}
+use crate::tests::explanations::{fail_step, time_out_step};
 
 /// Returns a network whose only step has been running for a second.
 fn in_step() -> Sim {
@@ -61,7 +50,7 @@ fn recheck(sim: &mut Sim, lost_at: Option<u64>, unanswered: u64) {
 fn a_step_that_the_infrastructure_fails_is_unchecked() {
     for (code, state) in [("upgrade/gate", Failed), ("infra/rpc", Unchecked)] {
         let mut sim = in_step();
-        fail_step(&mut sim, code);
+        fail_step(&mut sim, 0, code);
         assert_eq!(states(&sim.tear_down(), "steps"), [(state, 0)], "{code}");
     }
 }
@@ -78,7 +67,8 @@ fn the_host_excuses_a_late_step_but_not_a_wrong_result() {
         for (code, is_excused) in [("upgrade/gate", true), ("upgrade/version", false)] {
             let mut sim = in_step();
             sim.push(error.clone());
-            fail_step(&mut sim, code);
+            let fail = if is_excused { time_out_step } else { fail_step };
+            fail(&mut sim, 0, code);
             let finding = sim.findings.iter().find(|finding| finding.step == Some(0)).unwrap();
             assert_eq!(finding.excuse.is_some(), is_excused, "{code} after {error:?}");
         }
@@ -94,7 +84,7 @@ fn a_node_that_hangs_in_its_start_step_is_a_failure_of_the_chain() {
     sim.began(0);
     sim.started(3, 1);
     sim.run(2000);
-    fail_step(&mut sim, "infra/start-failed");
+    fail_step(&mut sim, 0, "infra/start-failed");
     assert_only_finding(
         &sim.tear_down(),
         "liveness/not-recovered",
