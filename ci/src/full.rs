@@ -92,8 +92,13 @@ struct Suite {
 impl Suite {
     fn open() -> Result<Self, String> {
         let revision = identify_revision()?;
-        let suffix = std::env::var("TRIALNET_SEED").map_or(String::new(), |seed| format!("-seed-{seed}"));
-        let path = target_dir().join(format!("full/{revision}{suffix}.json"));
+        let mut path = target_dir().join(format!("full/{revision}.json"));
+        // Repeating the printed seed continues the same results, so that it cannot turn a failure into a pass.
+        if let Ok(seed) = std::env::var("TRIALNET_SEED")
+            && SuiteResults::read(&path).ok().is_none_or(|stored| stored.seed != seed)
+        {
+            path.set_file_name(format!("{revision}-seed-{seed}.json"));
+        }
         let results = SuiteResults::update(&path, &revision, |_| {}).map_err(|error| error.to_string())?;
         Ok(Self { path, results })
     }
@@ -106,8 +111,9 @@ impl Suite {
 
     /// Runs the tests of a part that have no result, and with `retry` also those that have failed.
     fn run_part(&mut self, part: &Part, retry: bool) -> Result<(), String> {
+        self.check_revision()?;
         if !self.results.parts.contains_key(part.name) {
-            part.check_cluster()?;
+            part.check_prerequisite()?;
             let names = part.list_tests(&self.results.seed)?;
             let tests = names.into_iter().map(|name| (name, Vec::new())).collect();
             self.update_results(|results| {
@@ -122,14 +128,13 @@ impl Suite {
         if names.is_empty() {
             return Ok(());
         }
-        part.check_cluster()?;
+        part.check_prerequisite()?;
         let seed = self.results.seed.clone();
         part.run_tests(&names, &seed, |result| {
-            // The loss of the cluster is not a failure of this test, nor of the remaining ones.
-            if result.failure.is_some() {
-                part.check_cluster()?;
-            }
-            self.record(part, result)
+            let has_failed = result.failure.is_some();
+            self.record(part, result)?;
+            // If the test has broken the cluster, the remaining ones get no result.
+            if has_failed { part.check_prerequisite() } else { Ok(()) }
         })?;
         let tests = self.results.parts[part.name].iter();
         for (name, _) in tests.filter(|(_, attempts)| attempts.is_empty()) {
@@ -138,10 +143,15 @@ impl Suite {
         Ok(())
     }
 
+    fn check_revision(&self) -> Result<(), String> {
+        let (current, tested) = (identify_revision()?, &self.results.revision);
+        (current == *tested)
+            .then_some(())
+            .ok_or_else(|| format!("the working tree has changed from {tested} to {current}; see `git status`"))
+    }
+
     fn record(&mut self, part: &Part, TestResult { name, seconds, failure }: TestResult) -> Result<(), String> {
-        if identify_revision()? != self.results.revision {
-            return Err("the working tree has changed".to_owned());
-        }
+        self.check_revision()?;
         self.update_results(|results| {
             let tests = results.parts.entry(part.name.to_owned()).or_default();
             tests.entry(name).or_default().push(Attempt { seconds, failure });

@@ -9,6 +9,9 @@ runs:
     - uses: taiki-e/install-action@v2
       with:
         tool: cargo-nextest,cargo-deny,cargo-mutants
+    - name: Allow the user namespaces that disk faults need without root
+      shell: bash
+      run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
     - name: Copy the chain binaries out of their release images
       shell: bash
       run: |

@@ -53,13 +53,13 @@ pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(),
     ] {
         results.add(name, ours, Some(bare), target);
     }
-    results.add(
+    results.add_size(
         "the agent: static binary (MB)",
         size as f64 / 1e6,
         None,
         Target::AtMost(10.0),
     );
-    results.add(
+    results.add_size(
         "the agent: resident in a pod (MB)",
         comet.agent_mb,
         None,
@@ -93,7 +93,7 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
         .into_iter()
         .enumerate()
     {
-        results.add(
+        results.add_size(
             name,
             samples[samples.len() - 1][index],
             Some(samples[5][index]),

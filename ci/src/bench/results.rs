@@ -1,7 +1,7 @@
 //! The table of measurements and targets.
 
-/// The factor by which a measurement may miss its target before the task fails. A noisy host sometimes misses a target
-/// by less, which only shows in the table.
+/// The factor by which a time or a rate may miss its target before the task fails. A noisy host sometimes misses a
+/// target by less, which only shows in the table.
 const TOLERANCE: f64 = 4.0;
 
 /// A bound on a measurement, or on its ratio to the baseline.
@@ -23,6 +23,15 @@ pub(super) struct Results {
 impl Results {
     /// Adds a measurement, whose `name` ends with its unit. Without a `baseline`, its ratio is to the target.
     pub(super) fn add(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
+        self.add_with_tolerance(name, measured, baseline, target, TOLERANCE);
+    }
+
+    /// Adds a size or a memory use, which fails the task if it misses its target at all.
+    pub(super) fn add_size(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
+        self.add_with_tolerance(name, measured, baseline, target, 1.0);
+    }
+
+    fn add_with_tolerance(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target, tolerance: f64) {
         let base = baseline.unwrap_or_default();
         // `excess` is above 1 if the target is missed.
         let (text, bound, excess) = match target {
@@ -51,8 +60,8 @@ impl Results {
         ]);
         println!("{row}");
         self.rows.push(row);
-        if excess > TOLERANCE {
-            self.add_error(format!("{name} misses its target by more than a factor of {TOLERANCE}"));
+        if excess > tolerance {
+            self.add_error(format!("{name} misses its target by a factor of {excess:.2}"));
         }
     }
 
@@ -88,6 +97,10 @@ mod tests {
         results.add("b", 3.9, None, Target::AtMost(1.0));
         assert!(results.rows[0].ends_with("met") && results.rows[1].ends_with("MISSED") && results.errors.is_empty());
         results.add("c", 4.1, None, Target::AtMost(1.0));
-        assert!(results.finish().unwrap_err().starts_with("c misses"));
+        results.add_size("d", 1.1, None, Target::AtMost(1.0));
+        assert_eq!(
+            results.finish().unwrap_err(),
+            "c misses its target by a factor of 4.10\nd misses its target by a factor of 1.10"
+        );
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn bench_observer(repeats: usize, results: &mut Results) -> Result<()
         None,
         Target::AtMost(25.0),
     );
-    results.add(
+    results.add_size(
         "observing 1,000 nodes at 1 Hz: memory (MB)",
         usage.peak_mb,
         None,

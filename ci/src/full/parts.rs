@@ -10,7 +10,7 @@ use crate::{agent, bench, mutants, tiers};
 pub(super) struct Part {
     pub(super) name: &'static str,
     pub(super) description: &'static str,
-    cluster: Option<Cluster>,
+    needs: Needs,
     /// The directories whose changes cannot affect the part.
     ignores: &'static [&'static str],
     work: Work,
@@ -26,18 +26,25 @@ enum Work {
     Task(fn(&str) -> Result<(), String>),
 }
 
-/// A kind of cluster.
-struct Cluster {
+/// What a part needs besides the binaries of chains.
+enum Needs {
+    Nothing,
+    Host(Prerequisite),
+    /// A kind of cluster as the current context.
+    Cluster(Prerequisite),
+}
+
+struct Prerequisite {
     description: &'static str,
-    /// A shell command that succeeds if the current context is such a cluster.
+    /// A shell command that succeeds if the prerequisite is met.
     check: &'static str,
 }
 
-const KIND: Cluster = Cluster {
+const KIND: Prerequisite = Prerequisite {
     description: "a kind cluster",
     check: "kubectl get nodes -o 'jsonpath={..providerID}' | grep ^kind:",
 };
-const THREE_WORKERS: Cluster = Cluster {
+const THREE_WORKERS: Prerequisite = Prerequisite {
     description: "a kind cluster with three workers",
     check: "kubectl get nodes -o name | grep worker3",
 };
@@ -91,49 +98,52 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "seeded",
         description: "the unit tier with a random seed, 10,000 trials and fuzzing, in an optimized build",
-        cluster: None,
+        needs: Needs::Nothing,
         ignores: &[],
         work: Work::Task(run_seeded_unit_tests),
     },
     Part {
         name: "local",
         description: "all tests on real processes, including kill storms and the browser",
-        cluster: None,
+        needs: Needs::Host(Prerequisite {
+            description: "root, FUSE, pytest and go",
+            check: "test $(id -u) = 0 && test -c /dev/fuse && command -v pytest && command -v go",
+        }),
         ignores: KUBERNETES_BACKEND,
         work: Work::Tests("not test(/^kubernetes::/)"),
     },
     Part {
         name: "local-scenarios",
         description: "all scenarios on the local backend",
-        cluster: None,
+        needs: Needs::Nothing,
         ignores: &["src/kubernetes/", "tests/it/"],
         work: Work::Scenarios("all()"),
     },
     Part {
         name: "cluster",
         description: "all tests on a cluster, except those of the parts below",
-        cluster: Some(KIND),
+        needs: Needs::Cluster(KIND),
         ignores: &[],
         work: Work::Tests("test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube|shared_cluster)::/)"),
     },
     Part {
         name: "cluster-scenarios",
         description: "the scenarios that need Kubernetes, and in pods one for each chain and mechanism",
-        cluster: Some(KIND),
+        needs: Needs::Cluster(KIND),
         ignores: TESTS,
         work: Work::Scenarios(POD_SCENARIOS),
     },
     Part {
         name: "shared-cluster",
         description: "tests with taints, admission policies and trialnet in a pod; they create kind clusters",
-        cluster: Some(KIND),
+        needs: Needs::Cluster(KIND),
         ignores: &[],
         work: Work::Tests("test(/^kubernetes::shared_cluster::/)"),
     },
     Part {
         name: "two-clusters",
         description: "scenarios that span clusters",
-        cluster: Some(Cluster {
+        needs: Needs::Cluster(Prerequisite {
             description: "the kind clusters trialnet and trialnet-b",
             check: "kubectl --context kind-trialnet get nodes && kubectl --context kind-trialnet-b get nodes",
         }),
@@ -143,7 +153,7 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "cosmos-operator",
         description: "the scenarios of cosmos-operator",
-        cluster: Some(Cluster {
+        needs: Needs::Cluster(Prerequisite {
             description: "a cluster with cosmos-operator",
             check: "kubectl get cosmosfullnodes",
         }),
@@ -153,21 +163,21 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "multi-node",
         description: "tests that drain and stop cluster nodes",
-        cluster: Some(THREE_WORKERS),
+        needs: Needs::Cluster(THREE_WORKERS),
         ignores: &[],
         work: Work::Tests("test(/^kubernetes::kube_nodes::/)"),
     },
     Part {
         name: "multi-node-scenarios",
         description: "scenarios that drain and stop cluster nodes",
-        cluster: Some(THREE_WORKERS),
+        needs: Needs::Cluster(THREE_WORKERS),
         ignores: TESTS,
         work: Work::Scenarios("test(scenarios/cluster/)"),
     },
     Part {
         name: "cgroup-v2",
         description: "each fault that acts on a pod, and an OOM kill, on cgroup v2",
-        cluster: Some(Cluster {
+        needs: Needs::Cluster(Prerequisite {
             description: "a cluster whose last node uses cgroup v2 and runs the pods",
             check: "node=$(kubectl get nodes -o 'jsonpath={.items[-1].metadata.name}') && \
                     kubectl get --raw /api/v1/nodes/$node/proxy/metrics | grep 'kubelet_cgroup_version 2'",
@@ -178,7 +188,7 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "minikube",
         description: "tests on minikube",
-        cluster: Some(Cluster {
+        needs: Needs::Cluster(Prerequisite {
             description: "a minikube profile with at least two nodes",
             check: "kubectl get nodes -o name | grep m02",
         }),
@@ -188,7 +198,10 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "mutants",
         description: "mutation testing of the judge and the quorum calculation",
-        cluster: None,
+        needs: Needs::Host(Prerequisite {
+            description: "cargo-mutants",
+            check: "cargo mutants --version",
+        }),
         ignores: &[
             "src/agent/",
             "src/cli/",
@@ -202,21 +215,21 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         name: "benchmarks",
         description: "the benchmarks of the performance targets, logs and records",
-        cluster: Some(KIND),
+        needs: Needs::Cluster(KIND),
         ignores: &["tests/", "fixtures/"],
         work: Work::Task(|_| bench::run(&[]).and(bench::run(&["logs", "records"]))),
     },
     Part {
         name: "soak",
         description: "two hours of chaos on 20 devnodes",
-        cluster: Some(KIND),
+        needs: Needs::Cluster(KIND),
         ignores: TESTS_AND_SCENARIOS,
         work: Work::Task(|_| bench::run(&["soak"])),
     },
     Part {
         name: "agent",
         description: "build the static agents for x86-64 and arm64",
-        cluster: None,
+        needs: Needs::Nothing,
         ignores: TESTS_AND_SCENARIOS,
         work: Work::Task(|_| agent::build(&[])),
     },
@@ -241,14 +254,15 @@ impl Part {
         !is_prose && !self.ignores.iter().any(|dir| path.starts_with(dir))
     }
 
-    /// Checks that the current context is a cluster that the part can and may use, if it needs one.
-    pub(super) fn check_cluster(&self) -> Result<(), String> {
-        let Some(cluster) = &self.cluster else { return Ok(()) };
-        tiers::require_cluster()?;
-        let checked = crate::command::read_output(Command::new("sh").args(["-c", cluster.check]));
-        checked
-            .map(drop)
-            .map_err(|_| format!("it needs {}", cluster.description))
+    /// Checks that the part has what it needs, and that it may use the current context if that is a cluster.
+    pub(super) fn check_prerequisite(&self) -> Result<(), String> {
+        let Prerequisite { description, check } = match &self.needs {
+            Needs::Nothing => return Ok(()),
+            Needs::Host(prerequisite) => prerequisite,
+            Needs::Cluster(prerequisite) => tiers::require_cluster().map(|()| prerequisite)?,
+        };
+        let checked = crate::command::read_output(Command::new("sh").args(["-c", check]));
+        checked.map(drop).map_err(|_| format!("it needs {description}"))
     }
 
     /// Returns the names of the part's tests. A task is one test with the name of the part.
@@ -288,7 +302,10 @@ impl Part {
     /// Each scenario generates its own seed and prints it on failure. It is skipped if it is written for the other
     /// backend, or if it lacks a prerequisite that `required`, its `TRIALNET_REQUIRE`, does not list.
     fn select_scenarios(&self, filter: &str, required: &str) -> Nextest {
-        let backend = if self.cluster.is_some() { "kubernetes" } else { "local" };
+        let backend = match self.needs {
+            Needs::Cluster(_) => "kubernetes",
+            Needs::Nothing | Needs::Host(_) => "local",
+        };
         Nextest::new("full")
             .args(&["--test=scenarios", "--filterset", filter])
             .env("TRIALNET_BACKEND", backend)

@@ -64,7 +64,7 @@ impl SuiteResults {
     /// Reads the results. Without a file, starts new ones for `revision`, with `TRIALNET_SEED` or a random seed.
     fn load(path: &Path, revision: &str) -> io::Result<Self> {
         if path.exists() {
-            return Ok(serde_json::from_slice(&fs_err::read(path)?)?);
+            return Self::read(path);
         }
         let random_seed = (RandomState::new().hash_one(0) >> 32).to_string();
         Ok(Self {
@@ -72,6 +72,10 @@ impl SuiteResults {
             seed: std::env::var("TRIALNET_SEED").unwrap_or(random_seed),
             parts: BTreeMap::new(),
         })
+    }
+
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        Ok(serde_json::from_slice(&fs_err::read(path)?)?)
     }
 
     /// Replaces the file atomically.
@@ -91,11 +95,15 @@ impl SuiteResults {
         outcomes.max().unwrap_or(Outcome::NotRun)
     }
 
-    /// Returns a Markdown table of these parts. A part without any result keeps its row of the `previous` table.
+    /// Returns a Markdown table of these parts. A part keeps its row of the `previous` table if it has no result, or if
+    /// that row has a failure on this revision, which a pass on another host or with another seed does not refute.
     pub(super) fn format_table<'a>(&self, parts: impl Iterator<Item = &'a str>, previous: &str) -> String {
         let rows = parts.map(|part| {
             let previous_row = previous.lines().find(|row| row.starts_with(&format!("| {part} |")));
-            let row = self.format_row(part).or(previous_row.map(str::to_owned));
+            let has_failure = |row: &str| row.contains("| FAILED |") || row.contains("| FLAKY |");
+            let is_kept = |row: &str| row.contains(&format!("| {} |", self.revision)) && has_failure(row);
+            let row = (self.format_row(part)).filter(|row| has_failure(row) || !previous_row.is_some_and(is_kept));
+            let row = row.or(previous_row.map(str::to_owned));
             row.unwrap_or_else(|| format!("| {part} | not run | | | | | |")) + "\n"
         });
         TABLE_HEADER.to_owned() + &rows.collect::<String>()
@@ -120,9 +128,13 @@ impl SuiteResults {
             Outcome::Failed => "FAILED",
         };
         let (total, minutes) = (self.tests_of(part).count(), (seconds / 60.0).ceil());
+        let not_run = match total - passed - failed.len() {
+            0 => String::new(),
+            count => format!(", {count} not run"),
+        };
         let (revision, seed, failed) = (&self.revision, &self.seed, failed.join(", "));
         Some(format!(
-            "| {part} | {result} | {passed} of {total} | {minutes} | {revision} | {seed} | {failed} |"
+            "| {part} | {result} | {passed} of {total}{not_run} | {minutes} | {revision} | {seed} | {failed} |"
         ))
     }
 }
@@ -151,7 +163,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("full/results.json");
         for (attempts, row) in [
-            (&[][..], "incomplete | 1 of 2 | 1 | abc | 7 | "),
+            (&[][..], "incomplete | 1 of 2, 1 not run | 1 | abc | 7 | "),
             (&[true], "passed | 2 of 2 | 2 | abc | 7 | "),
             (&[false], "FAILED | 1 of 2 | 2 | abc | 7 | `b`"),
             (&[false, true], "FLAKY | 1 of 2 | 3 | abc | 7 | `b`"),
@@ -194,5 +206,12 @@ mod tests {
         let parts = ["local", "cluster", "cluster-scenarios"];
         let table = sample_results(&[true]).format_table(parts.into_iter(), previous);
         assert_eq!(table, format!("{TABLE_HEADER}{expected}"));
+    }
+
+    #[test]
+    fn a_pass_does_not_replace_a_failure_on_the_same_revision() {
+        let previous = "| local | FAILED | 1 of 2 | 2 | abc | 1 | `b` |\n";
+        let table = sample_results(&[true]).format_table(["local"].into_iter(), previous);
+        assert_eq!(table, format!("{TABLE_HEADER}{previous}"));
     }
 }
