@@ -166,8 +166,9 @@ impl Connection {
             }
         };
         let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
-        // Some servers send their JSON-RPC errors with an HTTP error status.
-        let is_call = matches!(request.operation, Operation::JsonRpc { .. });
+        // Some servers send their JSON-RPC errors with an HTTP error status, such as 500. The statuses 502 to 504 mean
+        // that the server is unavailable, whatever the body says.
+        let is_call = matches!(request.operation, Operation::JsonRpc { .. }) && !(502..=504).contains(&status.as_u16());
         if status.is_success() || (is_call && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))) {
             return Ok(received);
         }
@@ -192,6 +193,8 @@ impl Connection {
                 let body = output.stdout.into_bytes();
                 return Ok(Received { source, body });
             }
+            // POSIX reserves these codes for a shell that cannot execute or find a program.
+            Exit::Code(126 | 127) => return Err(not_sent(quote(output.stderr.trim().as_bytes()))),
             Exit::Code(code) => code,
             Exit::Signal => -1,
             Exit::TimedOut => {

@@ -32,6 +32,11 @@ async fn node() -> SocketAddr {
             ("/v1", Some("hash")) if request["params"][0].as_u64() <= Some(3) => {
                 json!({ "result": format!("hash-{}", request["params"][0]) })
             }
+            ("/v1", Some("fail")) => {
+                let status = serde_json::from_value(request["params"][0].clone()).unwrap();
+                let error = json!({ "error": { "code": -5, "message": "not found" } });
+                return (StatusCode::from_u16(status).unwrap(), error.to_string());
+            }
             ("/v1", _) => json!({ "error": { "code": -8, "message": "out of range" } }),
             _ => return (StatusCode::NOT_FOUND, "no such page".to_owned()),
         };
@@ -40,7 +45,7 @@ async fn node() -> SocketAddr {
     .await
 }
 
-/// A node with the port `api`, in which the command `echo TEXT` succeeds and `false` fails.
+/// A node with the port `api`, in which the command `echo TEXT` succeeds, `false` fails, and `sh` finds no program.
 struct Access(SocketAddr);
 
 impl NodeAccess for Access {
@@ -59,6 +64,10 @@ impl NodeAccess for Access {
         Box::pin(std::future::ready(match exec.args[0].as_str() {
             "echo" => Ok(output(0, format!("{}\n", exec.args[1]))),
             "false" => Ok(output(1, String::new())),
+            "sh" => Ok(ExecOutput {
+                stderr: "sh: 1: cli: not found".into(),
+                ..output(127, String::new())
+            }),
             _ => Err("no such program".into()),
         }))
     }
@@ -353,5 +362,22 @@ fn a_server_error_never_means_that_an_item_is_missing() {
     for (code, expected) in [(404, true), (503, false), (14, false), (METHOD_NOT_FOUND, false)] {
         let message = "GET /tx/AB12; received `Not Found`".to_owned();
         assert_eq!(is_not_found(&RpcError::Refused { code, message }), expected, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn an_unavailable_server_or_a_missing_program_does_not_mean_that_a_key_is_missing() {
+    for (read_key, is_missing) in [
+        // Bitcoin Core sends its JSON-RPC errors with this status.
+        (call("fail", json!([500])), true),
+        (call("fail", json!([503])), false),
+        (command("sh -c cli"), false),
+    ] {
+        let queries = Queries {
+            read_key: Some(read_key),
+            ..with_height(get("/tip", "/tip"))
+        };
+        let value = rpc(queries).await.read_key("a").await;
+        assert_eq!(value == Ok(String::new()), is_missing, "{value:?}");
     }
 }
