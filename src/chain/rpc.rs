@@ -328,6 +328,18 @@ impl Rpc {
         }
     }
 
+    /// Returns the node's status, whose `catching_up` is valid even if the chain needs a separate request for it.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn read_sync_status(&self) -> Result<Status, RpcError> {
+        let mut status = self.status().await?;
+        if let Some(request) = self.is_syncing() {
+            status.catching_up = request.await?;
+        }
+        Ok(status)
+    }
+
     /// Returns the HTTP connection to the node, so that a chain can send requests that `NodeClient` does not offer.
     #[must_use]
     pub fn connection(&self) -> Connection {

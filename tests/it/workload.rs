@@ -47,6 +47,7 @@ fn assert_run_gives(scenario: &str, verdict: Verdict) {
 fn the_audit_tells_lost_writes_from_failed_reads() {
     for (defect, verdict) in [
         ("elects-a-leader", Verdict::Passed),
+        ("lags-and-is-unreadable", Verdict::Inconclusive),
         ("loses-writes", Verdict::SafetyViolated),
         ("rejects-later-writes", Verdict::ExpectationFailed),
         ("unreadable", Verdict::Inconclusive),
@@ -66,6 +67,16 @@ fn failed_lookups_hide_missing_commits_only_if_none_succeeds() {
     ] {
         assert_run_gives(&scenario.replace("DEFECT", defect), verdict);
     }
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn a_transaction_waits_for_a_node_whose_syncing_query_is_true() {
+    let steps = r#"{ wait = "2s" }, { tx = { node = "node-0", value = "a=b" } }"#;
+    let scenario = (SCENARIO.replace("DEFECT", "syncs"))
+        .replace("load = { rate = 10, checked = true }", "")
+        .replace(r#"{ wait = "2s" }"#, steps);
+    assert_run_gives(&(scenario + r#"syncing = "/syncing#/value""#), Verdict::Passed);
 }
 
 #[test]

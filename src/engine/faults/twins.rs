@@ -21,13 +21,9 @@ impl FaultController {
             .await?;
         let key_files = self.verify_twin_key(validator).await?;
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
-            let status = self.prober.rpc[&twin].status().await;
+            let status = self.prober.rpc[&twin].read_sync_status().await;
             let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
-            let is_syncing = match self.prober.rpc[&twin].is_syncing() {
-                Some(request) => request.await.unwrap_or(true),
-                None => status.catching_up,
-            };
-            if status.height >= goal && !is_syncing || self.defer_catch_up(&twin, goal) {
+            if status.height >= goal && !status.catching_up || self.defer_catch_up(&twin, goal) {
                 return Ok(status.height);
             }
             Err(format!(

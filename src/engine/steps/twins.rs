@@ -38,16 +38,7 @@ async fn wait_until_following(network: &Network, twin: &NodeName) -> u64 {
     let rpc = &network.rpc[twin];
     let mut goal = network.quorum_height().await + FOLLOWED_BLOCKS;
     loop {
-        let is_syncing = match rpc.is_syncing() {
-            Some(request) => request.await.unwrap_or(true),
-            None => false,
-        };
-        match rpc
-            .status()
-            .await
-            .ok()
-            .filter(|status| !status.catching_up && !is_syncing)
-        {
+        match rpc.read_sync_status().await.ok().filter(|status| !status.catching_up) {
             Some(status) if status.height >= goal => return status.height,
             Some(_) => {}
             None => goal = network.quorum_height().await + FOLLOWED_BLOCKS,

@@ -123,7 +123,7 @@ where
 {
     let deadline = Instant::now() + network.plan.timeouts.settle.duration();
     loop {
-        let is_syncing = rpc.status().await.ok().map(|status| status.catching_up);
+        let is_syncing = rpc.read_sync_status().await.ok().map(|status| status.catching_up);
         let has_time = || Instant::now() < deadline;
         match send().await {
             // A node without a status may have started between the two requests.

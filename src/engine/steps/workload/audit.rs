@@ -70,8 +70,8 @@ impl<'a> Audit<'a> {
     }
 
     async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
-        let written = self.acknowledged().map(|(write, _)| *write).collect();
-        let mut missing = self.find_missing(&node, written).await?;
+        let written = || Vec::from_iter(self.acknowledged().map(|(write, _)| *write));
+        let (mut missing, mut error) = self.find_missing(&node, written()).await;
         if !missing.is_empty() {
             // The node may only be behind.
             let statuses = join_all(self.nodes.iter().map(|node| self.network.rpc[node].status())).await;
@@ -81,7 +81,12 @@ impl<'a> Audit<'a> {
                 // The chain has halted.
                 self.wait_for_height(&node, tip).await?;
             }
-            missing = self.find_missing(&node, missing).await?;
+            // After an error, keys other than the missing ones are unconfirmed too.
+            let unconfirmed = if error.is_some() { written() } else { missing };
+            (missing, error) = self.find_missing(&node, unconfirmed).await;
+        }
+        if let Some(error) = error.filter(|_| missing.is_empty()) {
+            return Err(error);
         }
         let lost = missing.into_iter().map(|write| self.key_and_value(write).0).collect();
         Ok(WorkloadEvent::ReadBack { node, lost })
@@ -93,9 +98,9 @@ impl<'a> Audit<'a> {
         (key.to_owned(), value.to_owned())
     }
 
-    /// Returns those of `writes` whose value the node does not return. An unreadable key is an error only if no other
-    /// key is missing.
-    async fn find_missing(&self, node: &NodeName, writes: Vec<Operation>) -> Result<Vec<Operation>, String> {
+    /// Returns those of `writes` whose value the node does not return, and the last error if a key was unreadable.
+    /// Leaves the remaining keys unread after several errors.
+    async fn find_missing(&self, node: &NodeName, writes: Vec<Operation>) -> (Vec<Operation>, Option<String>) {
         let read = |write| async move {
             let (key, value) = self.key_and_value(write);
             let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
@@ -114,7 +119,7 @@ impl<'a> Audit<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        errors.pop().filter(|_| missing.is_empty()).map_or(Ok(missing), Err)
+        (missing, errors.pop())
     }
 
     async fn wait_for_height(&self, node: &NodeName, height: u64) -> Result<(), String> {
