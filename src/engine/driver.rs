@@ -305,11 +305,12 @@ impl RunDriver {
             return Abort::Stopped(remote.network.clone());
         }
         let expected = format!("the last step ends within timeouts.run = {}", self.plan.timeouts.run);
-        let failure = StepFailure::timeout(
+        let failure = StepFailure::unmet(
             FindingCode::RunTimeout,
             expected,
             "the steps are still running; raise timeouts.run or shorten the steps",
-        );
+        )
+        .with_timeout(self.plan.timeouts.run);
         runner.fail_current_step(failure);
         Abort::Recorded
     }

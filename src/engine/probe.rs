@@ -135,7 +135,7 @@ impl<E: Display> From<TimedOut<E>> for ProbeFailure {
 #[error("{last} (after {timeout})")]
 pub(crate) struct TimedOut<E> {
     pub(crate) last: E,
-    timeout: Ms,
+    pub(crate) timeout: Ms,
 }
 
 /// Paces the attempts of a probe, and decides when the probe has failed.

@@ -195,11 +195,12 @@ impl StepRunner {
         self.network.record_step(step.index, StepState::Began);
         let joining = OptionFuture::from(task.map(|task| join_background(id, task)));
         let Ok(ended) = tokio::time::timeout(within.duration(), joining).await else {
-            let failure = StepFailure::timeout(
+            let failure = StepFailure::unmet(
                 FindingCode::RunJoin,
                 format!("{id} ends within {within}"),
                 "the step is still running",
-            );
+            )
+            .with_timeout(within);
             return self.fail_step(step, failure);
         };
         self.network.record_step(step.index, StepState::Ended);
@@ -268,11 +269,12 @@ impl StepRunner {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
                 let is_upgraded = move |judge: &Judge| judge.view().upgraded_count(&of) >= nodes;
                 if !self.network.engine.wait_until(within, is_upgraded).await {
-                    return Err(StepFailure::timeout(
+                    return Err(StepFailure::unmet(
                         FindingCode::RunWhen,
                         expected,
                         "too few nodes passed the health check",
-                    ));
+                    )
+                    .with_timeout(within));
                 }
             }
             StartCondition::Height { height, within } => {
@@ -281,7 +283,7 @@ impl StepRunner {
                     let expected = format!("the quorum reaches height {height} within {within}");
                     let observed = format!("the quorum is at height {}", self.network.quorum_height().await);
                     let cause = Cause::Chain(FindingCode::RunWhen, Class::LivenessFailed);
-                    return Err(StepFailure::new(cause, expected, observed).with_timed_out(true));
+                    return Err(StepFailure::new(cause, expected, observed).with_timeout(within));
                 }
             }
         }

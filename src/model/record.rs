@@ -786,9 +786,9 @@ pub enum StepState {
         expected: String,
         /// What happened instead, as text.
         observed: String,
-        /// Whether a timeout expired while the step was waiting for the chain, which a slow host can explain.
-        #[serde(default, skip_serializing_if = "crate::is_default")]
-        timed_out: bool,
+        /// The timeout that has just expired while the step was waiting for the chain; `None` for any other failure.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        timeout: Option<Ms>,
     },
 }
 
@@ -867,9 +867,9 @@ pub enum UpgradeState {
         expected: String,
         /// What happened instead, as text.
         observed: String,
-        /// Whether a timeout expired while the upgrade was waiting for the node, which a slow host can explain.
-        #[serde(default, skip_serializing_if = "crate::is_default")]
-        timed_out: bool,
+        /// The timeout that has just expired while the upgrade was waiting for the node; `None` for any other failure.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        timeout: Option<Ms>,
     },
 }
 

@@ -1,5 +1,6 @@
 //! The reasons why a step fails or a run ends early.
 
+use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::StepState;
@@ -20,7 +21,7 @@ pub(crate) struct StepFailure {
     cause: Cause,
     expected: String,
     observed: String,
-    timed_out: bool,
+    timeout: Option<Ms>,
 }
 
 /// Whether trialnet or the chain caused a [`StepFailure`].
@@ -39,7 +40,7 @@ impl StepFailure {
             cause,
             expected,
             observed,
-            timed_out: false,
+            timeout: None,
         }
     }
 
@@ -52,14 +53,10 @@ impl StepFailure {
         Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
     }
 
-    /// Creates the failure for an expectation that was still not met when its timeout expired.
-    pub(crate) fn timeout(code: FindingCode, expected: String, observed: impl ToString) -> Self {
-        Self::unmet(code, expected, observed).with_timed_out(true)
-    }
-
-    /// Sets whether the step failed because a timeout expired.
-    pub(super) fn with_timed_out(self, timed_out: bool) -> Self {
-        Self { timed_out, ..self }
+    /// Marks the failure as the expiry of `timeout`, if there is one. A slow host can explain only such a failure.
+    pub(crate) fn with_timeout(self, timeout: impl Into<Option<Ms>>) -> Self {
+        let timeout = timeout.into();
+        Self { timeout, ..self }
     }
 
     pub(super) fn is_infra(&self) -> bool {
@@ -78,7 +75,7 @@ impl From<StepFailure> for StepState {
             class,
             expected: failure.expected,
             observed: failure.observed,
-            timed_out: failure.timed_out,
+            timeout: failure.timeout,
         }
     }
 }

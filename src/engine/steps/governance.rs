@@ -36,6 +36,14 @@ enum ProposalError {
 }
 
 impl ProposalError {
+    /// Returns the timeout that has expired, if any.
+    fn timeout(&self) -> Option<Ms> {
+        match self {
+            Self::TimedOut(timed_out) => Some(timed_out.timeout),
+            _ => None,
+        }
+    }
+
     /// Whether the chain rejected a request that trialnet built, for another reason than being past `upgrade_height`.
     fn is_infra(&self, upgrade_height: u64) -> bool {
         match self {
@@ -59,10 +67,9 @@ pub(super) async fn pass_proposal(
     let passed = propose_and_vote(network, step, &proposal, nodes, within).await;
     let Proposal { plan, height, .. } = proposal;
     let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
-    passed.map(|()| height).map_err(|error| match error {
-        _ if error.is_infra(height) => StepFailure::infra(InfraCode::InvalidTx, expected, error),
-        ProposalError::TimedOut(_) => StepFailure::timeout(FindingCode::UpgradePlan, expected, error),
-        _ => StepFailure::unmet(FindingCode::UpgradePlan, expected, error),
+    passed.map(|()| height).map_err(|error| match error.is_infra(height) {
+        true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
+        false => StepFailure::unmet(FindingCode::UpgradePlan, expected, &error).with_timeout(error.timeout()),
     })
 }
 

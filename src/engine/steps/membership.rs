@@ -138,11 +138,9 @@ impl ValidatorSet {
                 let validators = network.engine.query(|judge| judge.view().describe_validators()).await;
                 let height = network.quorum_height().await;
                 let observed = format!("the validators are {validators}; the quorum is at height {height}");
-                return Err(StepFailure::timeout(
-                    FindingCode::MembershipNotInForce,
-                    expected,
-                    observed,
-                ));
+                return Err(
+                    StepFailure::unmet(FindingCode::MembershipNotInForce, expected, observed).with_timeout(within),
+                );
             };
             // This supersedes any earlier request, even if the chain has jailed the node since.
             lock(&self.pending_powers).remove(&change.validator);
@@ -234,7 +232,7 @@ impl ValidatorSet {
         let mut refusal = Refusal::NoNode;
         // A node that lags has an outdated validator set, and may not accept transactions yet.
         let ranks = request_targets(network, membership).map(|(node, rpc)| async move {
-            let status = rpc.status().await.ok();
+            let status = rpc.read_sync_status().await.ok();
             (status.map(|status| (!status.catching_up, status.height)), node, rpc)
         });
         let mut targets = join_all(ranks).await;

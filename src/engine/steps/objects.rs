@@ -90,7 +90,7 @@ impl Objects {
             reporting.unwrap_or_default(),
             change.within
         );
-        let failed = |failure| rollout_failure(expected.clone(), &failure);
+        let failed = |failure| rollout_failure(change, expected.clone(), &failure);
         let before = prober.states(nodes).await.map_err(|error| failed(error.into()))?;
         engine.record_fault(id, FaultState::Planned, nodes, "");
         self.make_change(network, change, nodes).await?;
@@ -136,7 +136,7 @@ impl Objects {
         let responses = (nodes.iter()).map(|node| network.faults.prober.wait_for_rpc(node, change.within, |_| {}));
         let responded = try_join_all(Vec::from_iter(responses)).await;
         let evidence = responded
-            .map_err(|failure| rollout_failure(expected, &failure))?
+            .map_err(|failure| rollout_failure(change, expected, &failure))?
             .concat();
         if let Some(objects) = &network.ops.objects {
             objects.set_replacing(nodes, false);
@@ -165,7 +165,7 @@ impl Objects {
         engine.record_fault(id, FaultState::Injected, nodes, "");
         let gone = (nodes.iter()).map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
         let gone = try_join_all(Vec::from_iter(gone)).await;
-        let evidence = gone.map_err(|failure| rollout_failure(expected, &failure))?;
+        let evidence = gone.map_err(|failure| rollout_failure(change, expected, &failure))?;
         engine.record_evidence(id, FaultState::Verified, nodes, evidence.concat());
         Ok(())
     }
@@ -230,9 +230,9 @@ fn find_ended_removals<'a>(steps: &'a [Step], step: &Step) -> Vec<&'a Fault> {
 }
 
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.
-fn rollout_failure(expected: String, failure: &ProbeFailure) -> StepFailure {
+fn rollout_failure(change: &StepChange, expected: String, failure: &ProbeFailure) -> StepFailure {
     match failure.state() {
-        Some(_) => StepFailure::timeout(FindingCode::ExpectRollout, expected, failure),
+        Some(_) => StepFailure::unmet(FindingCode::ExpectRollout, expected, failure).with_timeout(change.within),
         None => StepFailure::infra(InfraCode::FaultFailed, expected, failure),
     }
 }

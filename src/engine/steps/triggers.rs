@@ -57,7 +57,7 @@ impl<'a> TriggerWait<'a> {
             return Ok(());
         }
         let observed = self.explain_timeout().await.map_err(failed)?;
-        Err(StepFailure::timeout(FindingCode::RunWhen, expected, observed))
+        Err(StepFailure::unmet(FindingCode::RunWhen, expected, observed).with_timeout(within))
     }
 
     /// Resolves to a description of the event.

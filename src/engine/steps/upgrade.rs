@@ -92,8 +92,8 @@ pub(super) struct FailedCheck {
     node: Option<NodeName>,
     expected: String,
     observed: String,
-    /// Whether the check failed because its timeout expired.
-    timed_out: bool,
+    /// The timeout that has expired; `None` if the check failed for another reason.
+    timeout: Option<Ms>,
 }
 
 /// Runs upgrades, rollbacks and key moves.
@@ -224,7 +224,7 @@ impl Upgrades {
                     code: failure.code,
                     expected: failure.expected.clone(),
                     observed: failure.observed.clone(),
-                    timed_out: failure.timed_out,
+                    timeout: failure.timeout,
                 };
                 node.record(&network.engine, state);
             }
@@ -394,7 +394,7 @@ async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }
         Some(status) => status,
         None => network.engine.query(current).await,
     };
-    let timed_out = !is_final(&status);
+    let timeout = (!is_final(&status)).then_some(within);
     let (code, node, observed) = match status {
         GateStatus::Passed(height) => return Ok(height),
         GateStatus::Exited(node) => (
@@ -412,7 +412,7 @@ async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }
         node,
         expected,
         observed,
-        timed_out,
+        timeout,
     }]))
 }
 
@@ -435,7 +435,7 @@ impl NodeUpgrade {
             node: Some(self.node.clone()),
             expected: format!("{} {expected}", self.node),
             observed,
-            timed_out: false,
+            timeout: None,
         }
     }
 }
@@ -483,7 +483,7 @@ impl ExpectedHalt {
                 node: Some(node),
                 expected,
                 observed,
-                timed_out,
+                timeout: timed_out.then_some(within),
             })
         };
         let checked = join_all(nodes.iter().cloned().map(check_node)).await;
@@ -495,10 +495,11 @@ impl ExpectedHalt {
 /// first check, and lists what each check observed.
 pub(super) fn batch_failure(failures: Vec<FailedCheck>) -> StepFailure {
     let observed: Vec<String> = failures.iter().map(|failure| failure.observed.clone()).collect();
+    // The minimum is `None` unless every check timed out.
+    let timeout = failures.iter().map(|failure| failure.timeout).min().flatten();
     let first = failures.into_iter().next();
-    let timed_out = first.as_ref().is_some_and(|first| first.timed_out);
     let (code, expected) = first.map_or((FindingCode::UpgradeGate, String::new()), |first| {
         (first.code, first.expected)
     });
-    StepFailure::unmet(code, expected, observed.join("; ")).with_timed_out(timed_out)
+    StepFailure::unmet(code, expected, observed.join("; ")).with_timeout(timeout)
 }

@@ -106,7 +106,7 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         class,
         expected,
         observed,
-        timed_out,
+        timeout,
     } = state
     else {
         return None;
@@ -134,8 +134,12 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         }
         _ => {}
     }
-    let since = track.began.or(track.waiting).unwrap_or(view.run.now);
-    let symptom = symptom_of(view, *code, *timed_out, since);
+    // `timeouts.run` begins before the step.
+    let elapsed = view
+        .run
+        .now
+        .since(track.began.or(track.waiting).unwrap_or(view.run.now));
+    let symptom = symptom_of(view, *code, timeout.map(|timeout| timeout.min(elapsed)));
     let draft = DraftFinding::new(*code, view.steps.began(&view.run, step), expected, observed);
     Some(draft.with_class(*class).with_symptom(symptom).in_step(step))
 }
@@ -145,7 +149,7 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
         code,
         expected,
         observed,
-        timed_out,
+        timeout,
     } = state
     else {
         return None;
@@ -157,17 +161,17 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
         Some(exit) => format!("{observed}: {exit}"),
         None => observed.clone(),
     };
-    let symptom = symptom_of(view, *code, *timed_out, begun);
+    let symptom = symptom_of(view, *code, *timeout);
     let draft = DraftFinding::new(*code, begun, expected, observed).with_symptom(symptom);
     Some(draft.on_node(i).at_height(node.height()).in_step(step))
 }
 
-/// Returns how an action that began at `since` has failed, given what the engine has recorded.
-fn symptom_of(view: &View, code: FindingCode, timed_out: bool, since: Ms) -> Symptom {
+/// Returns how an action has failed, given its code and the timeout that has just expired, if any.
+fn symptom_of(view: &View, code: FindingCode, timeout: Option<Ms>) -> Symptom {
     match code {
-        _ if timed_out => Symptom::MissedDeadline {
-            since,
-            timeout: view.run.now.since(since),
+        _ if let Some(timeout) = timeout => Symptom::MissedDeadline {
+            since: view.run.now.since(timeout),
+            timeout,
         },
         FindingCode::UpgradeVersion
         | FindingCode::UpgradeGenesis

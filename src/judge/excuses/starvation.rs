@@ -129,10 +129,17 @@ impl Starvation {
             Symptom::WrongValue | Symptom::Error => return None,
         };
         // A starved validator slows the chain down, but does not keep another node from responding or following.
-        let is_local = matches!(
-            draft.code,
-            FindingCode::LivenessHang | FindingCode::LivenessUnreachable | FindingCode::LivenessLag
-        );
+        let is_local = match draft.code {
+            FindingCode::LivenessHang
+            | FindingCode::LivenessUnreachable
+            | FindingCode::LivenessLag
+            | FindingCode::UpgradeUnreachable => true,
+            // These name a node even if the whole chain is slow.
+            FindingCode::UpgradeGate | FindingCode::UpgradeHalt | FindingCode::UpgradeRollbackFailed => {
+                draft.node.is_some_and(|i| !view.recovery().follows_quorum(i))
+            }
+            _ => false,
+        };
         let is_involved = |i: usize| draft.node == Some(i) || !is_local && view.chain.net.powers[i] > 0;
         let is_starved = |i: &usize| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
         let nodes = Vec::from_iter(

@@ -430,7 +430,7 @@ fn each_step_that_fails_is_one_finding() {
                 class: Class::ExpectationFailed,
                 expected: "an end".to_owned(),
                 observed: "none".to_owned(),
-                timed_out: true,
+                timeout: Some(Ms::secs(2)),
             },
         });
     }

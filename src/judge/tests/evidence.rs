@@ -334,7 +334,7 @@ fn a_failed_step_keeps_its_class() {
             class: Class::ExpectationFailed,
             expected: "an end".to_owned(),
             observed: "none".to_owned(),
-            timed_out: true,
+            timeout: Some(Ms::secs(2)),
         },
     });
     let report = sim.tear_down();

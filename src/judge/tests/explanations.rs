@@ -5,22 +5,22 @@ use crate::findings::{DraftFinding, FailureTimer, Findings};
 
 /// Records that a step has failed with an error.
 pub(super) fn fail_step(sim: &mut Sim, step: usize, code: &str) {
-    record_step_failure(sim, step, code, false);
+    record_step_failure(sim, step, code, None);
 }
 
-/// Records that the timeout of a step has expired.
+/// Records that a timeout has expired which covers the whole step.
 pub(super) fn time_out_step(sim: &mut Sim, step: usize, code: &str) {
-    record_step_failure(sim, step, code, true);
+    record_step_failure(sim, step, code, Some(Ms::secs(3600)));
 }
 
-fn record_step_failure(sim: &mut Sim, step: usize, code: &str, timed_out: bool) {
+fn record_step_failure(sim: &mut Sim, step: usize, code: &str, timeout: Option<Ms>) {
     let code = parse_code(code);
     let state = StepState::Failed {
         code,
         class: code.class(),
         expected: "success".to_owned(),
         observed: "it failed".to_owned(),
-        timed_out,
+        timeout,
     };
     sim.push(Record::Step { step, state });
 }

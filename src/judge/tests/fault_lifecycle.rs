@@ -460,7 +460,7 @@ fn a_step_failure_caused_by_an_infra_error_adds_no_finding() {
             class: Class::Infrastructure,
             expected: String::new(),
             observed: String::new(),
-            timed_out: false,
+            timeout: None,
         };
         sim.push(Record::Step { step: 0, state });
         let mut found = sim.codes();
@@ -513,7 +513,7 @@ fn a_failed_step_is_reported_once() {
                 class: Class::Infrastructure,
                 expected: "it is done".to_owned(),
                 observed: "it is not".to_owned(),
-                timed_out: false,
+                timeout: None,
             },
         });
         let reported: Vec<_> = sim
@@ -643,7 +643,7 @@ fn an_eviction_explains_an_exit_unless_it_was_blocked() {
                     class: Class::ExpectationFailed,
                     expected: "it is refused".to_owned(),
                     observed: "it was not".to_owned(),
-                    timed_out: false,
+                    timeout: None,
                 },
             });
         } else if ended {

@@ -350,7 +350,7 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
                 class: Class::Infrastructure,
                 expected: "validator-1 accepts the transaction".to_owned(),
                 observed: "request timed out".to_owned(),
-                timed_out: false,
+                timeout: None,
             },
         });
         let report = sim.tear_down();

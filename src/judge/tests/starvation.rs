@@ -4,7 +4,7 @@ use super::explanations::{fail_step, plan_with_steps, time_out_step};
 use super::*;
 
 /// Runs the network for `seconds`, during most of which the `nodes` wait for a CPU.
-fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
+pub(super) fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
     for _ in 0..seconds {
         sim.run(1000);
         for node in names(nodes) {

@@ -3,6 +3,7 @@
 use trialnet_model::record::{ProposalState, UpgradeState};
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 
+use super::starvation::starve;
 use super::*;
 use crate::GateStatus;
 
@@ -175,10 +176,59 @@ fn an_upgrade_that_the_teardown_cuts_short_has_not_failed() {
         code: parse_code("upgrade/gate"),
         expected: "new blocks".to_owned(),
         observed: "none".to_owned(),
-        timed_out: true,
+        timeout: Some(Ms::secs(2)),
     };
     sim.upgrade_state(0, false, failed);
     assert!(sim.findings.is_empty(), "{:#?}", sim.findings);
+}
+
+/// Fails the upgrade of node 0 with `code` after a timeout of 2 s, and returns whether the finding is excused.
+fn is_timeout_excused(sim: &mut Sim, code: &str) -> bool {
+    let code = parse_code(code);
+    let failed = UpgradeState::Failed {
+        code,
+        expected: "success".to_owned(),
+        observed: "none".to_owned(),
+        timeout: Some(Ms::secs(2)),
+    };
+    sim.upgrade_state(0, false, failed);
+    sim.findings.last().unwrap().excuse.is_some()
+}
+
+#[test]
+fn only_starvation_during_its_timeout_excuses_a_failed_upgrade() {
+    for (seconds_since, is_excused) in [(0, true), (2, false)] {
+        let mut plan = rolling(&[&[0]]);
+        plan.invariants.max_stall = Ms::secs(60);
+        let mut sim = Sim::up(&plan);
+        sim.began(0);
+        sim.live = false;
+        starve(&mut sim, &[0, 1, 2, 3], 4);
+        sim.run(seconds_since * 1000);
+        // The wait for a halt precedes the record that begins the node's upgrade.
+        sim.upgrade_state(0, false, UpgradeState::Begun);
+        assert_eq!(is_timeout_excused(&mut sim, "upgrade/halt"), is_excused);
+    }
+}
+
+#[test]
+fn starved_peers_do_not_excuse_an_upgraded_node_that_hangs() {
+    let hangs = || Mode::Unreachable(RpcFailure::Timeout);
+    for (code, mode, is_excused) in [
+        ("upgrade/unreachable", hangs(), false),
+        ("upgrade/gate", hangs(), false),
+        ("upgrade/gate", Mode::Follows, true),
+    ] {
+        let mut plan = rolling(&[&[0]]);
+        plan.invariants.max_stall = Ms::secs(60);
+        let mut sim = Sim::up(&plan);
+        sim.began(0);
+        sim.stop_batch("roll.1", &[0], false);
+        sim.start_batch("roll.1", &[0], false);
+        (sim.mode[0], sim.live) = (mode, false);
+        starve(&mut sim, &[1, 2, 3], 2);
+        assert_eq!(is_timeout_excused(&mut sim, code), is_excused, "{code}");
+    }
 }
 
 #[test]
@@ -270,7 +320,7 @@ fn a_failed_batch_is_rolled_back() {
                 code: parse_code("upgrade/exited"),
                 expected: "it runs".to_owned(),
                 observed: "it ended".to_owned(),
-                timed_out: false,
+                timeout: None,
             },
         );
         assert_eq!(
@@ -378,7 +428,7 @@ fn a_gate_applies_to_one_batch() {
                 code: parse_code("upgrade/gate"),
                 expected: "it catches up".to_owned(),
                 observed: "it did not".to_owned(),
-                timed_out: true,
+                timeout: Some(Ms::secs(2)),
             };
             sim.upgrade_state(0, false, failed);
         } else {
@@ -718,7 +768,7 @@ fn a_later_step_repairs_a_failed_batch() {
                 code: parse_code(&code),
                 expected,
                 observed,
-                timed_out: false,
+                timeout: None,
             },
         );
         sim.fault("fix.1", FaultState::Planned);

@@ -197,15 +197,9 @@ impl RecoveryStatus<'_> {
             return GateStatus::Exited(self.nodes[*i].name.clone());
         }
         let q = self.chain.heights.quorum;
-        let lag = self.run.plan.invariants.max_lag;
-        // A node that caught up once may have stalled since.
-        let is_caught_up = |i: &usize| {
-            let node = &self.nodes[*i];
-            let near = |height: u64| self.chain.blocks_behind(self.run, q, height) <= lag;
-            node.rpc_failure.is_none() && node.height().is_some_and(near)
-        };
         let lagging = if tracked.recovered.is_some() {
-            tracked.targets.iter().copied().find(|i| !is_caught_up(i))
+            // A node that caught up once may have stalled since.
+            tracked.targets.iter().copied().find(|i| !self.follows_quorum(*i))
         } else {
             let returning = self.unrecovered_nodes(at);
             returning.first().or(tracked.targets.first()).copied()
@@ -219,6 +213,13 @@ impl RecoveryStatus<'_> {
                 GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
             }
         }
+    }
+
+    /// Whether node `i` responds, and is at most `max_lag` blocks behind the quorum.
+    pub(crate) fn follows_quorum(&self, i: usize) -> bool {
+        let (node, quorum) = (&self.nodes[i], self.chain.heights.quorum);
+        let is_near = |height| self.chain.blocks_behind(self.run, quorum, height) <= self.run.plan.invariants.max_lag;
+        node.rpc_failure.is_none() && node.height().is_some_and(is_near)
     }
 
     /// Whether the network has recovered after the last step, and the blocks of the steps are final.

@@ -1,7 +1,7 @@
 //! Tests of upgrades on the in-memory backend: batches, gates and every failure mode.
 
 use trialnet_judge::Judge;
-use trialnet_model::record::UpgradeState;
+use trialnet_model::record::{StepState, UpgradeState};
 use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
 use trialnet_testkit::{Flaw, NodeDefect};
 
@@ -337,15 +337,23 @@ async fn a_halt_times_out_only_on_a_node_that_has_not_passed_its_height() {
     let mut plan = at_height(30);
     plan.timeouts.start = Ms::secs(1);
     plan.invariants.max_lag = 1000;
-    let ended = run_with_ready_hook(plan, |memory| memory.add_defect("validator-3", NodeDefect::Stalls)).await;
+    let ended = run_with_ready_hook(plan, |memory| memory.add_defect("validator-0", NodeDefect::Stalls)).await;
     let timeouts = ended.records.iter().filter_map(|stamped| match stamped.record {
         Record::Upgrade {
-            state: UpgradeState::Failed { timed_out, .. },
+            state: UpgradeState::Failed { timeout, .. },
             ..
-        } => Some(timed_out),
+        } => Some(timeout.is_some()),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(timeouts), [false, false, false, true]);
+    assert_eq!(Vec::from_iter(timeouts), [true, false, false, false]);
+    let is_timeout = |stamped: &TimedRecord| match stamped.record {
+        Record::Step {
+            state: StepState::Failed { timeout, .. },
+            ..
+        } => Some(timeout.is_some()),
+        _ => None,
+    };
+    assert_eq!(ended.records.iter().find_map(is_timeout), Some(false));
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,7 +95,7 @@ async fn verify_upgraded(
         };
         let expected = format!("runs version {} and responds within {timeout}", node.to);
         FailedCheck {
-            timed_out: matches!(failure, StartFailure::Unreachable(_)),
+            timeout: matches!(failure, StartFailure::Unreachable(_)).then_some(timeout),
             ..node.failure(code, expected, failure.to_string())
         }
     })?;

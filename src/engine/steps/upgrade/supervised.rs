@@ -77,7 +77,7 @@ async fn wait_for_version(network: &Network, node: &NodeUpgrade, height: u64) ->
         };
         if is_final || tokio::time::Instant::now() > deadline {
             return Err(FailedCheck {
-                timed_out: !is_final,
+                timeout: (!is_final).then_some(timeout),
                 ..node.failure(code, expected, observed)
             });
         }

@@ -245,7 +245,7 @@ fn a_step_that_fails_for_its_fault_is_one_finding() {
             class: Class::Infrastructure,
             expected: "its effect is seen".to_owned(),
             observed: "it is not".to_owned(),
-            timed_out: false,
+            timeout: None,
         },
     });
     assert_only_finding(

@@ -35,7 +35,7 @@ fn an_expectation_that_the_engine_could_not_run_is_not_evaluated() {
         class: Class::Infrastructure,
         expected: String::new(),
         observed: "no request was sent".to_owned(),
-        timed_out: false,
+        timeout: None,
     };
     sim.push(Record::Step { step: 0, state });
     sim.run(400);
