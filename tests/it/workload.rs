@@ -75,6 +75,7 @@ fn a_transaction_waits_for_a_node_whose_syncing_query_is_true() {
     let steps = r#"{ wait = "2s" }, { tx = { node = "node-0", value = "a=b" } }"#;
     let scenario = (SCENARIO.replace("DEFECT", "syncs"))
         .replace("load = { rate = 10, checked = true }", "")
+        .replace(", commits = true", "")
         .replace(r#"{ wait = "2s" }"#, steps);
     assert_run_gives(&(scenario + r#"syncing = "/syncing#/value""#), Verdict::Passed);
 }
