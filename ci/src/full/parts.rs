@@ -20,6 +20,8 @@ pub(super) struct Part {
 enum Work {
     /// The `#[ignore]`d tests that match a filterset.
     Tests(&'static str),
+    /// Like `Tests`, but in an optimized build and with the static agent.
+    OptimizedTests(&'static str),
     /// The scenarios that match a filterset.
     Scenarios(&'static str),
     /// A task with one result, which takes the seed.
@@ -183,7 +185,8 @@ pub(super) const PARTS: &[Part] = &[
                     kubectl get --raw /api/v1/nodes/$node/proxy/metrics | grep 'kubelet_cgroup_version 2'",
         }),
         ignores: &[],
-        work: Work::Tests("test(/^kubernetes::(every_fault::|stress::an_oom_kill)/)"),
+        // On an emulated cluster node, unoptimized devnodes do not respond in time.
+        work: Work::OptimizedTests("test(/^kubernetes::(every_fault::|stress::an_oom_kill)/)"),
     },
     Part {
         name: "minikube",
@@ -239,7 +242,7 @@ pub(super) const PARTS: &[Part] = &[
 pub(crate) fn validate_filtersets() -> Result<(), String> {
     let mut nextest = Nextest::new("full");
     for part in PARTS {
-        if let Work::Tests(filter) | Work::Scenarios(filter) = part.work {
+        if let Work::Tests(filter) | Work::OptimizedTests(filter) | Work::Scenarios(filter) = part.work {
             nextest = nextest.args(&["--filterset", filter]);
         }
     }
@@ -269,6 +272,7 @@ impl Part {
     pub(super) fn list_tests(&self, seed: &str) -> Result<Vec<String>, String> {
         match self.work {
             Work::Tests(filter) => select_ignored_tests(filter, seed).list(),
+            Work::OptimizedTests(filter) => optimize(select_ignored_tests(filter, seed)).list(),
             Work::Scenarios(filter) => self.select_scenarios(filter, "chains,cluster,multi-node").list(),
             Work::Task(_) => Ok(vec![self.name.to_owned()]),
         }
@@ -284,6 +288,10 @@ impl Part {
     ) -> Result<(), String> {
         let tests = match self.work {
             Work::Tests(filter) => select_ignored_tests(filter, seed),
+            Work::OptimizedTests(filter) => {
+                agent::build_native()?;
+                optimize(select_ignored_tests(filter, seed))
+            }
             Work::Scenarios(filter) => (self.select_scenarios(filter, "cluster,multi-node")).args(&["--no-tests=pass"]),
             Work::Task(run) => {
                 let start = Instant::now();
@@ -329,14 +337,16 @@ fn select_ignored_tests(filter: &str, seed: &str) -> Nextest {
     select_tests(seed).args(&["--run-ignored=only", "--filterset", filter])
 }
 
-fn run_seeded_unit_tests(seed: &str) -> Result<(), String> {
+/// Makes `tests` use an optimized build, which all parts that need one share.
+fn optimize(tests: Nextest) -> Nextest {
     // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
     let crates = ["model", "judge", "engine", "scenario", "chain"];
     let checks = crates.map(|name| format!("--config=profile.release.package.trialnet-{name}.overflow-checks=true"));
-    let tests = select_tests(seed)
-        .args(&["--release"])
-        .args(&checks.each_ref().map(String::as_str));
-    nextest::require_success(&tests.run()?)
+    tests.args(&["--release"]).args(&checks.each_ref().map(String::as_str))
+}
+
+fn run_seeded_unit_tests(seed: &str) -> Result<(), String> {
+    nextest::require_success(&optimize(select_tests(seed)).run()?)
 }
 
 #[cfg(test)]
