@@ -8,6 +8,8 @@ use crate::command::{cargo, run, target_dir};
 const ARM64_AGENT: &str = "aarch64-unknown-linux-musl";
 const AGENT_TARGETS: [&str; 2] = ["x86_64-unknown-linux-musl", ARM64_AGENT];
 const MACOS: &str = "aarch64-apple-darwin";
+/// Makes the linker compress the table of relocations and merge identical functions.
+const SIZE_FLAGS: [&str; 2] = ["-Clink-arg=-zpack-relative-relocs", "-Clink-arg=--icf=all"];
 
 /// Builds the agents and copies them to `dirs`, by default to where cargo puts `trialnet`.
 pub(crate) fn build(dirs: &[&str]) -> Result<(), String> {
@@ -25,7 +27,13 @@ fn build_for(target: &str, dirs: &[&str]) -> Result<u64, String> {
     add_target(target)?;
     // rust-lld comes with Rust and links for any target, so no C toolchain for the target is needed.
     let linker = format!("--config=target.{target}.linker='rust-lld'");
-    run(cargo(&["build", "--package=trialnet-pod", "--profile=agent", "--target", target]).arg(linker))?;
+    let mut build = cargo(&[
+        "rustc",
+        "--package=trialnet-pod",
+        "--bin=trialnet-agent",
+        "--profile=agent",
+    ]);
+    run(build.args(["--target", target, &linker, "--"]).args(SIZE_FLAGS))?;
 
     let mut dirs: Vec<PathBuf> = dirs.iter().map(PathBuf::from).collect();
     if dirs.is_empty() {
