@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use trialnet_model::env;
 use trialnet_scenario::fault_text;
 
 use super::harness::Run;
@@ -44,7 +45,10 @@ async fn every_fault_on_a_pod_is_verified_and_reverted() {
             )
         });
         let scenario = format!("{NETWORK}persistence = '{persistence}'\n{}", steps.join("\n"));
-        let mut run = Run::start(&api, &scenario);
+        // An emulated cluster node can take longer than the default lease to open a port-forward.
+        let mut run = Run::start_with(&api, &scenario, |command, _| {
+            command.env(env::LEASE, "60");
+        });
         assert_eq!(
             run.wait_for_exit(Duration::from_hours(1)).await,
             Some(0),

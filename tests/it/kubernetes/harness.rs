@@ -84,7 +84,7 @@ impl Run {
         Self::start_with(api, scenario, |_, _| {})
     }
 
-    /// Starts a run like [`Self::start`], after passing the command and the temporary directory to `more`.
+    /// Starts a run like [`Self::start`], after passing the command and the temporary directory to `configure`.
     pub(super) fn start_with(api: &Api, scenario: &str, configure: impl FnOnce(&mut Command, &Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let name = format!("shown-{:08x}", rand::random::<u32>());
