@@ -208,7 +208,8 @@ pub struct Status {
     pub hash: String,
     /// The lowest height that the node still has; 0 before the first block.
     pub earliest: u64,
-    /// Whether the node reports that it is catching up.
+    /// Whether the node reports that it is catching up. If the chain has a `syncing` query, only
+    /// [`Rpc::read_sync_status`] sets this.
     pub catching_up: bool,
     /// The version that the node reports; empty if it is unknown.
     pub version: String,

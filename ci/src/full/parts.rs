@@ -337,7 +337,7 @@ fn select_ignored_tests(filter: &str, seed: &str) -> Nextest {
     select_tests(seed).args(&["--run-ignored=only", "--filterset", filter])
 }
 
-/// Makes `tests` use an optimized build, which all parts that need one share.
+/// Makes `tests` use an optimized build.
 fn optimize(tests: Nextest) -> Nextest {
     // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
     let crates = ["model", "judge", "engine", "scenario", "chain"];

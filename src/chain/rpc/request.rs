@@ -168,8 +168,12 @@ impl Connection {
         let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
         // Some servers send their JSON-RPC errors with an HTTP error status, such as 500. The statuses 502 to 504 mean
         // that the server is unavailable, whatever the body says.
-        let is_call = matches!(request.operation, Operation::JsonRpc { .. }) && !(502..=504).contains(&status.as_u16());
-        if status.is_success() || (is_call && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))) {
+        let has_json_rpc_error = || {
+            matches!(request.operation, Operation::JsonRpc { .. })
+                && !(502..=504).contains(&status.as_u16())
+                && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))
+        };
+        if status.is_success() || has_json_rpc_error() {
             return Ok(received);
         }
         let message = format!("{}; received {}", received.source, quote(&received.body));

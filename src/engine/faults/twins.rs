@@ -21,15 +21,17 @@ impl FaultController {
             .await?;
         let key_files = self.verify_twin_key(validator).await?;
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
-            let status = self.prober.rpc[&twin].read_sync_status().await;
-            let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
-            if status.height >= goal && !status.catching_up || self.defer_catch_up(&twin, goal) {
-                return Ok(status.height);
+            let rpc = &self.prober.rpc[&twin];
+            let mismatch = match rpc.read_sync_status().await {
+                Ok(status) if status.height >= goal && !status.catching_up => return Ok(status.height),
+                Ok(status) => format!("{twin} is still catching up, at height {} of {goal}", status.height),
+                Err(error) => format!("{twin} does not report whether it has caught up: {error}"),
+            };
+            match rpc.status().await {
+                Ok(status) if self.defer_catch_up(&twin, goal) => Ok(status.height),
+                Ok(_) => Err(mismatch),
+                Err(error) => Err(format!("{twin} does not respond to RPC: {error}")),
             }
-            Err(format!(
-                "{twin} is still catching up, at height {} of {goal}",
-                status.height
-            ))
         });
         let height = height.await?;
         Ok(vec![Evidence::Twin {

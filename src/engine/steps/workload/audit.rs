@@ -29,6 +29,14 @@ pub(super) struct Audit<'a> {
     nodes: Vec<NodeName>,
 }
 
+/// The result of reading acknowledged writes from one node.
+struct ReadResult {
+    /// The writes whose value the node did not return.
+    missing: Vec<Operation>,
+    /// The last error, if a key was unreadable.
+    error: Option<String>,
+}
+
 impl<'a> Audit<'a> {
     /// Audits the operations of `clients`, none of which is in a block below `first_height`.
     pub(super) async fn run(shared: &'a Shared, clients: &'a mut [Client], first_height: u64) {
@@ -71,8 +79,8 @@ impl<'a> Audit<'a> {
 
     async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
         let written = || Vec::from_iter(self.acknowledged().map(|(write, _)| *write));
-        let (mut missing, mut error) = self.find_missing(&node, written()).await;
-        if !missing.is_empty() {
+        let mut read = self.read_keys(&node, written()).await;
+        if !read.missing.is_empty() {
             // The node may only be behind.
             let statuses = join_all(self.nodes.iter().map(|node| self.network.rpc[node].status())).await;
             let tip = statuses.into_iter().flatten().map(|status| status.height).max();
@@ -82,9 +90,10 @@ impl<'a> Audit<'a> {
                 self.wait_for_height(&node, tip).await?;
             }
             // After an error, keys other than the missing ones are unconfirmed too.
-            let unconfirmed = if error.is_some() { written() } else { missing };
-            (missing, error) = self.find_missing(&node, unconfirmed).await;
+            let unconfirmed = if read.error.is_some() { written() } else { read.missing };
+            read = self.read_keys(&node, unconfirmed).await;
         }
+        let ReadResult { missing, error } = read;
         if let Some(error) = error.filter(|_| missing.is_empty()) {
             return Err(error);
         }
@@ -98,9 +107,8 @@ impl<'a> Audit<'a> {
         (key.to_owned(), value.to_owned())
     }
 
-    /// Returns those of `writes` whose value the node does not return, and the last error if a key was unreadable.
-    /// Leaves the remaining keys unread after several errors.
-    async fn find_missing(&self, node: &NodeName, writes: Vec<Operation>) -> (Vec<Operation>, Option<String>) {
+    /// Reads the keys of `writes` from a node. Leaves the remaining keys unread after several errors.
+    async fn read_keys(&self, node: &NodeName, writes: Vec<Operation>) -> ReadResult {
         let read = |write| async move {
             let (key, value) = self.key_and_value(write);
             let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
@@ -119,7 +127,8 @@ impl<'a> Audit<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        (missing, errors.pop())
+        let error = errors.pop();
+        ReadResult { missing, error }
     }
 
     async fn wait_for_height(&self, node: &NodeName, height: u64) -> Result<(), String> {
