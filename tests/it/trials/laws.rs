@@ -9,6 +9,8 @@ use super::*;
 
 /// The number of trials for each consensus model in the unit tier.
 const LAW_TRIALS: u64 = 60;
+/// The same in the full suite.
+const FULL_LAW_TRIALS: u64 = 1_500;
 
 /// A network of five validators and a service. No step targets `validator-0` to `validator-3`.
 const NETWORK: &str = r#"
@@ -176,7 +178,7 @@ fn check_laws(consensus: ConsensusModel) {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => {
             let first = support::seed().wrapping_mul(FULL_TRIALS) % (u64::MAX / 2);
-            Vec::from_iter(first..first + support::repetitions(LAW_TRIALS, FULL_TRIALS))
+            Vec::from_iter(first..first + support::repetitions(LAW_TRIALS, FULL_LAW_TRIALS))
         }
     };
     let violations = seeds.into_iter().filter_map(|seed| {
