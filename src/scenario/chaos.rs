@@ -147,6 +147,8 @@ pub(super) fn generate_schedule(
     let mut rng = SeededRng::new(plan.seed, "[chaos]");
     let mut active: Vec<Reservation> = Vec::new();
     let mut schedule: Vec<ScheduledFault> = Vec::new();
+    // The number of times that the kubelet has had to restart each node.
+    let mut restarts = vec![0; plan.network.nodes.len()];
     let mut at = Ms(0);
     while at < draw.duration {
         at = at + TICK;
@@ -172,7 +174,7 @@ pub(super) fn generate_schedule(
             if chosen.len() as u64 >= target_count {
                 break;
             }
-            if is_at_restart_limit(plan, &schedule, node) || kind == "twin" && !draw.twinned.contains(&node) {
+            if restarts[node] >= MAX_KUBELET_RESTARTS || kind == "twin" && !draw.twinned.contains(&node) {
                 continue;
             }
             let mut more = chosen.clone();
@@ -193,6 +195,11 @@ pub(super) fn generate_schedule(
             }
         }
         let Some(fault) = largest else { continue };
+        if fault.duration == FaultDuration::UntilKubeletRestart {
+            for node in &chosen {
+                restarts[*node] += 1;
+            }
+        }
         active.push(Reservation {
             effects: quorum_effects(plan, &fault),
             nodes: reserved_nodes(plan, &fault, &chosen),
@@ -264,16 +271,6 @@ fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
         return Vec::new();
     }
     effects_of(plan, fault, &plan.target_indices::<Vec<_>>(fault.targets.nodes()))
-}
-
-/// Returns whether the schedule already has the maximum number of kubelet restarts for `node`. After one more, the
-/// kubelet's growing back-off could keep the node down for longer than the schedule assumes.
-fn is_at_restart_limit(plan: &Plan, schedule: &[ScheduledFault], node: usize) -> bool {
-    let name = &plan.network.nodes[node].name;
-    let killed = |timed: &&ScheduledFault| {
-        timed.fault.duration == FaultDuration::UntilKubeletRestart && timed.fault.targets.nodes().contains(name)
-    };
-    schedule.iter().filter(killed).count() >= MAX_KUBELET_RESTARTS
 }
 
 /// Returns whether the schedule can take `fault` on `nodes`: the fault must have an effect, and must not exceed

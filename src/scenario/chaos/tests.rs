@@ -53,6 +53,21 @@ fn every_kind_can_be_generated() {
 }
 
 #[test]
+fn a_duration_above_the_run_timeout_is_rejected_before_a_fault_is_generated() {
+    let text = "format = 2\nname = 't'\nchaos = { duration = '24h', every = '50ms' }\nsteps = [{ wait = '1s' }]\n\
+                network = { chain = 'devnode', groups.validator = { role = 'validator', count = 4 } }";
+    let options = Options {
+        seed: Some(1),
+        backend: BackendKind::Local,
+    };
+    let errors = load_all_text("t", text, &options).unwrap_err().to_string();
+    assert!(
+        errors.contains(&format!("schedule takes {},", Ms::secs(24 * 3600))),
+        "{errors}"
+    );
+}
+
+#[test]
 fn kills_of_attached_pods_rely_on_the_kubelet_and_are_limited() {
     let network =
         "attach = { namespace = 'chain', selector = 'a=b' }\ngroups.validator = { role = 'validator', count = 4 }";

@@ -1,5 +1,6 @@
 //! Validates `[chaos]`: either the parameters of a generated schedule, or an explicit schedule.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use trialnet_model::codes::scenario as code;
@@ -81,9 +82,7 @@ pub(super) fn validate_chaos(steps: &CheckedSteps<'_>, raw: &At<raw::Chaos>, out
     let end_of = |timed: &ScheduledFault| timed.at + chaos::active_time(&timed.fault);
     let end = schedule.iter().map(end_of).max();
     if let Some(end) = end.filter(|end| *end > net.plan.timeouts.run) {
-        let subject = format!("the chaos schedule takes {end}");
-        let help = "increase `run` under [timeouts], or shorten the schedule";
-        out.push(ctx.run_timeout_problem(&raw.key, &subject, help));
+        report_long_schedule(ctx, raw, end, out);
     }
     if !chaos.allow_halt
         && let Some((index, reason)) = chaos::first_quorum_risk(&net.plan, net.plan.network.consensus, &schedule)
@@ -94,6 +93,12 @@ pub(super) fn validate_chaos(steps: &CheckedSteps<'_>, raw: &At<raw::Chaos>, out
         out.report(code::QUORUM_CHAOS, entry_span(raw, index), message, label, help);
     }
     Some(Chaos { schedule, ..chaos })
+}
+
+fn report_long_schedule(ctx: &StepContext<'_>, raw: &At<raw::Chaos>, length: Ms, out: &mut Reporter<'_>) {
+    let subject = format!("the chaos schedule takes {length}");
+    let help = "increase `run` under [timeouts], or shorten the schedule";
+    out.push(ctx.run_timeout_problem(&raw.key, &subject, help));
 }
 
 /// Generates the chaos schedule from the `[chaos]` table `raw`. Also stores the table's `budget` and `margin` in
@@ -137,6 +142,11 @@ fn generated_schedule(
         twinned: twinned?,
         budget: budget?,
     };
+    // Checked first, because generating a long schedule takes time.
+    if draw.duration > ctx.plan.timeouts.run {
+        report_long_schedule(ctx, raw, draw.duration, out);
+        return None;
+    }
     (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
     draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
     Some(chaos::generate_schedule(ctx.plan, &draw, |id, text| {
@@ -426,10 +436,11 @@ fn require_schedule_support(
 
 /// Checks that no scheduled fault has the same ID as another scheduled fault or as a step.
 fn check_chaos_ids(ctx: &StepContext<'_>, raw: &At<raw::Chaos>, schedule: &[ScheduledFault], out: &mut Reporter<'_>) {
+    let mut seen = BTreeSet::new();
     for (index, timed) in schedule.iter().enumerate() {
         let id = &timed.fault.id;
         let step = id_span(&ctx.steps.ids, id);
-        if step.is_some() || schedule[..index].iter().any(|other| other.fault.id == *id) {
+        if step.is_some() || !seen.insert(id) {
             report_duplicate_id(entry_span(raw, index), format!("duplicate fault ID `{id}`"), step, out);
         }
     }
