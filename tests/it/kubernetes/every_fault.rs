@@ -9,16 +9,18 @@ use trialnet_scenario::fault_text;
 use super::harness::Run;
 use super::opt_in::cluster;
 
-/// Small and slow enough for an emulated cluster node. The examples target `validator-0`, which no quorum needs.
+/// Small and slow enough for an emulated cluster node with two CPUs, which polls through port-forwards would saturate.
+/// The examples target `validator-0`, which no quorum needs.
 const NETWORK: &str = r#"
 format = 2
 name = "NAME"
 timeouts = { start = "6m", settle = "3m", run = "45m" }
 invariants.max_stall = "2m"
+observe.from = "cluster"
 
 [network]
 chain = "devnode"
-block_time = "2s"
+block_time = "4s"
 groups.validator = { role = "validator", count = 2, power = [1, 10], resources.memory_limit = "512Mi" }
 "#;
 const SIDES: &str = r#"["validator-0", "validator-1"], ["validator-2", "validator-3"]"#;
@@ -47,7 +49,7 @@ async fn every_fault_on_a_pod_is_verified_and_reverted() {
         let scenario = format!("{NETWORK}persistence = '{persistence}'\n{}", steps.join("\n"));
         // An emulated cluster node can take longer than the default lease to open a port-forward.
         let mut run = Run::start_with(&api, &scenario, |command, _| {
-            command.env(env::LEASE, "60");
+            command.env(env::LEASE, "600");
         });
         assert_eq!(
             run.wait_for_exit(Duration::from_hours(1)).await,
