@@ -126,7 +126,7 @@ pub struct Outcome {
 
 /// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
 pub const STOP_GRACE: Ms = Ms::secs(10);
-/// The timeout for a pod's removal, in addition to its grace period.
+/// The time that a pod's removal is expected to take at most, in addition to its grace period.
 pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
 /// How long a drain retries evictions that a PodDisruptionBudget blocks.
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);

@@ -549,16 +549,24 @@ impl Pods for Memory {
             let world = self.lock();
             (world.tamper, world.plan.network.persistence)
         };
+        let replace_pod = move |node: &mut MemoryNode| {
+            node.pods += 1;
+            node.restarts = 0;
+            if persistence.is_lost(true) {
+                node.height = 0;
+            }
+        };
         if removal == Removal::Evict && tamper == Tamper::RefuseEvictions {
             Err(InfraError::new(InfraCode::EvictionRefused, "the disruption budget blocks the eviction").on_node(node))
+        } else if let Tamper::RemoveLate(delay) = tamper {
+            let (memory, node) = (self.clone(), node.to_owned());
+            tokio::spawn(async move {
+                tokio::time::sleep(delay.duration()).await;
+                memory.exit_and_restart(&node, replace_pod)
+            });
+            Ok(())
         } else {
-            self.exit_and_restart(node, |node| {
-                node.pods += 1;
-                node.restarts = 0;
-                if persistence.is_lost(true) {
-                    node.height = 0;
-                }
-            })
+            self.exit_and_restart(node, replace_pod)
         }
     }
 

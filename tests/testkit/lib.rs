@@ -51,6 +51,10 @@ pub enum Tamper {
     StartNothing,
     /// Pod removals and `crash` succeed without effect.
     RemoveNothing,
+    /// A pod is removed only this long after the request.
+    RemoveLate(Ms),
+    /// The port-forward is not open yet for this many commands to misbehave.
+    OpenLate(u32),
     /// The disruption budget blocks all evictions.
     RefuseEvictions,
     /// `corrupt_files` succeeds without effect.

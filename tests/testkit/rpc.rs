@@ -14,7 +14,7 @@ use trialnet_model::process::RunState;
 use trialnet_model::record::{Header, RpcFailure};
 
 use crate::world::MemoryNode;
-use crate::{Degradation, Memory, NodeDefect, Request};
+use crate::{Degradation, Memory, NodeDefect, Request, Tamper};
 
 /// The RPC of one node.
 pub(crate) struct Rpc {
@@ -338,6 +338,10 @@ impl Misbehavior for Rpc {
         async move {
             self.height().await?;
             let mut world = self.memory.lock();
+            if let Tamper::OpenLate(left @ 1..) = &mut world.tamper {
+                *left -= 1;
+                return Err(rpc_failure(RpcFailure::Opening, "not open yet"));
+            }
             let (command, from) = command.split_once('@').unwrap_or((command, ""));
             let from = from.parse().unwrap_or(world.height + 1);
             let (name, value) = command.split_once('=').unwrap_or((command, ""));

@@ -11,7 +11,7 @@ use trialnet_model::clock::ClockSkew;
 use trialnet_model::disk::DiskCommand;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::process::{NodeState, RunState};
-use trialnet_model::record::NodeEvent;
+use trialnet_model::record::{NodeEvent, RpcFailure};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::volume::SnapshotOp;
@@ -29,6 +29,8 @@ use crate::probe::{Prober, poll_until};
 
 /// The grace period when a node is restarted to clear its misbehavior.
 const MISBEHAVIOR_GRACE: Ms = Ms(500);
+/// How long a command to a devnode is retried while a busy cluster opens the port-forward.
+const PORT_FORWARD_TIMEOUT: Ms = Ms::secs(30);
 /// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
 const INITIAL_HOME: &str = "[twin]";
 
@@ -240,11 +242,19 @@ impl Injector {
         let Some(rpc) = self.prober.rpc.get(node) else {
             return Ok(());
         };
-        let result = match (rpc.misbehavior(), behavior) {
-            (Some(control), Some(behavior)) => control.misbehave(behavior).await,
-            (Some(control), None) => control.behave().await,
-            (None, _) => Err(RpcError::unsupported("misbehave")),
+        let send = || async {
+            let result = match (rpc.misbehavior(), behavior) {
+                (Some(control), Some(behavior)) => control.misbehave(behavior).await,
+                (Some(control), None) => control.behave().await,
+                (None, _) => Err(RpcError::unsupported("misbehave")),
+            };
+            match result {
+                Err(error) if error.to_failure().0 == RpcFailure::Opening => Err(error),
+                result => Ok(result),
+            }
         };
+        let result = poll_until(PORT_FORWARD_TIMEOUT, send).await;
+        let result = result.unwrap_or_else(|timed_out| Err(timed_out.last));
         let change = behavior.map_or("stop misbehaving".to_owned(), |name| format!("misbehave ({name})"));
         let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command to {change}"));
         result.map_err(|error| error.on_node(node))

@@ -142,8 +142,8 @@ impl FaultController {
     /// Verifies that Kubernetes has replaced or terminated the targets' pods or containers. `before` holds the state of
     /// each target before the injection.
     async fn verify_replaced(&self, fault: &ActiveFault, before: &[NodeState]) -> Probed {
-        // A container restart is also visible only after the kubelet reports it.
-        let mut timeout = REMOVAL_TIMEOUT;
+        // Like a start, this waits for the kubelet, and possibly for a grace period that only the pod's spec names.
+        let mut timeout = REMOVAL_TIMEOUT.max(self.plan.timeouts.start);
         for disruption in fault.fault.disruptions() {
             if let Disruption::Process(ProcessAction::RemovePod(Removal::Delete { grace: Some(grace) })) = disruption {
                 timeout = timeout + *grace;

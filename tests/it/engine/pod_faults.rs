@@ -38,6 +38,39 @@ async fn a_fault_ends_when_kubernetes_restarts_the_node() {
     }
 }
 
+/// Kubernetes' default grace period, which an attached pod may have and use, is 30 seconds.
+#[tokio::test(start_paused = true)]
+async fn the_removal_of_a_pod_may_take_as_long_as_a_start() {
+    let deletion = fault(
+        "victim",
+        DELETE_POD,
+        &["validator-1"],
+        FaultDuration::UntilKubeletRestart,
+    );
+    let mut plan = kubernetes_plan(vec![("victim", deletion), ("", recovery("victim"))]);
+    (plan.timeouts.start, plan.timeouts.run) = (Ms::secs(120), Ms::secs(600));
+    let ended = run(plan.clone(), Tamper::RemoveLate(Ms::secs(32))).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("victim"), FULL_LIFECYCLE);
+    let ended = run(plan, Tamper::RemoveLate(Ms::secs(130))).await;
+    assert_eq!(ended.codes(), [("infra/fault-no-effect", Some("validator-1"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_to_misbehave_is_retried_while_its_port_forward_opens() {
+    let freeze = Disruption::Misbehave {
+        behavior: "freeze".to_owned(),
+        byzantine: false,
+    };
+    let frozen = fault("frozen", freeze, &["validator-3"], FaultDuration::For(Ms::secs(1)));
+    let mut plan = kubernetes_plan(vec![("frozen", frozen), ("", recovery("frozen"))]);
+    plan.timeouts.run = Ms::secs(600);
+    let ended = run(plan.clone(), Tamper::OpenLate(5)).await;
+    ended.assert_verdict(Verdict::Passed);
+    let ended = run(plan, Tamper::OpenLate(u32::MAX)).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+}
+
 #[tokio::test(start_paused = true)]
 async fn healing_a_pod_deletion_waits_for_the_replacement() {
     let heal = Action::Heal {
