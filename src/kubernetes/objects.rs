@@ -386,12 +386,13 @@ pub fn nodes(
     options: &Options,
 ) -> Result<Vec<Manifest>, InfraError> {
     let (mut objects, mut shared_files) = (Vec::new(), BTreeSet::new());
+    let mut file_names = files::FileNames::default();
     let proxied = links.iter().filter(|_| options.settings.deployed.is_empty());
     let mut outbound = proxied.cloned().into_group_map_by(|link| link.from.clone());
     for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
         validate_spec(spec, addresses, &options.scope)?;
         let links = outbound.remove(&spec.name).unwrap_or_default();
-        let mounted = files::MountedFiles::new(spec, addresses, &links, options)?;
+        let mounted = files::MountedFiles::new(spec, addresses, &links, options, &mut file_names)?;
         for (name, content) in mounted
             .shared
             .iter()

@@ -1,6 +1,7 @@
 //! The state of the chain as a whole: its voting powers, its heights, and which blocks are final.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use trialnet_model::quorum::NetworkModel;
 use trialnet_model::record::Sample;
@@ -163,6 +164,7 @@ impl Chain {
             return;
         }
         nodes[i].validators = Some((height, nodes.by_key_holder(powers)));
+        nodes[i].validators_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(powers);
         // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
         if run.plan.network.knows_keys() {
             self.update_powers(run, nodes, quorum);
@@ -171,18 +173,20 @@ impl Chain {
 
     /// Updates the voting powers from the validator set that most nodes last reported.
     pub(super) fn update_powers(&mut self, run: &Run, nodes: &Nodes, quorum: &mut Quorum) {
-        let mut sets: Vec<(usize, u64, &BTreeMap<String, u64>)> = Vec::new();
-        let reporters = nodes.indices_where(|i| !run.plan.is_twin(i));
-        for (height, set) in reporters.iter().filter_map(|i| nodes[*i].validators.as_ref()) {
-            match sets.iter_mut().find(|(_, _, known)| *known == set) {
-                Some((count, at, _)) => {
+        let mut sets: Vec<(usize, u64, u64, &BTreeMap<String, u64>)> = Vec::new();
+        for i in nodes.indices_where(|i| !run.plan.is_twin(i)) {
+            let (Some((height, set)), hash) = (&nodes[i].validators, nodes[i].validators_hash) else {
+                continue;
+            };
+            match sets.iter_mut().find(|(_, _, known, _)| *known == hash) {
+                Some((count, at, ..)) => {
                     *count += 1;
                     *at = (*at).max(*height);
                 }
-                None => sets.push((1, *height, set)),
+                None => sets.push((1, *height, hash, set)),
             }
         }
-        let Some((_, _, set)) = sets.into_iter().max_by_key(|(count, at, _)| (*count, *at)) else {
+        let Some((.., set)) = sets.into_iter().max_by_key(|(count, at, ..)| (*count, *at)) else {
             return;
         };
         let power_of = |name: &str| set.get(name).copied().unwrap_or(0);

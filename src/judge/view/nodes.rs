@@ -77,6 +77,8 @@ pub(crate) struct NodeTrack {
     /// The highest peer count so far.
     pub(crate) max_peers: Option<u64>,
     pub(crate) validators: Option<(u64, BTreeMap<String, u64>)>,
+    /// A hash of the last validator set as the node reported it, so that large networks compare their sets cheaply.
+    pub(super) validators_hash: u64,
     /// Whether the last validator set that the node reported has no voting power.
     pub(crate) zero_power: bool,
     /// When the last successful request for the peers and for the validators was sent, and when it was answered.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Component as Part, Path, PathBuf};
+use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -39,6 +40,20 @@ pub(crate) fn select_uploads(spec: &NodeSpec) -> Vec<&File> {
     uploads
 }
 
+/// The names of large files by their content. Most nodes have the same files, and comparing is faster than hashing.
+#[derive(Default)]
+pub(super) struct FileNames(BTreeMap<Arc<[u8]>, String>);
+
+impl FileNames {
+    fn get_or_derive(&mut self, content: &Content) -> String {
+        let derive = || large_files::derive_name(content);
+        match content {
+            Content::Bytes(bytes) => self.0.entry(Arc::clone(bytes)).or_insert_with(derive).clone(),
+            Content::Path { .. } => derive(),
+        }
+    }
+}
+
 /// The contents of a node's ConfigMap and Secret, which are mounted into its containers.
 #[derive(Default)]
 pub(super) struct MountedFiles {
@@ -60,6 +75,7 @@ impl MountedFiles {
         addresses: &Addresses,
         links: &[LinkId],
         options: &Options,
+        names: &mut FileNames,
     ) -> Result<Self, InfraError> {
         let mut mounted = Self::default();
         // The files of earlier components, each with the user that writes it.
@@ -71,7 +87,7 @@ impl MountedFiles {
                 .iter()
                 .filter(|(user, file)| !file.secret || *user == component.user);
             let mut files: Vec<SpecFile> = shared.map(|(_, file)| file.clone()).collect();
-            let own = mounted.add_files(spec, component)?;
+            let own = mounted.add_files(spec, component, names)?;
             let in_home = own
                 .iter()
                 .filter(|file| file.to.starts_with(pod::volume_path(trialnet_chain::HOME)));
@@ -142,7 +158,12 @@ impl MountedFiles {
 
     /// Adds a component's files to the ConfigMap, the Secret or the uploads. Returns where its supervisor must copy
     /// each file.
-    fn add_files(&mut self, spec: &NodeSpec, component: &Component) -> Result<Vec<SpecFile>, InfraError> {
+    fn add_files(
+        &mut self,
+        spec: &NodeSpec,
+        component: &Component,
+        names: &mut FileNames,
+    ) -> Result<Vec<SpecFile>, InfraError> {
         let uploads = select_uploads(spec);
         let take = |file: &File| {
             let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
@@ -155,11 +176,11 @@ impl MountedFiles {
                 return Err(InfraError::new(InfraCode::Home, message).on_node(&spec.name));
             }
             let from = if uploads.contains(&file) {
-                let name = large_files::derive_name(&file.content);
+                let name = names.get_or_derive(&file.content);
                 self.uploads.insert(name.clone(), file.content.size());
                 large_files_directory(spec).join(name)
             } else if !file.secret && file.content.size() >= MIN_SHARED_BYTES {
-                let name = format!("trialnet-file-{}", large_files::derive_name(&file.content));
+                let name = format!("trialnet-file-{}", names.get_or_derive(&file.content));
                 self.shared.insert(name.clone(), file.content.clone());
                 Path::new(pod::SHARED).join(name)
             } else {
