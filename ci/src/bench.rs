@@ -26,6 +26,9 @@ mod scale;
 /// The CometBFT binary that the benchmarks use.
 const COMETBFT: &str = "cometbft-0.38.17";
 
+/// The read timeout of a poll for a node's height. A node that is still starting may never respond.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A benchmark's name, and its function, which takes the number of repetitions.
 type Benchmark = (&'static str, fn(usize, &mut Results) -> Result<(), String>);
 
@@ -276,9 +279,9 @@ fn parse_height(response: &str) -> Option<u64> {
 }
 
 /// Sends a GET request and returns the response, including headers. Uses HTTP/1.0 to avoid chunked encoding.
-fn http_get(address: SocketAddr, path: &str) -> Option<String> {
+fn http_get(address: SocketAddr, path: &str, read_timeout: Duration) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
+    stream.set_read_timeout(Some(read_timeout)).ok()?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())
         .ok()?;

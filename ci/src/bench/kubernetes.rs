@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::results::{Results, Target};
 use super::{
-    COMET_SCENARIO, Usage, collect_timings, devnode_scenario, http_get, measure, median, now, parse_height, poll_until,
-    require_pass, wait_until_ready,
+    COMET_SCENARIO, POLL_TIMEOUT, Usage, collect_timings, devnode_scenario, http_get, measure, median, now,
+    parse_height, poll_until, require_pass, wait_until_ready,
 };
 use crate::tiers;
 
@@ -187,7 +187,7 @@ impl ApiProxy {
         if read_result.is_err() || address.is_none() {
             return Err("kubectl proxy did not start; check KUBECONFIG".to_owned());
         }
-        match http_get(api.address, "/readyz") {
+        match http_get(api.address, "/readyz", TIMEOUT) {
             Some(response) if response.ends_with("ok") => Ok(api),
             response => Err(format!(
                 "the API server is not ready: {}",
@@ -198,7 +198,7 @@ impl ApiProxy {
 
     /// Returns the API server's JSON response for a path.
     fn get_json(&self, path: &str) -> Option<Value> {
-        let response = http_get(self.address, path)?;
+        let response = http_get(self.address, path, TIMEOUT)?;
         let (_, body) = response.split_once("\r\n\r\n")?;
         serde_json::from_str(body).ok()
     }
@@ -270,8 +270,8 @@ impl ApiProxy {
     fn compare(&self, text: &str, nodes: usize, repeats: usize) -> Result<Comparison, String> {
         let text = with_bench_name(text);
         self.wait_until_idle()?;
-        // This run also loads the images.
-        let (objects, agent_mb) = self.capture_objects(&format!("{text}[[steps]]\nwait = \"3s\"\n"))?;
+        // This run also loads the images. It waits while the objects and the agents' memory are read.
+        let (objects, agent_mb) = self.capture_objects(&format!("{text}[[steps]]\nwait = \"20s\"\n"))?;
         let mut runs = Vec::new();
         for _ in 0..repeats {
             self.wait_until_idle()?;
@@ -291,7 +291,7 @@ impl ApiProxy {
 
     /// Waits until the namespace and the volumes of the previous measurement are gone.
     fn wait_until_idle(&self) -> Result<(), String> {
-        let is_gone = |path: &str| http_get(self.address, path).is_some_and(|list| !list.contains(NAME));
+        let is_gone = |path: &str| http_get(self.address, path, TIMEOUT).is_some_and(|list| !list.contains(NAME));
         poll_until(TIMEOUT, "an idle cluster", || {
             std::thread::sleep(Duration::from_millis(300));
             (is_gone("/api/v1/namespaces") && is_gone("/api/v1/persistentvolumes")).then_some(())
@@ -340,7 +340,8 @@ fn bare_apply(api: &ApiProxy, objects: &[u8], nodes: usize) -> Result<(u64, u64)
             let pods = api.pods(&list).filter(|pods| pods.len() == nodes)?;
             let reached = |pod: &String| {
                 let status = format!("/api/v1/namespaces/{BARE_NAMESPACE}/pods/{pod}:26657/proxy/status");
-                let observed = http_get(api.address, &status).and_then(|response| parse_height(&response));
+                let observed =
+                    http_get(api.address, &status, POLL_TIMEOUT).and_then(|response| parse_height(&response));
                 observed.is_some_and(|observed| observed >= height)
             };
             pods.iter()

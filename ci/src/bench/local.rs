@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::results::{Results, Target};
 use super::{
-    COMET_SCENARIO, COMETBFT, LOCAL, Usage, devnode_scenario, http_get, measure, median, parse_height, poll_until,
-    read_load_total, spawn_trialnet, wait_until_ready,
+    COMET_SCENARIO, COMETBFT, LOCAL, POLL_TIMEOUT, Usage, devnode_scenario, http_get, measure, median, parse_height,
+    poll_until, read_load_total, spawn_trialnet, wait_until_ready,
 };
 
 pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Result<(), String> {
@@ -53,8 +53,10 @@ pub(super) fn bench_cometbft_start(repeats: usize, results: &mut Results) -> Res
 
 /// Saturates four CometBFT nodes with transactions. In the baseline, the nodes dial each other directly.
 pub(super) fn bench_proxies(repeats: usize, results: &mut Results) -> Result<(), String> {
+    // Saturated nodes may not serve their blocks, in which the commits are counted, until some time after the load.
     let proxied = format!(
-        "{COMET_SCENARIO}[[steps]]\nload = {{ rate = 5000, for = \"15s\" }}\n[invariants]\nmax_stall = \"1m\"\n"
+        "{COMET_SCENARIO}[[steps]]\nload = {{ rate = 5000, for = \"15s\" }}\n\
+         [[steps]]\nexpect.height = {{ at_least = 30, within = \"3m\" }}\n[invariants]\nmax_stall = \"1m\"\n"
     );
     let args = "count = 4\nargs = [\"--p2p.persistent_peers={% for peer in peers %}\
                 {{ peer.keys.ed25519.id }}@{{ peer.ip }}:{{ peer.ports.p2p }},{% endfor %}\"]";
@@ -204,5 +206,5 @@ fn with_trialnet_settings(config: &str) -> String {
 
 /// Queries the height of the node at `ip`.
 fn query_height(ip: &str) -> Option<u64> {
-    parse_height(&http_get(format!("{ip}:26657").parse().ok()?, "/status")?)
+    parse_height(&http_get(format!("{ip}:26657").parse().ok()?, "/status", POLL_TIMEOUT)?)
 }
