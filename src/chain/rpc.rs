@@ -335,10 +335,19 @@ impl Rpc {
     /// See [`RpcError`].
     pub async fn read_sync_status(&self) -> Result<Status, RpcError> {
         let mut status = self.status().await?;
-        if let Some(request) = self.is_syncing() {
-            status.catching_up = request.await?;
-        }
+        status.catching_up = self.is_catching_up(&status).await?;
         Ok(status)
+    }
+
+    /// Returns whether the node that has just reported `status` is catching up. Some chains need a request for that.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn is_catching_up(&self, status: &Status) -> Result<bool, RpcError> {
+        match self.is_syncing() {
+            Some(request) => request.await,
+            None => Ok(status.catching_up),
+        }
     }
 
     /// Returns the HTTP connection to the node, so that a chain can send requests that `NodeClient` does not offer.

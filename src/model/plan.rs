@@ -127,7 +127,9 @@ pub struct Outcome {
 /// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
 pub const STOP_GRACE: Ms = Ms::secs(10);
 /// The time that a pod's removal is expected to take at most, in addition to its grace period.
-pub const REMOVAL_TIMEOUT: Ms = Ms::secs(15);
+pub const REMOVAL_TIME: Ms = Ms::secs(15);
+/// How long trialnet keeps trying to open a port-forward on a busy cluster.
+pub const PORT_FORWARD_TIMEOUT: Ms = Ms::secs(30);
 /// How long a drain retries evictions that a PodDisruptionBudget blocks.
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
 /// How long a cluster node may take to stop or pause in a `node_failure` fault.
@@ -350,7 +352,7 @@ impl Plan {
         }
         // The restart of a container is visible only after the kubelet reports it.
         if impact.keeps_dead && self.auto_restarts(fault) {
-            time = time + crate::REMOVAL_TIMEOUT;
+            time = time + crate::REMOVAL_TIME;
         }
         if impact.waits_for_height {
             time = time + self.timeouts.run;

@@ -147,7 +147,7 @@ pub(super) fn generate_schedule(
     let mut rng = SeededRng::new(plan.seed, "[chaos]");
     let mut active: Vec<Reservation> = Vec::new();
     let mut schedule: Vec<ScheduledFault> = Vec::new();
-    // The number of times that the kubelet has had to restart each node.
+    // The number of restarts by the kubelet that the schedule has for each node.
     let mut restarts = vec![0; plan.network.nodes.len()];
     let mut at = Ms(0);
     while at < draw.duration {

@@ -54,7 +54,7 @@ pub enum Tamper {
     /// A pod is removed only this long after the request.
     RemoveLate(Ms),
     /// The port-forward is not open yet for this many commands to misbehave.
-    OpenLate(u32),
+    OpenPortForwardLate(u32),
     /// The disruption budget blocks all evictions.
     RefuseEvictions,
     /// `corrupt_files` succeeds without effect.

@@ -338,7 +338,7 @@ impl Misbehavior for Rpc {
         async move {
             self.height().await?;
             let mut world = self.memory.lock();
-            if let Tamper::OpenLate(left @ 1..) = &mut world.tamper {
+            if let Tamper::OpenPortForwardLate(left @ 1..) = &mut world.tamper {
                 *left -= 1;
                 return Err(rpc_failure(RpcFailure::Opening, "not open yet"));
             }

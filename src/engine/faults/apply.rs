@@ -16,8 +16,8 @@ use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{
-    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, Plan, ProcessAction, STOP_GRACE, VolumeCondition,
-    misbehave,
+    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction,
+    STOP_GRACE, VolumeCondition, misbehave,
 };
 
 use super::FaultController;
@@ -29,8 +29,6 @@ use crate::probe::{Prober, poll_until};
 
 /// The grace period when a node is restarted to clear its misbehavior.
 const MISBEHAVIOR_GRACE: Ms = Ms(500);
-/// How long a command to a devnode is retried while a busy cluster opens the port-forward.
-const PORT_FORWARD_TIMEOUT: Ms = Ms::secs(30);
 /// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
 const INITIAL_HOME: &str = "[twin]";
 

@@ -9,7 +9,7 @@ use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{
-    App, Disruption, Fault, Ms, NodeName, OnRestart, ProcessAction, REMOVAL_TIMEOUT, Removal, STOP_GRACE,
+    App, Disruption, Fault, Ms, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal, STOP_GRACE,
 };
 
 use super::apply::for_each;
@@ -143,7 +143,7 @@ impl FaultController {
     /// each target before the injection.
     async fn verify_replaced(&self, fault: &ActiveFault, before: &[NodeState]) -> Probed {
         // Like a start, this waits for the kubelet, and possibly for a grace period that only the pod's spec names.
-        let mut timeout = REMOVAL_TIMEOUT.max(self.plan.timeouts.start);
+        let mut timeout = REMOVAL_TIME.max(self.plan.timeouts.start);
         for disruption in fault.fault.disruptions() {
             if let Disruption::Process(ProcessAction::RemovePod(Removal::Delete { grace: Some(grace) })) = disruption {
                 timeout = timeout + *grace;

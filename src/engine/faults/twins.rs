@@ -22,16 +22,16 @@ impl FaultController {
         let key_files = self.verify_twin_key(validator).await?;
         let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
             let rpc = &self.prober.rpc[&twin];
-            let mismatch = match rpc.read_sync_status().await {
-                Ok(status) if status.height >= goal && !status.catching_up => return Ok(status.height),
-                Ok(status) => format!("{twin} is still catching up, at height {} of {goal}", status.height),
+            let status = rpc.status().await;
+            let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
+            let mismatch = match rpc.is_catching_up(&status).await {
+                Ok(false) if status.height >= goal => return Ok(status.height),
+                Ok(_) => format!("{twin} is still catching up, at height {} of {goal}", status.height),
                 Err(error) => format!("{twin} does not report whether it has caught up: {error}"),
             };
-            match rpc.status().await {
-                Ok(status) if self.defer_catch_up(&twin, goal) => Ok(status.height),
-                Ok(_) => Err(mismatch),
-                Err(error) => Err(format!("{twin} does not respond to RPC: {error}")),
-            }
+            self.defer_catch_up(&twin, goal)
+                .then_some(status.height)
+                .ok_or(mismatch)
         });
         let height = height.await?;
         Ok(vec![Evidence::Twin {

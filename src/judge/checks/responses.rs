@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, RpcFailure, Sample};
+use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 
 use crate::check::Check;
 use crate::findings::{DraftFinding, FailureTimer, Findings};
@@ -20,9 +20,6 @@ pub(super) const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
 /// How long a broken port-forward may stay down before the judge reports it. The limit is longer than the time needed
 /// to detect an unreachable API server, so that `infra/cluster-unreachable` is reported first.
 const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
-
-/// How long trialnet may keep trying to open a port-forward on a slow cluster before the judge reports a failure.
-const FORWARD_OPEN_TIMEOUT: Ms = Ms(30_000);
 
 /// How long the judge waits for the kubelet to report why both a node and its supervisor have stopped answering.
 const SUPERVISOR_TIMEOUT: Ms = Ms::secs(60);
@@ -93,7 +90,7 @@ impl Responses {
             return;
         };
         let (code, timeout) = match streak.cause {
-            RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), FORWARD_OPEN_TIMEOUT),
+            RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
             RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
             RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
             _ if node.is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),

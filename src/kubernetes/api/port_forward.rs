@@ -34,6 +34,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_chain::endpoint::{Endpoint, PortForwardStatus};
+use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
 
@@ -41,8 +42,6 @@ use self::refusals::SharedProbe;
 
 /// Timeout for one attempt to open a port-forward.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to keep retrying while a busy cluster fails to open a port-forward.
-pub const OPEN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of port-forwards being opened at once per port. More would only add load to a busy cluster.
 const MAX_CONCURRENT_OPENS: usize = 4;
 /// How long a forwarded connection waits for more data from the pod after the local client has stopped sending.
@@ -151,9 +150,9 @@ struct Target {
 }
 
 impl Target {
-    /// Opens a port-forward to the pod. While the cluster is busy, retries for up to [`OPEN_RETRY_TIMEOUT`].
+    /// Opens a port-forward to the pod. While the cluster is busy, retries for up to [`PORT_FORWARD_TIMEOUT`].
     async fn open(self) -> OpenResult {
-        let deadline = Instant::now() + OPEN_RETRY_TIMEOUT;
+        let deadline = Instant::now() + PORT_FORWARD_TIMEOUT.duration();
         (|| self.connect())
             .retry(std::iter::repeat(RETRY_DELAY))
             .when(|(failure, _)| *failure == RpcFailure::Opening && Instant::now() < deadline)
@@ -363,7 +362,7 @@ async fn wait_for_open(
     status: &PortForwardStatus,
 ) -> OpenResult {
     let late = |after: Duration| format!("not open after {} ms", after.as_millis());
-    let never = || Err(target.still_opening(&late(OPEN_RETRY_TIMEOUT)));
+    let never = || Err(target.still_opening(&late(PORT_FORWARD_TIMEOUT.duration())));
     if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
         return opened.unwrap_or_else(|_| never());
     }
@@ -378,7 +377,7 @@ async fn wait_for_open(
         std::future::pending().await
     };
     let opened = tokio::select! {
-        opened = timeout(OPEN_RETRY_TIMEOUT, opened) => opened,
+        opened = timeout(PORT_FORWARD_TIMEOUT.duration(), opened) => opened,
         none = diagnose => none,
     };
     let opened = opened.map_or_else(|_| never(), |opened| opened.unwrap_or_else(|_| never()));

@@ -4,7 +4,7 @@
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
 use crate::clock::SKEW_VERIFY_TIMEOUT;
 use crate::disk::DiskError;
-use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIMEOUT, STOP_GRACE, TWIN_SYNC_TIMEOUT};
+use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIME, STOP_GRACE, TWIN_SYNC_TIMEOUT};
 
 /// How many disk operations a node is assumed to wait for per consensus message, for its log, signing state and stores.
 const DISK_OPERATIONS_PER_MESSAGE: u64 = 5;
@@ -209,7 +209,7 @@ impl Impact {
                     Removal::Delete { grace } => grace.unwrap_or_default(),
                     Removal::Force | Removal::Evict => Ms(0),
                 };
-                self.terminate(REMOVAL_TIMEOUT + grace);
+                self.terminate(REMOVAL_TIME + grace);
                 self.duplicates_key |= removal == Removal::Force;
                 self.removes_pods = true;
                 self.replaces_containers = true;
@@ -222,7 +222,7 @@ impl Impact {
         match action {
             KubeNodeAction::Cordon => {}
             KubeNodeAction::Drain => {
-                self.terminate(DRAIN_TIMEOUT + REMOVAL_TIMEOUT);
+                self.terminate(DRAIN_TIMEOUT + REMOVAL_TIME);
                 self.may_stay_online = true;
                 self.removes_pods = true;
                 self.replaces_containers = true;

@@ -65,9 +65,9 @@ async fn a_command_to_misbehave_is_retried_while_its_port_forward_opens() {
     let frozen = fault("frozen", freeze, &["validator-3"], FaultDuration::For(Ms::secs(1)));
     let mut plan = kubernetes_plan(vec![("frozen", frozen), ("", recovery("frozen"))]);
     plan.timeouts.run = Ms::secs(600);
-    let ended = run(plan.clone(), Tamper::OpenLate(5)).await;
+    let ended = run(plan.clone(), Tamper::OpenPortForwardLate(5)).await;
     ended.assert_verdict(Verdict::Passed);
-    let ended = run(plan, Tamper::OpenLate(u32::MAX)).await;
+    let ended = run(plan, Tamper::OpenPortForwardLate(u32::MAX)).await;
     ended.assert_verdict(Verdict::Infrastructure);
 }
 

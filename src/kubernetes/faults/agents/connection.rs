@@ -22,7 +22,7 @@ use crate::lifecycle::node_agents::SYSTEM;
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request to a node agent waits for a busy cluster to open the port-forward. Fault rules cannot be renewed
 /// during this wait.
-const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
+const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -45,9 +45,9 @@ impl Deadlines {
         Self::at(Instant::now() + timeout)
     }
 
-    /// Returns deadlines of [`REQUEST_TIMEOUT`], or [`PORT_FORWARD_TIMEOUT`] while the port-forward is still opening.
+    /// Returns deadlines of [`REQUEST_TIMEOUT`], or [`SLOW_CONNECT_TIMEOUT`] while the port-forward is still opening.
     pub(super) fn allowing_slow_connect() -> Self {
-        let (deadline, opening) = (Instant::now() + REQUEST_TIMEOUT, Instant::now() + PORT_FORWARD_TIMEOUT);
+        let (deadline, opening) = (Instant::now() + REQUEST_TIMEOUT, Instant::now() + SLOW_CONNECT_TIMEOUT);
         Self { deadline, opening }
     }
 }
