@@ -162,14 +162,6 @@ fn require_pass(run: Child, records: &Path) -> Result<(), String> {
     }
 }
 
-/// Waits for a run to exit, and returns one of the rates of its whole load, whatever the verdict.
-fn read_load_total(run: Child, records: &Path, rate: &str) -> Result<f64, String> {
-    let report = read_report(run, records)?;
-    report["load"][0][rate]
-        .as_f64()
-        .ok_or_else(|| format!("the load was not measured: {}", report["findings"][0]))
-}
-
 fn median(values: impl Iterator<Item = u64>) -> u64 {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();

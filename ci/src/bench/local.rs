@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::results::{Results, Target};
 use super::{
     COMET_SCENARIO, COMETBFT, LOCAL, POLL_TIMEOUT, Usage, devnode_scenario, http_get, measure, median, parse_height,
-    poll_until, read_load_total, spawn_trialnet, wait_until_ready,
+    poll_until, read_report, spawn_trialnet, wait_until_ready,
 };
 
 pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Result<(), String> {
@@ -64,7 +64,10 @@ pub(super) fn bench_proxies(repeats: usize, results: &mut Results) -> Result<(),
     let committed = |text: &str| {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (child, records) = spawn_trialnet(text, dir.path(), LOCAL)?;
-        Ok(read_load_total(child, &records, "committed")? as u64)
+        // The verdict does not matter: an overloaded run may be inconclusive.
+        read_report(child, &records)?;
+        let records = fs::read_to_string(&records).map_err(|error| error.to_string())?;
+        compute_commit_rate(&records).ok_or_else(|| "fewer than two blocks of the load were read".to_owned())
     };
     let [ours, direct] = alternate(repeats, || committed(&proxied), || committed(&direct))?;
     results.add(
@@ -74,6 +77,23 @@ pub(super) fn bench_proxies(repeats: usize, results: &mut Results) -> Result<(),
         Target::RatioAtLeast(0.95),
     );
     Ok(())
+}
+
+/// Returns the transactions per second between the first and the last block of a load, from the records. The rate in
+/// the verdict also needs the transactions' results, which saturated nodes may not serve in time.
+fn compute_commit_rate(records: &str) -> Option<u64> {
+    let time_and_count = |line: &str| {
+        let line: Value = serde_json::from_str(line).ok()?;
+        let block = &line["record"]["load-block"];
+        let buckets = block["latencies"].as_array()?.iter();
+        let count: u64 = buckets.filter_map(|bucket| bucket[1].as_u64()).sum();
+        let committed_at = line["at"].as_u64()?.saturating_sub(block["age"].as_u64()?);
+        (count > 0).then_some((committed_at, count))
+    };
+    let blocks: Vec<(u64, u64)> = records.lines().filter_map(time_and_count).collect();
+    let ((start, _), later) = blocks.split_first()?;
+    let count: u64 = later.iter().map(|(_, count)| count).sum();
+    (1000 * count).checked_div(later.last()?.0.saturating_sub(*start))
 }
 
 /// Returns the medians of two measurements. They take turns, so that both see the same load on the host.
@@ -207,4 +227,23 @@ fn with_trialnet_settings(config: &str) -> String {
 /// Queries the height of the node at `ip`.
 fn query_height(ip: &str) -> Option<u64> {
     parse_height(&http_get(format!("{ip}:26657").parse().ok()?, "/status", POLL_TIMEOUT)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_commit_rate_excludes_the_first_block_and_the_time_to_read_a_block() {
+        let block = |at: u64, age: u64, latencies: Value| {
+            let record = json!({ "load-block": { "age": age, "latencies": latencies } });
+            format!("{}\n", json!({ "at": at, "record": record }))
+        };
+        let first = block(1100, 100, json!([[500, 7]]));
+        assert_eq!(compute_commit_rate(&first), None);
+        let records = first + &block(9000, 6000, json!([[500, 300], [600, 100]])) + &block(9100, 0, json!([]));
+        assert_eq!(compute_commit_rate(&records), Some(200));
+    }
 }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use super::results::{Results, Target};
-use super::{COMET_SCENARIO, Usage, devnode_scenario, read_load_total, require_pass, trialnet, wait_until_ready};
+use super::{COMET_SCENARIO, Usage, devnode_scenario, read_report, require_pass, trialnet, wait_until_ready};
 use crate::command::{run, target_dir};
 
 /// Uses validators only, which gives the largest genesis and the most links.
@@ -60,7 +60,9 @@ pub(super) fn bench_load(_repeats: usize, results: &mut Results) -> Result<(), S
     let text = devnode_scenario(4, 0, "1s") + "[[steps]]\nload = { rate = 200000, for = \"10s\" }\n";
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let (child, records) = spawn_simulation(&text, dir.path())?;
-    let rate = read_load_total(child, &records, "committed")?;
+    let report = read_report(child, &records)?;
+    let rate = report["load"][0]["committed"].as_f64();
+    let rate = rate.ok_or_else(|| format!("the load was not measured: {}", report["findings"][0]))?;
     results.add(
         "load on one CPU: sent and counted tx/s",
         rate,
