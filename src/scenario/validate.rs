@@ -145,7 +145,9 @@ fn check_scenario(raw: &raw::Scenario, networks: Networks, seed: u64, out: &mut 
         check_complete(&steps, &timeline, raw, out);
     }
     let chaos = raw.chaos.as_ref().and_then(|chaos| validate_chaos(&steps, chaos, out));
-    let has_valid_steps = out.error_count() == known_errors && !out.has_parse_errors();
+    // A step that refers to something invalid, such as another network, is rejected without an error of its own.
+    let has_all_steps = steps.rejected_actions.is_empty();
+    let has_valid_steps = has_all_steps && out.error_count() == known_errors && !out.has_parse_errors();
 
     CheckedScenario {
         can_analyze: net.can_analyze && settings.can_analyze && has_valid_steps,
