@@ -199,7 +199,14 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         }
         Defect::Node(node, NodeDefect::Hangs) => any(&on(node, &["liveness/hang"])),
         Defect::Node(node, NodeDefect::Stalls | NodeDefect::Late(_)) => {
-            let late = &["liveness/lag", "expect/recovery", "expect/lag", "upgrade/gate"];
+            // Until the chain has recovered from a delay, any node may lag, so an expectation can fail first.
+            let late = &[
+                "liveness/lag",
+                "expect/recovery",
+                "expect/lag",
+                "expect/tx",
+                "upgrade/gate",
+            ];
             any(&on(node, late)) || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
         }
         // The node never has a transaction that is sent later, so the expectation fails instead.

@@ -359,10 +359,15 @@ impl<'a> Checks<'a> {
         let lasting = DesiredState::new(self.state, stays);
         let bounds = |link: LinkId| {
             let (now, lasting) = (self.desired.shapes.get(&link)?, lasting.shapes.get(&link)?);
+            let flows = Vec::from_iter(
+                directions([&link])
+                    .into_iter()
+                    .map(|(from, to)| self.desired.flow(from, to)),
+            );
+            let is_blocked = now.cut || flows.iter().any(|flow| flow.loss >= 1.0);
+            let is_lossy = flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty());
             // On a rate-limited link, a full packet also waits in the queue.
-            let rates = directions([&link])
-                .into_iter()
-                .filter_map(|(from, to)| self.desired.flow(from, to).rate);
+            let rates = flows.iter().filter_map(|flow| flow.rate);
             let queueing = rates
                 .map(|rate| Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1)))
                 .max();
@@ -370,7 +375,12 @@ impl<'a> Checks<'a> {
                 lasting.latency.since(lasting.jitter),
                 now.latency + now.jitter + queueing.unwrap_or_default(),
             );
-            (!now.cut).then_some(DelayedLink { link, min, max })
+            (!is_blocked).then_some(DelayedLink {
+                link,
+                min,
+                max,
+                is_lossy,
+            })
         };
         let is_delay = |impairment| matches!(impairment, Impairment::Delay { .. });
         let delayed = self.desired.live_links(self.fault.links(is_delay));

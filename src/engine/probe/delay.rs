@@ -36,6 +36,8 @@ pub(crate) struct DelayedLink {
     pub(crate) link: LinkId,
     pub(crate) min: Ms,
     pub(crate) max: Ms,
+    /// Whether another fault drops or alters the link's packets. Retransmissions may then exceed `max`.
+    pub(crate) is_lossy: bool,
 }
 
 impl Prober {
@@ -137,7 +139,7 @@ struct DelayTracker {
     /// The longest acceptable time to first byte, by link. A link without an injected delay must be faster than the
     /// shortest delay injected on any other link.
     bounds: BTreeMap<LinkId, Ms>,
-    /// The links that have delivered a first byte in time at least once; `bounds` holds the time limits.
+    /// The links that have met their entry in `bounds` at least once, and the lossy ones, which need not.
     within_bound: BTreeSet<LinkId>,
     /// For each link that has always been slower than its entry in `bounds`: its score (see [`CONCLUSIVE_SCORE`]), and a
     /// description of the latest attempt.
@@ -159,8 +161,10 @@ impl DelayTracker {
         let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();
         let quick = |link| (link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
         let bounds = spared.into_iter().map(quick).chain(delays.iter().map(explained));
+        let lossy = delays.iter().filter(|delay| delay.is_lossy);
         Self {
             bounds: bounds.collect(),
+            within_bound: lossy.map(|delay| delay.link.clone()).collect(),
             delays,
             ..Self::default()
         }
@@ -292,6 +296,7 @@ mod tests {
             link: link("a", "b"),
             min: Ms(100),
             max: Ms(100),
+            is_lossy: false,
         };
         let mut tracker = DelayTracker::new(vec![delay], vec![link("b", "c")], |_| false);
         let mut last = Err(ProbeFailure::inconclusive(""));
@@ -312,6 +317,7 @@ mod tests {
             link: delayed.clone(),
             min: Ms(100),
             max: Ms(100),
+            is_lossy: false,
         };
         let mut tracker = DelayTracker::new(vec![delay], vec![spared.clone()], |_| false);
         let attempt = [delayed, spared.clone()].map(|link| LinkEvidence {
@@ -323,6 +329,26 @@ mod tests {
             tracker.add_attempt(&attempt, 3).unwrap_err();
         }
         assert_eq!(tracker.links_to_probe(3), [spared]);
+    }
+
+    #[test]
+    fn a_lossy_link_may_be_slower_than_its_delay_but_not_faster() {
+        let delay = DelayedLink {
+            link: link("a", "b"),
+            min: Ms(100),
+            max: Ms(100),
+            is_lossy: true,
+        };
+        let mut tracker = DelayTracker::new(vec![delay], Vec::new(), |_| false);
+        let mut add_attempt = |time| {
+            let evidence = LinkEvidence {
+                link: link("a", "b"),
+                ..link_evidence(time, 1)
+            };
+            tracker.add_attempt(&[evidence], 1)
+        };
+        assert_eq!(add_attempt(1200), Ok(()));
+        assert_eq!(add_attempt(80).unwrap_err().mismatches, 1);
     }
 
     #[test]

@@ -134,6 +134,20 @@ async fn the_lowest_rate_limit_applies_per_link() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_delay_is_verified_on_the_links_that_a_one_way_partition_spares() {
+    let nodes = ["validator-0", "validator-1", "validator-2"];
+    let links = [nodes[1], nodes[2]].map(|peer| (nodes[0].to_owned(), peer.to_owned()));
+    let delay = sample::delay(links.into(), Ms(50), Ms(0));
+    let steps = vec![
+        ("deaf", one_way("deaf")),
+        ("slow", fault("slow", delay, &nodes, FaultDuration::UntilHealed)),
+    ];
+    let ended = run(plan(steps), Tamper::None).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.states("slow"), FULL_LIFECYCLE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_partition_heals_under_a_one_way_partition_of_the_same_links() {
     let heal = |id: &str| Action::Heal {
         faults: vec![id.to_owned()],
