@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use itertools::Itertools as _;
+use serde_json::Value;
 use trialnet_model::env;
 use trialnet_scenario::fault_text;
 
@@ -51,11 +52,16 @@ async fn every_fault_on_a_pod_is_verified_and_reverted() {
         let mut run = Run::start_with(&api, &scenario, |command, _| {
             command.env(env::LEASE, "600");
         });
-        assert_eq!(
-            run.wait_for_exit(Duration::from_hours(1)).await,
-            Some(0),
-            "{}",
-            run.output()
+        run.wait_for_exit(Duration::from_hours(1)).await;
+        let (verdict, output) = (run.verdict(), run.output());
+        let list = |key: &str| verdict[key].as_array().unwrap().iter();
+        assert!(list("steps").all(|step| step["state"] == "ok"), "{output}");
+        let is_verified = |fault: &&Value| fault["verified_ms"].is_i64() && fault["revert_verified_ms"].is_i64();
+        assert_eq!(list("faults").filter(is_verified).count(), examples.len(), "{output}");
+        // The packets of a probe can stall an emulated cluster node for longer than a node may take to respond.
+        assert!(
+            list("findings").all(|finding| finding["code"] == "evidence/starved"),
+            "{output}"
         );
         run.assert_cleaned_up().await;
     }
