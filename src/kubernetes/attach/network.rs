@@ -257,10 +257,10 @@ impl Nodes for AttachedNetwork {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        match self.agents.get().filter(|_| self.is_whole_network()) {
-            Some(agents) => agents.renew().await,
-            None => Ok(()),
+        if let Some(agents) = self.agents.get().filter(|_| self.is_whole_network()) {
+            agents.request_renewal();
         }
+        Ok(())
     }
 }
 

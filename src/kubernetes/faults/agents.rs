@@ -2,6 +2,7 @@
 //! active faults periodically, because a node agent reverts those whose lease is not renewed.
 
 mod connection;
+mod renewal;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use itertools::Itertools as _;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::{Notify, OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
@@ -28,7 +29,7 @@ use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Ms, Stress};
 
-use self::connection::{AgentConnection, Deadlines, RETRY_DELAY};
+use self::connection::{AgentConnection, Deadlines};
 pub(super) use self::rules::DesiredState;
 use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
@@ -61,6 +62,7 @@ struct Inner {
     applied: tokio::sync::Mutex<AppliedState>,
     /// When the leases of the run's fault rules were last renewed on all agents; `None` if no fault is active.
     renewed: Mutex<Option<Instant>>,
+    renewal_requested: Notify,
     /// Spare connections to the node agents, by cluster node, so that slow probes do not delay rule updates.
     idle_connections: Mutex<BTreeMap<String, Vec<AgentConnection>>>,
 }
@@ -155,6 +157,7 @@ impl NodeAgents {
             desired: Mutex::default(),
             applied: tokio::sync::Mutex::default(),
             renewed: Mutex::default(),
+            renewal_requested: Notify::new(),
             idle_connections: Mutex::default(),
         });
         let (api, followed) = (api.clone(), Arc::clone(&inner));
@@ -162,6 +165,7 @@ impl NodeAgents {
             let placing = placement::follow(&api, &followed.run, followed.pods.clone(), &followed.placement_error);
             tokio::join!(
                 Box::pin(placing),
+                Box::pin(renew_on_request(&followed)),
                 Box::pin(reapply_on_changes(Arc::clone(&followed))),
                 Box::pin(report_starts_without_agent(&followed)),
             );
@@ -329,39 +333,10 @@ impl NodeAgents {
         inner.pods.with_view(|view| addresses(view, &inner.services, node))
     }
 
-    /// Resends the fault rules to the node agents, so that they do not expire. Call this every [`RENEW_TIMEOUT`].
-    ///
-    /// # Errors
-    /// If renewal has failed for so long that the rules in the kernel are about to expire.
-    pub(crate) async fn renew(&self) -> Result<(), InfraError> {
-        let (inner, timeout) = (&self.inner, RENEW_TIMEOUT);
-        if lock(&inner.desired).is_empty() {
-            return Ok(());
-        }
-        let renewed = *lock(&inner.renewed);
-        let last = renewed.and_then(|renewed| final_renewal_deadline(renewed, inner.lease.duration(), timeout));
-        let deadline = last.unwrap_or_else(|| Instant::now() + timeout);
-        let renewing = async {
-            inner
-                .apply(&mut *inner.applied.lock().await, Deadlines::at(deadline))
-                .await
-        };
-        let failed = match tokio::time::timeout_at(deadline + RETRY_DELAY, renewing).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(failed)) => failed,
-            Err(_) => {
-                let message = format!("the node agents' leases were not renewed within {}", inner.lease);
-                InfraError::new(InfraCode::LeaseLost, message)
-            }
-        };
-        // An immediate failure is retried while there is time. A concurrent rule update also renews the leases.
-        let next = Instant::now() + timeout;
-        let late = renewed.is_some_and(|renewed| next >= renewed + inner.lease.duration() * 4 / 5);
-        if last.is_some() && late && *lock(&inner.renewed) == renewed {
-            return Err(failed);
-        }
-        tracing::debug!("could not renew the fault leases on the node agents: {failed}");
-        Ok(())
+    /// Starts to resend the fault rules to the node agents, so that they do not expire. It does not wait, because a
+    /// slow node agent must not delay the other leases. An error is recorded if the rules are about to expire.
+    pub(crate) fn request_renewal(&self) {
+        self.inner.renewal_requested.notify_one();
     }
 }
 
@@ -419,13 +394,26 @@ impl Dns for LazyAgents {
     }
 }
 
-/// Returns a deadline for renewing the fault rules' `lease` if the rules would expire before a further attempt;
-/// otherwise `None`.
-///
-/// `renewed` is the time of the last successful renewal, and `timeout` limits one attempt.
-fn final_renewal_deadline(renewed: Instant, lease: Duration, timeout: Duration) -> Option<Instant> {
-    let (now, due) = (Instant::now(), renewed + lease * 4 / 5);
-    (now + timeout * 2 >= due).then(|| due.max(now + timeout / 2))
+/// Serves [`NodeAgents::request_renewal`], and records the first error. Never returns.
+async fn renew_on_request(inner: &Inner) {
+    let attempt = |deadline| async move {
+        if lock(&inner.desired).is_empty() {
+            return Ok(());
+        }
+        let mut state = inner.applied.lock().await;
+        inner.apply(&mut state, Deadlines::of_renewal(deadline)).await
+    };
+    let mut has_failed = false;
+    loop {
+        inner.renewal_requested.notified().await;
+        if let Err(error) = renewal::renew_before_expiry(&inner.renewed, inner.lease, attempt).await
+            && !has_failed
+        {
+            has_failed = true;
+            // The receiver is gone once the run is over.
+            drop(inner.records.send(error.into()));
+        }
+    }
 }
 
 /// Resends the fault rules to the node agents whenever a pod is replaced. A node's new pod thus gets the active faults,
@@ -638,19 +626,6 @@ mod tests {
     use trialnet_agent::node_agent::protocol::EgressLimit;
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_final_renewal_is_due_before_the_lease_expires() {
-        let (begun, lease, limit) = (Instant::now(), Duration::from_secs(10), Duration::from_secs(2));
-        let after = |seconds: f64| begun + Duration::from_secs_f64(seconds);
-        let mut tries = Vec::new();
-        for _ in 0..4 {
-            tries.push(final_renewal_deadline(begun, lease, limit));
-            tokio::time::advance(Duration::from_millis(2500)).await;
-        }
-        // After the host was suspended, the rules may still be active in the kernel.
-        assert_eq!(tries, [None, None, Some(after(8.0)), Some(after(8.5))]);
-    }
 
     /// Returns a view of one pod on the cluster node `host`, whose container has this ID and state.
     fn view_of(id: &str, state: watch::State) -> NamespaceView {

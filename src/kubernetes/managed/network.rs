@@ -28,7 +28,7 @@ use super::supervisor::Supervisor;
 use super::upload::{self, Uploader};
 use super::volumes::ReadOnlyMounts;
 use crate::faults::RENEW_TIMEOUT;
-use crate::faults::agents::{LazyAgents, NodeAgents};
+use crate::faults::agents::LazyAgents;
 use crate::lifecycle::teardown;
 use crate::objects::observer;
 use crate::run::{Environment, RunPods, wait_until_unreachable};
@@ -393,9 +393,12 @@ impl Nodes for Network {
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {
-        let agents = try_join_all(self.agents.get().map(NodeAgents::renew));
+        if let Some(agents) = self.agents.get() {
+            agents.request_renewal();
+        }
         let reaper = join_all((self.deployment.iter()).map(|own| own.env.reaper.renew_lease(RENEW_TIMEOUT)));
-        tokio::join!(agents, reaper, self.renew_supervisors()).0.map(drop)
+        tokio::join!(reaper, self.renew_supervisors());
+        Ok(())
     }
 }
 

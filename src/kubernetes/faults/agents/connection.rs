@@ -14,7 +14,7 @@ use trialnet_model::link::ProbeBurst;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
-use super::{Inner, REQUEST_TIMEOUT, agent, describe, node_pods};
+use super::{Inner, RENEW_TIMEOUT, REQUEST_TIMEOUT, agent, describe, node_pods};
 use crate::api::port_forward;
 use crate::lifecycle::node_agents::SYSTEM;
 
@@ -24,7 +24,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// during this wait.
 const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The times at which a request to a node agent stops being retried.
 #[derive(Clone, Copy)]
@@ -36,13 +36,19 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    pub(super) const fn at(deadline: Instant) -> Self {
+    pub(super) fn after(timeout: Duration) -> Self {
+        let deadline = Instant::now() + timeout;
         let opening = deadline;
         Self { deadline, opening }
     }
 
-    pub(super) fn after(timeout: Duration) -> Self {
-        Self::at(Instant::now() + timeout)
+    /// Returns the deadlines of a renewal that must end by `latest`. It waits for a slow response or port-forward, but
+    /// returns other failures early, so that rule updates can proceed.
+    pub(super) fn of_renewal(latest: Instant) -> Self {
+        Self {
+            deadline: latest.min(Instant::now() + RENEW_TIMEOUT),
+            opening: latest.min(Instant::now() + SLOW_CONNECT_TIMEOUT),
+        }
     }
 
     /// Returns deadlines of [`REQUEST_TIMEOUT`], or [`SLOW_CONNECT_TIMEOUT`] while the port-forward is still opening.
