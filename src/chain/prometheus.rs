@@ -3,7 +3,6 @@
 mod syntax;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use serde_json::Value;
 use trialnet_model::reading::{MAX_SERIES, MetricSelector, Reading};
@@ -56,7 +55,7 @@ fn select_samples(page: &str, selector: &MetricSelector) -> Result<BTreeMap<u64,
             .iter()
             .all(|(name, wanted)| labels.get(name.as_str()) == Some(wanted))
         {
-            let id = BuildHasherDefault::<DefaultHasher>::default().hash_one(labels);
+            let id = trialnet_model::hash64(labels);
             *samples.entry(id).or_default() += value;
         }
     }

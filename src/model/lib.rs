@@ -60,6 +60,8 @@ mod network;
 mod plan;
 mod step;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+
 pub use duration::Ms;
 pub use expect::*;
 pub use fault::*;
@@ -87,6 +89,12 @@ pub fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
+}
+
+/// Hashes a value for comparisons within one run. The hash is not cryptographic, and may differ between builds.
+#[must_use]
+pub fn hash64(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// Returns whether serde may omit a field, because it has its default value.

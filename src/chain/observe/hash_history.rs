@@ -1,7 +1,6 @@
 //! Tracks the block hashes that a node reported, so that a header is recorded only when it is new or has changed.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 /// The number of heights whose block hash is remembered. At this capacity, the history takes 64 KB of memory per node.
 const CAPACITY: usize = 4096;
@@ -36,7 +35,7 @@ impl HashHistory {
         if self.digests.len() <= at {
             self.digests.resize(at + 1, None);
         }
-        let digest = Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(hash));
+        let digest = Some(trialnet_model::hash64(hash));
         std::mem::replace(&mut self.digests[at], digest) != digest
     }
 

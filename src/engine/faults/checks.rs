@@ -365,7 +365,7 @@ impl<'a> Checks<'a> {
                     .map(|(from, to)| self.desired.flow(from, to)),
             );
             let is_blocked = now.cut || flows.iter().any(|flow| flow.loss >= 1.0);
-            let is_lossy = flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty());
+            let may_retransmit = flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty());
             // On a rate-limited link, a full packet also waits in the queue.
             let rates = flows.iter().filter_map(|flow| flow.rate);
             let queueing = rates
@@ -379,7 +379,7 @@ impl<'a> Checks<'a> {
                 link,
                 min,
                 max,
-                is_lossy,
+                may_retransmit,
             })
         };
         let is_delay = |impairment| matches!(impairment, Impairment::Delay { .. });

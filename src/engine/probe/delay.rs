@@ -37,7 +37,7 @@ pub(crate) struct DelayedLink {
     pub(crate) min: Ms,
     pub(crate) max: Ms,
     /// Whether another fault drops or alters the link's packets. Retransmissions may then exceed `max`.
-    pub(crate) is_lossy: bool,
+    pub(crate) may_retransmit: bool,
 }
 
 impl Prober {
@@ -140,7 +140,7 @@ struct DelayTracker {
     /// shortest delay injected on any other link.
     bounds: BTreeMap<LinkId, Ms>,
     /// The links that have met their entry in `bounds` at least once, and the lossy ones, which need not.
-    within_bound: BTreeSet<LinkId>,
+    accepted: BTreeSet<LinkId>,
     /// For each link that has always been slower than its entry in `bounds`: its score (see [`CONCLUSIVE_SCORE`]), and a
     /// description of the latest attempt.
     late: BTreeMap<LinkId, (i32, String)>,
@@ -161,10 +161,10 @@ impl DelayTracker {
         let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();
         let quick = |link| (link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
         let bounds = spared.into_iter().map(quick).chain(delays.iter().map(explained));
-        let lossy = delays.iter().filter(|delay| delay.is_lossy);
+        let lossy = delays.iter().filter(|delay| delay.may_retransmit);
         Self {
             bounds: bounds.collect(),
-            within_bound: lossy.map(|delay| delay.link.clone()).collect(),
+            accepted: lossy.map(|delay| delay.link.clone()).collect(),
             delays,
             ..Self::default()
         }
@@ -183,7 +183,7 @@ impl DelayTracker {
     fn links_to_probe(&self, enough: usize) -> Vec<LinkId> {
         let is_unconfirmed = |link: &LinkId| self.slow < enough && self.delays.iter().any(|delay| delay.link == *link);
         let all = self.bounds.keys();
-        let left = all.filter(|link| is_unconfirmed(link) || !self.within_bound.contains(*link));
+        let left = all.filter(|link| is_unconfirmed(link) || !self.accepted.contains(*link));
         left.cloned().collect()
     }
 
@@ -199,9 +199,9 @@ impl DelayTracker {
         for evidence @ LinkEvidence { link, first_byte, .. } in now {
             let Some(&bound) = self.bounds.get(link) else { continue };
             if first_byte.is_some_and(|time| time <= bound) {
-                self.within_bound.insert(link.clone());
+                self.accepted.insert(link.clone());
                 self.late.remove(link);
-            } else if !self.within_bound.contains(link) {
+            } else if !self.accepted.contains(link) {
                 let time = first_byte.map_or_else(|| "never arrived".to_owned(), |time| format!("took {time}"));
                 let text = format!(
                     "a byte from {} to {} {time}, but should take at most {bound} with the requested delays",
@@ -296,7 +296,7 @@ mod tests {
             link: link("a", "b"),
             min: Ms(100),
             max: Ms(100),
-            is_lossy: false,
+            may_retransmit: false,
         };
         let mut tracker = DelayTracker::new(vec![delay], vec![link("b", "c")], |_| false);
         let mut last = Err(ProbeFailure::inconclusive(""));
@@ -317,7 +317,7 @@ mod tests {
             link: delayed.clone(),
             min: Ms(100),
             max: Ms(100),
-            is_lossy: false,
+            may_retransmit: false,
         };
         let mut tracker = DelayTracker::new(vec![delay], vec![spared.clone()], |_| false);
         let attempt = [delayed, spared.clone()].map(|link| LinkEvidence {
@@ -337,7 +337,7 @@ mod tests {
             link: link("a", "b"),
             min: Ms(100),
             max: Ms(100),
-            is_lossy: true,
+            may_retransmit: true,
         };
         let mut tracker = DelayTracker::new(vec![delay], Vec::new(), |_| false);
         let mut add_attempt = |time| {

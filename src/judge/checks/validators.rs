@@ -85,10 +85,7 @@ fn find_jailed(view: &View) -> Option<DraftFinding> {
     let reporters = view.nodes.indices_where(|i| !view.run.plan.is_twin(i));
     let is_confirmed = |name: &NodeName| {
         let sets = reporters.iter().filter_map(|i| view.nodes[*i].validators.as_ref());
-        2 * sets
-            .filter(|(_, set)| set.get(name).is_none_or(|power| *power == 0))
-            .count()
-            > reporters.len()
+        2 * sets.filter(|set| set.power_of(name) == 0).count() > reporters.len()
     };
     let voting = view.run.plan.network.nodes.iter().zip(&view.chain.net.powers);
     let lost = voting.filter(|(node, power)| node.power > 0 && **power == 0 && is_confirmed(&node.name));

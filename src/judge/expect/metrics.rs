@@ -9,7 +9,7 @@ use trialnet_model::{Bounds, Condition, Ms};
 use crate::expect::window::Observation;
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::{MAX_GAP, NodeTrack};
+use crate::view::nodes::{MAX_GAP, NodeTrack, ReportedValidators};
 
 /// A per-node value that an expectation can test, such as the height or the peer count.
 pub(crate) struct Metric {
@@ -38,8 +38,7 @@ pub(crate) enum Origin {
 enum Value<'a> {
     Number(u64),
     Text(&'a str),
-    /// A validator set, as (the height at which it was read, voting power by node name).
-    Validators(&'a (u64, BTreeMap<String, u64>)),
+    Validators(&'a ReportedValidators),
 }
 
 enum Test<'a> {
@@ -166,9 +165,9 @@ impl<'a> Comparison<'a> {
                 let alias = version.and_then(|version| version.reported_version.as_deref());
                 (alias.into_iter().chain([*name])).any(|expected| trialnet_model::Version::matches(reported, expected))
             }
-            (Test::HasValidators(count, powers), Value::Validators((_, set))) => {
-                let members = set.values().filter(|power| **power > 0).count() as u64;
-                let equal = |(name, power): (&String, &u64)| set.get(name).unwrap_or(&0) == power;
+            (Test::HasValidators(count, powers), Value::Validators(set)) => {
+                let members = set.powers.values().filter(|power| **power > 0).count() as u64;
+                let equal = |(name, power): (&String, &u64)| set.power_of(name) == *power;
                 count.is_none_or(|count| count == members) && powers.iter().all(equal)
             }
             (Test::InRange(_) | Test::IsVersion(_) | Test::HasValidators(..), _) => false,
@@ -204,8 +203,8 @@ impl Metric {
             return format!("invalid response from {}: {detail}", node.name);
         }
         let value = match (self.read)(view, node) {
-            Some(Value::Validators((height, set))) => {
-                return format!("{} at {height}: {}", node.name, join_list(describe_powers(set)));
+            Some(Value::Validators(ReportedValidators { height, powers, .. })) => {
+                return format!("{} at {height}: {}", node.name, join_list(describe_powers(powers)));
             }
             Some(Value::Number(number)) => number.to_string(),
             Some(Value::Text(text)) => text.to_owned(),

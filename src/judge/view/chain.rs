@@ -1,7 +1,6 @@
 //! The state of the chain as a whole: its voting powers, its heights, and which blocks are final.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use trialnet_model::quorum::NetworkModel;
 use trialnet_model::record::Sample;
@@ -9,7 +8,7 @@ use trialnet_model::verdict::FinalityReport;
 use trialnet_model::{Ms, Plan};
 
 use crate::effects::{can_build_blocks, net_of};
-use crate::view::nodes::{NodeTrack, Nodes};
+use crate::view::nodes::{NodeTrack, Nodes, ReportedValidators};
 use crate::view::quorum::Quorum;
 use crate::view::run::Run;
 
@@ -163,8 +162,11 @@ impl Chain {
         if nodes[i].zero_power {
             return;
         }
-        nodes[i].validators = Some((height, nodes.by_key_holder(powers)));
-        nodes[i].validators_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(powers);
+        nodes[i].validators = Some(ReportedValidators {
+            height,
+            powers: nodes.by_key_holder(powers),
+            hash: trialnet_model::hash64(powers),
+        });
         // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
         if run.plan.network.knows_keys() {
             self.update_powers(run, nodes, quorum);
@@ -173,26 +175,24 @@ impl Chain {
 
     /// Updates the voting powers from the validator set that most nodes last reported.
     pub(super) fn update_powers(&mut self, run: &Run, nodes: &Nodes, quorum: &mut Quorum) {
-        let mut sets: Vec<(usize, u64, u64, &BTreeMap<String, u64>)> = Vec::new();
-        for i in nodes.indices_where(|i| !run.plan.is_twin(i)) {
-            let (Some((height, set)), hash) = (&nodes[i].validators, nodes[i].validators_hash) else {
-                continue;
-            };
-            match sets.iter_mut().find(|(_, _, known, _)| *known == hash) {
-                Some((count, at, ..)) => {
+        // The number of nodes that report each distinct set, and its report at the greatest height.
+        let mut tally: Vec<(usize, &ReportedValidators)> = Vec::new();
+        let reporters = nodes.indices_where(|i| !run.plan.is_twin(i));
+        for set in reporters.iter().filter_map(|i| nodes[*i].validators.as_ref()) {
+            match tally.iter_mut().find(|(_, known)| known.hash == set.hash) {
+                Some((count, latest)) => {
                     *count += 1;
-                    *at = (*at).max(*height);
+                    *latest = std::cmp::max_by_key(*latest, set, |set| set.height);
                 }
-                None => sets.push((1, *height, hash, set)),
+                None => tally.push((1, set)),
             }
         }
-        let Some((.., set)) = sets.into_iter().max_by_key(|(count, at, ..)| (*count, *at)) else {
+        let Some((_, set)) = tally.into_iter().max_by_key(|(count, set)| (*count, set.height)) else {
             return;
         };
-        let power_of = |name: &str| set.get(name).copied().unwrap_or(0);
-        let mut powers: Vec<u64> = nodes.chain_nodes().iter().map(|node| power_of(&node.name)).collect();
+        let mut powers = Vec::from_iter(nodes.chain_nodes().iter().map(|node| set.power_of(&node.name)));
         let sum = |powers: &mut dyn Iterator<Item = &u64>| powers.fold(0, |sum: u64, power| sum.saturating_add(*power));
-        let foreign = sum(&mut set.values()).saturating_sub(sum(&mut powers.iter()));
+        let foreign = sum(&mut set.powers.values()).saturating_sub(sum(&mut powers.iter()));
         powers.push(foreign);
         if powers != self.net.powers {
             self.net.powers = powers;

@@ -15,6 +15,24 @@ use crate::view::run::Run;
 /// at least once a second.
 pub(crate) const MAX_GAP: Ms = Ms(3000);
 
+/// A validator set that a node has reported.
+#[derive(Clone, Debug)]
+pub(crate) struct ReportedValidators {
+    pub(crate) height: u64,
+    /// The voting powers, by the name of the node that now holds the key.
+    pub(crate) powers: BTreeMap<String, u64>,
+    /// Lets large networks compare their sets cheaply. It is computed before keys are mapped to their holders, so a
+    /// key move does not change it.
+    pub(super) hash: u64,
+}
+
+impl ReportedValidators {
+    /// Returns the voting power of a node, which is 0 if it is not in the set.
+    pub(crate) fn power_of(&self, node: &str) -> u64 {
+        self.powers.get(node).copied().unwrap_or(0)
+    }
+}
+
 /// The observed state of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTrack {
@@ -76,9 +94,7 @@ pub(crate) struct NodeTrack {
     pub(crate) peers: Option<u64>,
     /// The highest peer count so far.
     pub(crate) max_peers: Option<u64>,
-    pub(crate) validators: Option<(u64, BTreeMap<String, u64>)>,
-    /// A hash of the last validator set as the node reported it, so that large networks compare their sets cheaply.
-    pub(super) validators_hash: u64,
+    pub(crate) validators: Option<ReportedValidators>,
     /// Whether the last validator set that the node reported has no voting power.
     pub(crate) zero_power: bool,
     /// When the last successful request for the peers and for the validators was sent, and when it was answered.
@@ -419,7 +435,8 @@ impl Nodes {
                 other => other,
             };
         }
-        for (_, set) in self.tracks.iter_mut().filter_map(|node| node.validators.as_mut()) {
+        for reported in self.tracks.iter_mut().filter_map(|node| node.validators.as_mut()) {
+            let set = &mut reported.powers;
             let powers = (set.remove(from), set.remove(to));
             set.extend(powers.0.map(|power| (to.to_owned(), power)));
             set.extend(powers.1.map(|power| (from.to_owned(), power)));

@@ -243,7 +243,7 @@ impl View {
     #[must_use]
     pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
         let reported = self.nodes[self.nodes.index_of(node)?].validators.as_ref()?;
-        Some((reported.0, &reported.1))
+        Some((reported.height, &reported.powers))
     }
 
     /// Returns the latest height at which a reported validator set gives `node` this voting power. `None` unless the
@@ -252,8 +252,8 @@ impl View {
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
         let counts = self.chain.net.powers.get(self.nodes.index_of(node)?) == Some(&power);
         let sets = self.nodes.iter().filter_map(|node| node.validators.as_ref());
-        let reported = sets.filter(|(_, set)| set.get(node).copied().unwrap_or(0) == power);
-        reported.map(|(height, _)| *height).max().filter(|_| counts)
+        let reported = sets.filter(|set| set.power_of(node) == power);
+        reported.map(|set| set.height).max().filter(|_| counts)
     }
 
     /// Lists the current validators and their voting powers as `name=power`.

@@ -35,7 +35,7 @@ pub(super) struct CheckedSteps<'a> {
     /// All steps of the file that have an ID by which other steps can refer to them.
     pub(super) ids: Vec<NamedStep>,
     /// The action keys, such as `kill`, of the rejected steps; "" for a step whose action is unknown. Later steps omit
-    /// errors that such a rejection may have caused.
+    /// errors that such a rejection may have caused, and the quorum analysis runs only if there is none.
     pub(super) rejected_actions: BTreeSet<&'static str>,
 }
 

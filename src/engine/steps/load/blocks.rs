@@ -1,7 +1,6 @@
 //! Counts the commits of a load's transactions by reading every block.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -114,7 +113,7 @@ impl Uncommitted {
 
 /// Shortens a transaction hash, regardless of its case and prefix.
 fn digest(hash: &str) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(hash.trim_start_matches("0x").to_ascii_uppercase())
+    trialnet_model::hash64(hash.trim_start_matches("0x").to_ascii_uppercase())
 }
 
 /// Starts recording, for each new block, the transactions that the load `id` adds to the returned set.
