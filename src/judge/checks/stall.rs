@@ -51,10 +51,7 @@ impl Check for Stall {
         let Some(from) = self.start().filter(|from| view.run.now.since(*from) > self.limit) else {
             return;
         };
-        let Some(until) = view
-            .stall_confirmed_until()
-            .filter(|until| until.since(from) > self.limit)
-        else {
+        let Some((from, until)) = self.find_proven_stall(view, from) else {
             return;
         };
         let duration = format_duration(until.since(from));
@@ -101,6 +98,19 @@ impl Check for Stall {
 impl Stall {
     fn start(&self) -> Option<Ms> {
         self.timer.start(self.began?)
+    }
+
+    /// Returns the start and the end of a stall since `from` that provably exceeds the limit.
+    fn find_proven_stall(&self, view: &View, from: Ms) -> Option<(Ms, Ms)> {
+        let prove = |height: u64, from: Ms| {
+            let until = view.height_confirmed_until(height)?;
+            (until.since(from) > self.limit).then_some((from, until))
+        };
+        // An unreachable node may have completed a quorum for the blocks that only some of the others have. The chain
+        // has stalled all the same if no node has gained a block since.
+        let last_gain = view.nodes.iter().map(|node| node.grew).fold(from, Ms::max);
+        let heights = &view.chain.heights;
+        prove(heights.quorum, from).or_else(|| prove(heights.max, last_gain))
     }
 
     /// Adds the time since the previous record to the figures of the summary.

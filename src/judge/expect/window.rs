@@ -377,10 +377,7 @@ pub(super) fn find_stall_in_scope(view: &View, step: usize) -> Option<Ms> {
     let stall_start = |tracked: &FaultTrack| {
         let from = tracked.commits?.grew.max(view.quorum.liveness.live_since?);
         let active_until = tracked.active_until().unwrap_or(view.run.now);
-        let until = view
-            .chain
-            .stall_confirmed_until(&view.run, &view.nodes, &view.quorum)?
-            .min(active_until);
+        let until = view.stall_confirmed_until()?.min(active_until);
         (until.since(from) > view.quorum.stall_limit(&view.run)).then_some(from)
     };
     let scope = view

@@ -213,19 +213,22 @@ impl Chain {
         height > 0 && self.heights.quorum.saturating_sub(height) <= run.plan.invariants.max_lag
     }
 
-    /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
-    /// observed.
+    /// Returns the latest time at which the quorum height provably had not exceeded `height`; `None` if too few nodes
+    /// were observed.
     ///
-    /// The proof is a set of nodes, large enough to block a quorum, that were observed without a newer block. A node
-    /// whose process has exited counts as observed now.
-    pub(crate) fn stall_confirmed_until(&self, run: &Run, nodes: &Nodes, quorum: &Quorum) -> Option<Ms> {
+    /// The proof is a set of nodes, large enough to block a quorum, that were observed without a higher block. A node
+    /// for which `is_down` holds counts as observed now.
+    pub(super) fn height_confirmed_until(
+        &self,
+        run: &Run,
+        nodes: &Nodes,
+        height: u64,
+        is_down: impl Fn(usize) -> bool,
+    ) -> Option<Ms> {
         let unchanged_until = |(i, node): (usize, &NodeTrack)| {
             let last = node.last.as_ref().map(|observed| observed.sent);
-            // A node that exited unobserved may have followed the chain until then.
-            let is_recent = |at| run.now.since(at) <= quorum.stall_limit(run);
-            let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
-            let until = if is_dead { Some(run.now) } else { last };
-            until.filter(|_| self.net.key_power(i) > 0 && node.max_height <= self.heights.quorum)
+            let until = if is_down(i) { Some(run.now) } else { last };
+            until.filter(|_| self.net.key_power(i) > 0 && node.max_height <= height)
         };
         let by_node: Vec<Option<Ms>> = nodes.iter().enumerate().map(unchanged_until).collect();
         // Keys that belong to no node are not observed, so their votes cannot be relied on.

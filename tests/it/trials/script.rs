@@ -262,6 +262,8 @@ impl ScenarioWriter<'_> {
         let (id, victim, time) = (self.id("fault"), self.victim(), self.secs(1, 5));
         let more = if self.pods { 17 } else { 6 };
         let fault = match self.rng.range(0, more) {
+            // A partition has no effect if validator-0 is down.
+            6 | 17 if !self.has_no_active_faults() => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             at @ 7.. => pod_fault(at, &victim, &time),
             0 => format!("kill = {{ {victim}, down = \"{time}\" }}"),
             1 => format!("pause = {{ {victim}, for = \"{time}\" }}"),
@@ -269,7 +271,6 @@ impl ScenarioWriter<'_> {
             3 => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             4 => format!("delay = {{ {victim}, latency = \"50ms\", for = \"{time}\" }}"),
             5 => format!("bandwidth = {{ {victim}, rate = \"2mbit\", for = \"{time}\" }}"),
-            _ if !self.has_no_active_faults() => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             _ => format!("partition = {{ sides = [[\"validator-0\"], [\"!validator-0\"]], for = \"{time}\" }}"),
         };
         let when = match self.rng.range(0, 5) {

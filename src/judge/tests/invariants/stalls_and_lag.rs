@@ -130,16 +130,78 @@ fn a_stall_under_a_tolerable_fault_is_reported() {
     assert_eq!(finding.faults, ["k"]);
 }
 
+/// Returns four validators after a fault has made node 3 unreachable, and node 2 has missed the latest blocks.
+fn start_with_unreachable_and_stalled_nodes(disruption: Disruption) -> Sim {
+    let mut plan = plan(4);
+    let fault = plan.with_fault("victim", disruption, &[3], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.run(1000);
+    sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.inject(fault);
+    sim.mode[2] = Mode::Stalled;
+    sim.run(1000);
+    sim
+}
+
+fn hang() -> Disruption {
+    Disruption::Misbehave {
+        behavior: "hang".to_owned(),
+        byzantine: false,
+    }
+}
+
+#[test]
+fn a_halt_at_unequal_heights_is_reported_while_a_node_is_unreachable() {
+    for disruption in [sample::PAUSE, hang()] {
+        for (halt, verdict) in [(1000, Verdict::Passed), (8000, Verdict::LivenessFailed)] {
+            let mut sim = start_with_unreachable_and_stalled_nodes(disruption.clone());
+            sim.live = false;
+            sim.run(halt);
+            sim.mode = vec![Mode::Follows; 4];
+            sim.live = true;
+            sim.revert("victim");
+            sim.run(3000);
+            assert_eq!(sim.finish().verdict, verdict, "{disruption:?}: {:?}", sim.findings);
+        }
+    }
+}
+
+#[test]
+fn a_paused_node_cannot_be_part_of_an_unobserved_quorum() {
+    for (disruption, stalls) in [(sample::PAUSE, true), (hang(), false)] {
+        let mut sim = start_with_unreachable_and_stalled_nodes(disruption);
+        sim.run(8000);
+        let stalled = sim.findings.iter().any(|finding| finding.code == "liveness/stall");
+        assert_eq!(stalled, stalls, "{:?}", sim.findings);
+    }
+}
+
+#[test]
+fn a_pause_proves_no_stall_before_its_injection_or_after_its_revert() {
+    for (is_reverted, wait) in [(false, 1000), (true, 8000)] {
+        let mut plan = plan(4);
+        let hang = plan.with_fault("hang", hang(), &[3], FaultDuration::UntilHealed);
+        let pause = plan.with_fault("pause", sample::PAUSE, &[3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(hang);
+        sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
+        sim.mode[2] = Mode::Stalled;
+        sim.run(8000);
+        sim.inject(pause);
+        if is_reverted {
+            sim.revert("pause");
+        }
+        sim.run(wait);
+        assert!(sim.findings.is_empty(), "{:?}", sim.findings);
+    }
+}
+
 #[test]
 fn a_node_that_exits_while_its_rpc_hangs_proves_no_earlier_stall() {
     for (down, stalls) in [(400, false), (8000, true)] {
         let mut plan = plan(4);
         let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilHealed);
-        let kind = Disruption::Misbehave {
-            behavior: "hang".to_owned(),
-            byzantine: false,
-        };
-        let hang = plan.with_fault("hang", kind, &[2], FaultDuration::UntilHealed);
+        let hang = plan.with_fault("hang", hang(), &[2], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.kill(kill, 3);
         sim.inject(hang);
