@@ -1,6 +1,6 @@
 //! `max-stall` and `max-finality-stall`: while a quorum is online, the chain keeps committing and finalizing blocks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
@@ -9,9 +9,10 @@ use trialnet_model::{Invariant, Ms};
 use crate::check::Check;
 use crate::checks::responses::polled_throughout;
 use crate::findings::{DraftFinding, FailureTimer, Findings};
-use crate::obligations::Proof;
+use crate::obligations::{Proof, State, Subject};
 use crate::text::format_duration;
 use crate::view::View;
+use crate::view::nodes::MAX_GAP;
 
 /// The timer runs from the last block, or from the moment that a quorum was back and had synced.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,8 @@ pub(super) struct Stall {
     began: Option<Ms>,
     /// The largest limit that has applied during the current wait. Delayed links raise the limit.
     limit: Ms,
+    /// The start and the end of each wait that exceeded the limit while too few validators responded to prove a stall.
+    unproven: BTreeMap<Ms, Ms>,
     /// The longest wait so far, and its limit.
     longest: (Ms, Ms),
     /// For how long the chain was allowed to halt, and the indices of the faults that were active then.
@@ -36,11 +39,12 @@ impl Check for Stall {
         let Some(ready) = view.run.ready else { return };
         self.measure(view);
         let heights = &view.chain.heights;
+        let progressed = heights.quorum_grew.max(heights.synced).max(heights.followed);
         let began = view
             .quorum
             .liveness
             .live_since
-            .map(|since| since.max(ready).max(heights.quorum_grew).max(heights.synced));
+            .map(|since| since.max(ready).max(progressed));
         if began != self.began {
             self.began = began;
             self.limit = Ms(0);
@@ -51,7 +55,7 @@ impl Check for Stall {
         let Some(from) = self.start().filter(|from| view.run.now.since(*from) > self.limit) else {
             return;
         };
-        let Some((from, until)) = self.find_proven_stall(view, from) else {
+        let Some((from, until)) = self.prove_stall(view, from) else {
             return;
         };
         let duration = format_duration(until.since(from));
@@ -90,7 +94,7 @@ impl Check for Stall {
                 trialnet_model::list(&ids, 3)
             );
         }
-        let proof = Proof::of(Invariant::MaxStall, polled_throughout(view));
+        let proof = Proof::of(Invariant::MaxStall, self.list_obligations(view));
         vec![proof.with_extent(extent).waived_for(view, &self.overruled_by)]
     }
 }
@@ -100,17 +104,41 @@ impl Stall {
         self.timer.start(self.began?)
     }
 
-    /// Returns the start and the end of a stall since `from` that provably exceeds the limit.
-    fn find_proven_stall(&self, view: &View, from: Ms) -> Option<(Ms, Ms)> {
+    /// Returns the start and the end of a stall since `from` that provably exceeds the limit. A wait that the nodes
+    /// neither prove nor refute is stored as missing evidence.
+    fn prove_stall(&mut self, view: &View, from: Ms) -> Option<(Ms, Ms)> {
+        let chain = &view.chain;
         let prove = |height: u64, from: Ms| {
-            let until = view.height_confirmed_until(height)?;
+            let until = chain.height_confirmed_until(&view.run, &view.nodes, &view.quorum, height)?;
             (until.since(from) > self.limit).then_some((from, until))
         };
         // An unreachable node may have completed a quorum for the blocks that only some of the others have. The chain
-        // has stalled all the same if no node has gained a block since.
-        let last_gain = view.nodes.iter().map(|node| node.grew).fold(from, Ms::max);
-        let heights = &view.chain.heights;
-        prove(heights.quorum, from).or_else(|| prove(heights.max, last_gain))
+        // has stalled all the same if those have gained no block since.
+        let ahead = view.nodes.iter().filter(|node| node.max_height > chain.heights.quorum);
+        let last_gain = ahead.map(|node| node.grew).fold(from, Ms::max);
+        let stall = prove(chain.heights.quorum, from).or_else(|| prove(chain.heights.max, last_gain));
+        if stall.is_some() {
+            self.unproven.remove(&last_gain);
+        } else if view.run.now.since(last_gain) > self.limit + MAX_GAP {
+            self.unproven.insert(last_gain, view.run.now);
+        }
+        stall
+    }
+
+    /// Returns the obligations of the nodes and, if all of these are met, that of the first unproven wait.
+    fn list_obligations(&self, view: &View) -> Vec<(Subject, State)> {
+        let mut obligations = polled_throughout(view);
+        let has_gap = obligations
+            .iter()
+            .any(|(_, state)| matches!(state, State::Unchecked(_)));
+        if !has_gap && let Some((from, until)) = self.unproven.first_key_value() {
+            let expected = "a new block within `max_stall`, or responses that prove a stall";
+            let duration = format_duration(until.since(*from));
+            let observed = format!("no node reported a new block for {duration}, and too few validators responded");
+            let draft = DraftFinding::new(FindingCode::EvidenceGap, *from, expected, observed);
+            obligations.push((None, State::unchecked(draft)));
+        }
+        obligations
     }
 
     /// Adds the time since the previous record to the figures of the summary.

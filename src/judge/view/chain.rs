@@ -23,6 +23,9 @@ pub(crate) struct Heights {
     pub(crate) lowest_header: Option<u64>,
     /// When a validator that the quorum needs last gained a block while it caught up after a fault.
     pub(crate) synced: Ms,
+    /// Until when the highest height grew while a validator followed below the quorum height. If a faster validator
+    /// goes down, the quorum height stays the same until the slower one has reached it.
+    pub(crate) followed: Ms,
     /// When the quorum height last grew.
     pub(crate) quorum_grew: Ms,
     /// The recent values of the quorum height, as (time reached, height). A delayed response is compared with the
@@ -120,6 +123,8 @@ impl Chain {
         }
         if height > self.heights.quorum {
             self.update_quorum_height(nodes, quorum, sent);
+        } else if self.net.key_power(i) > 0 {
+            self.heights.followed = self.heights.max_grew;
         }
     }
 
@@ -217,17 +222,14 @@ impl Chain {
     /// were observed.
     ///
     /// The proof is a set of nodes, large enough to block a quorum, that were observed without a higher block. A node
-    /// for which `is_down` holds counts as observed now.
-    pub(super) fn height_confirmed_until(
-        &self,
-        run: &Run,
-        nodes: &Nodes,
-        height: u64,
-        is_down: impl Fn(usize) -> bool,
-    ) -> Option<Ms> {
+    /// whose process has exited counts as observed now.
+    pub(crate) fn height_confirmed_until(&self, run: &Run, nodes: &Nodes, quorum: &Quorum, height: u64) -> Option<Ms> {
         let unchanged_until = |(i, node): (usize, &NodeTrack)| {
             let last = node.last.as_ref().map(|observed| observed.sent);
-            let until = if is_down(i) { Some(run.now) } else { last };
+            // A node that exited unobserved may have followed the chain until then.
+            let is_recent = |at| run.now.since(at) <= quorum.stall_limit(run);
+            let is_dead = node.alive == Some(false) && !node.exited_unobserved.is_some_and(is_recent);
+            let until = if is_dead { Some(run.now) } else { last };
             until.filter(|_| self.net.key_power(i) > 0 && node.max_height <= height)
         };
         let by_node: Vec<Option<Ms>> = nodes.iter().enumerate().map(unchanged_until).collect();
@@ -237,6 +239,24 @@ impl Chain {
         let mut times: Vec<Ms> = by_node.iter().flatten().copied().collect();
         times.sort_unstable();
         times[..times.partition_point(is_blocked)].last().copied()
+    }
+
+    /// Returns the quorum height under the assumption that the nodes that are down or do not respond have every block.
+    /// Without them, the slowest of the other validators may determine the quorum height, and so would never lag.
+    pub(crate) fn assumed_quorum_height(&self, nodes: &Nodes) -> u64 {
+        let is_silent =
+            |node: &NodeTrack| node.alive == Some(false) || node.rpc_failure.is_some() && !node.is_disconnected();
+        let reported = nodes.iter().filter(|node| !is_silent(node)).map(|node| node.max_height);
+        let above: BTreeSet<u64> = reported.filter(|height| *height > self.heights.quorum).collect();
+        let has_quorum = |height: &u64| {
+            let reached = nodes.indices_where(|i| nodes[i].max_height >= *height || is_silent(&nodes[i]));
+            can_build_blocks(&self.net, &reached)
+        };
+        above
+            .into_iter()
+            .take_while(has_quorum)
+            .last()
+            .unwrap_or(self.heights.quorum)
     }
 
     /// Returns how many blocks a sample is behind the quorum height at the time of its request.

@@ -80,27 +80,8 @@ impl View {
     /// observed.
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
-        self.height_confirmed_until(self.chain.heights.quorum)
-    }
-
-    /// Returns the latest time at which the quorum height provably had not exceeded `height`.
-    pub(crate) fn height_confirmed_until(&self, height: u64) -> Option<Ms> {
-        // A node that went down unobserved may have followed the chain until then.
-        let is_old = |at| self.run.now.since(at) > self.quorum.stall_limit(&self.run);
-        // A pause and the failure of a cluster node stop a process without a recorded exit.
-        let outages = Vec::from_iter(self.faults.iter().filter(|tracked| {
-            let stops_node = tracked.impact.stops_running && tracked.fault.component.is_none();
-            stops_node && tracked.is_certain(self.run.now) && tracked.verified.is_some_and(is_old)
-        }));
-        let is_down = |i: usize| {
-            let has_exited = self.nodes[i].alive == Some(false) && self.nodes[i].exited_unobserved.is_none_or(is_old);
-            has_exited
-                || outages
-                    .iter()
-                    .any(|tracked| tracked.targets.contains(&i) && tracked.applies_to(i))
-        };
         self.chain
-            .height_confirmed_until(&self.run, &self.nodes, height, is_down)
+            .height_confirmed_until(&self.run, &self.nodes, &self.quorum, self.chain.heights.quorum)
     }
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.

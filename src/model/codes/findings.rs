@@ -397,8 +397,9 @@ finding_codes! {
          until they catch up. Target fewer nodes in steps, raise `budget`, or make faults rarer and shorter.";
     EvidenceGap = "evidence/gap",
         "a node was not observed for some time",
-        "The node was not polled for longer than `max_stall`, so a stall could have been missed. Usually trialnet was \
-         starved of CPU.";
+        "A stall could have been missed. Either the node was not polled for longer than `max_stall`, usually because \
+         trialnet was starved of CPU. Or no node reported a new block for that long, while a fault kept too many \
+         validators from responding: shorten that fault, or raise `max_stall`.";
     EvidenceStarved = "evidence/starved",
         "the nodes or trialnet were starved of CPU",
         "A timeout expired, but for more than a fifth of that time validators or the failing node were waiting for a \

@@ -167,32 +167,75 @@ fn a_halt_at_unequal_heights_is_reported_while_a_node_is_unreachable() {
 }
 
 #[test]
-fn a_paused_node_cannot_be_part_of_an_unobserved_quorum() {
-    for (disruption, stalls) in [(sample::PAUSE, true), (hang(), false)] {
+fn an_unreachable_validator_does_not_hide_the_lag_of_another() {
+    for disruption in [sample::PAUSE, hang()] {
         let mut sim = start_with_unreachable_and_stalled_nodes(disruption);
         sim.run(8000);
-        let stalled = sim.findings.iter().any(|finding| finding.code == "liveness/stall");
-        assert_eq!(stalled, stalls, "{:?}", sim.findings);
+        let found = Vec::from_iter(sim.summaries().into_iter().map(|(code, node, ..)| (code, node)));
+        assert_eq!(found, [("liveness/lag", Some("validator-2"))]);
     }
 }
 
 #[test]
-fn a_pause_proves_no_stall_before_its_injection_or_after_its_revert() {
-    for (is_reverted, wait) in [(false, 1000), (true, 8000)] {
+fn a_node_that_syncs_old_blocks_does_not_hide_a_halt() {
+    let mut plan = plan_with_leaf_node();
+    plan.invariants.max_lag = 100;
+    let fault = plan.with_fault("victim", hang(), &[1], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.mode[4] = Mode::Stalled;
+    sim.run(3000);
+    sim.mode[1] = Mode::Unreachable(RpcFailure::Timeout);
+    sim.inject(fault);
+    sim.mode[2] = Mode::Stalled;
+    sim.run(400);
+    sim.live = false;
+    for _ in 0..6 {
+        sim.height[4] += 1;
+        sim.run(1000);
+    }
+    assert_finding(&sim.tear_down(), "liveness/stall", Class::LivenessFailed, None);
+}
+
+#[test]
+fn a_validator_that_follows_a_growing_chain_causes_no_stall_when_another_exits() {
+    for is_live in [true, false] {
         let mut plan = plan(4);
-        let hang = plan.with_fault("hang", hang(), &[3], FaultDuration::UntilHealed);
-        let pause = plan.with_fault("pause", sample::PAUSE, &[3], FaultDuration::UntilHealed);
+        plan.invariants.max_lag = 100;
+        let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
-        sim.inject(hang);
-        sim.mode[3] = Mode::Unreachable(RpcFailure::Timeout);
         sim.mode[2] = Mode::Stalled;
-        sim.run(8000);
-        sim.inject(pause);
-        if is_reverted {
-            sim.revert("pause");
+        sim.run(3000);
+        sim.kill(kill, 3);
+        sim.live = is_live;
+        for _ in 0..6 {
+            sim.height[2] += 1;
+            sim.run(1000);
         }
-        sim.run(wait);
-        assert!(sim.findings.is_empty(), "{:?}", sim.findings);
+        let stalled = sim.findings.iter().any(|finding| finding.code == "liveness/stall");
+        assert_eq!(stalled, !is_live, "{:?}", sim.findings);
+    }
+}
+
+#[test]
+fn a_wait_that_too_few_validators_witness_is_inconclusive() {
+    for (is_live, time, verdict) in [
+        (true, 8000, Verdict::Passed),
+        (false, 4000, Verdict::Passed),
+        (false, 8000, Verdict::Inconclusive),
+    ] {
+        let mut plan = plan(4);
+        let fault = plan.with_fault("victim", hang(), &[1, 2, 3], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(fault);
+        sim.mode[1..].fill(Mode::Unreachable(RpcFailure::Timeout));
+        sim.live = is_live;
+        sim.run(time);
+        sim.mode.fill(Mode::Follows);
+        sim.live = true;
+        sim.revert("victim");
+        sim.run(3000);
+        let report = sim.finish();
+        assert_eq!(report.verdict, verdict, "{is_live} {time}: {:?}", report.findings);
     }
 }
 
