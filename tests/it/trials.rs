@@ -200,14 +200,13 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Node(node, NodeDefect::Hangs) => any(&on(node, &["liveness/hang"])),
         Defect::Node(node, NodeDefect::Stalls | NodeDefect::Late(_)) => {
             // Until the chain has recovered from a delay, any node may lag, so an expectation can fail first.
-            let late = &[
-                "liveness/lag",
-                "expect/recovery",
-                "expect/lag",
-                "expect/tx",
-                "upgrade/gate",
-            ];
-            any(&on(node, late)) || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
+            let name = &plan.network.nodes[node].name;
+            let misses_expectation = |finding: &Finding| {
+                finding.code.family() == "expect" && finding.node.as_ref().unwrap_or(&finding.observed).contains(name)
+            };
+            any(&on(node, &["liveness/lag", "upgrade/gate"]))
+                || any(&misses_expectation)
+                || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
         }
         // The node never has a transaction that is sent later, so the expectation fails instead.
         Defect::Node(node, NodeDefect::LosesTxs | NodeDefect::FailsTxs) => {
@@ -227,9 +226,11 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Exhausted(resource, _) => {
             report.verdict == Verdict::Infrastructure && report.findings[0].code == resource.code().as_str()
         }
-        // A node that passes its gate and stalls later costs the quorum in the next batch, which ends the run at once.
+        // A node that passes its gate and stalls later lags, or costs the quorum in the next batch.
         Defect::Flawed(flaw) => any(&|finding| {
-            finding.code.family() == "upgrade" || flaw == Flaw::Stalls && finding.code == "liveness/stall"
+            let mut upgraded = plan.upgrades().flat_map(|(_, upgrade)| upgrade.nodes());
+            let lags = finding.code == "liveness/lag" && upgraded.any(|node| finding.node.as_ref() == Some(node));
+            finding.code.family() == "upgrade" || flaw == Flaw::Stalls && (lags || finding.code == "liveness/stall")
         }),
         Defect::Planted(Planted { codes, class, node }) => {
             let is_it = |finding: &Finding| {
