@@ -105,6 +105,7 @@ fn alternate(
     let pairs = (0..repeats)
         .map(|_| Ok([first()?, second()?]))
         .collect::<Result<Vec<_>, String>>()?;
+    println!("samples, each with its baseline: {pairs:?}");
     Ok([0, 1].map(|side| median(pairs.iter().map(|pair| pair[side])) as f64))
 }
 

@@ -91,7 +91,7 @@ fn failed_expectations_are_listed_in_order_of_time() {
     for (step, code) in codes.into_iter().enumerate() {
         sim.began(step);
         sim.run(BLOCK);
-        fail_step(&mut sim, step, code);
+        record_step_failure(&mut sim, step, code, (code == "run/when").then_some(Ms(BLOCK)));
     }
     assert_eq!(ranked_codes(&mut sim), codes);
 }

@@ -189,30 +189,32 @@ fn a_node_that_syncs_old_blocks_does_not_hide_a_halt() {
     sim.mode[2] = Mode::Stalled;
     sim.run(400);
     sim.live = false;
-    for _ in 0..6 {
-        sim.height[4] += 1;
-        sim.run(1000);
+    for behind in [2, 1, 0, 0, 0] {
+        sim.height[4] = sim.height[2] - behind;
+        sim.run(900);
     }
     assert_finding(&sim.tear_down(), "liveness/stall", Class::LivenessFailed, None);
 }
 
 #[test]
 fn a_validator_that_follows_a_growing_chain_causes_no_stall_when_another_exits() {
-    for is_live in [true, false] {
-        let mut plan = plan(4);
+    // Node 2 is a validator, and node 4 is not.
+    for (follower, is_live, stalls) in [(2, true, false), (2, false, true), (4, true, true)] {
+        let mut plan = plan_with_leaf_node();
         plan.invariants.max_lag = 100;
-        let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let kill = plan.with_fault("victim", sample::KILL, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.mode[2] = Mode::Stalled;
+        sim.mode[4] = Mode::Stalled;
         sim.run(3000);
-        sim.kill(kill, 3);
+        sim.kill(kill, 1);
         sim.live = is_live;
         for _ in 0..6 {
-            sim.height[2] += 1;
+            sim.height[follower] += 1;
             sim.run(1000);
         }
         let stalled = sim.findings.iter().any(|finding| finding.code == "liveness/stall");
-        assert_eq!(stalled, !is_live, "{:?}", sim.findings);
+        assert_eq!(stalled, stalls, "{:?}", sim.findings);
     }
 }
 
@@ -236,6 +238,12 @@ fn a_wait_that_too_few_validators_witness_is_inconclusive() {
         sim.run(3000);
         let report = sim.finish();
         assert_eq!(report.verdict, verdict, "{is_live} {time}: {:?}", report.findings);
+        for finding in &report.findings {
+            assert!(
+                finding.observed.starts_with("no node reported a new block for 8"),
+                "{finding:?}"
+            );
+        }
     }
 }
 
