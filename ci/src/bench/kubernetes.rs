@@ -68,7 +68,8 @@ pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(),
     Ok(())
 }
 
-/// Runs `ci/soak.toml`, and compares the peak memory near its end with that after its first half hour.
+/// Runs `ci/soak.toml`, and compares the memory in its last 20 minutes with that from minute 10 to minute 30. Each is
+/// the mean of four peaks, because a single peak varies by 20 %.
 pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String> {
     tiers::require_cluster()?;
     crate::agent::build_native()?;
@@ -93,12 +94,9 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
         .into_iter()
         .enumerate()
     {
-        results.add_size(
-            name,
-            samples[samples.len() - 1][index],
-            Some(samples[5][index]),
-            Target::RatioAtMost(1.2),
-        );
+        let mean_from = |first: usize| samples[first..][..4].iter().map(|peaks| peaks[index]).sum::<f64>() / 4.0;
+        let (early, late) = (mean_from(2), mean_from(samples.len() - 4));
+        results.add_size(name, late, Some(early), Target::RatioAtMost(1.2));
     }
     Ok(())
 }
