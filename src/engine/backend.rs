@@ -282,7 +282,8 @@ pub trait Nodes: Send + Sync {
     }
 
     /// Renews the leases that keep all faults in effect. The engine calls it every two seconds. If trialnet dies, the
-    /// leases expire after ten seconds, and the faults are reverted.
+    /// leases expire after ten seconds, and the faults are reverted. A backend may finish a slow renewal in the
+    /// background; it then writes a failure to the records instead of returning it.
     async fn renew_leases(&self) -> Result<(), InfraError>;
 }
 

@@ -12,5 +12,6 @@ use std::time::Duration;
 
 /// Timeout for a quick request to a supervisor or a node agent, including the time to connect.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for renewing the lease that keeps faults active, and the interval between renewals.
+/// Timeout for renewing the lease that keeps faults active, and the interval between renewals. A node agent's renewal
+/// runs in the background, and may wait longer for a slow port-forward or response.
 pub(crate) const RENEW_TIMEOUT: Duration = Duration::from_secs(2);

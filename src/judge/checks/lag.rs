@@ -20,21 +20,21 @@ pub(super) struct Lag {
     /// For each node that exceeds `max_lag`: in how many consecutive polls, and when the first of them was sent.
     behind: BTreeMap<usize, (u32, Ms)>,
     /// For each node that is far behind the highest one: when it last responded, and the assumed quorum height then.
-    targets: BTreeMap<usize, (Ms, u64)>,
+    assumed_heights: BTreeMap<usize, (Ms, u64)>,
 }
 
 impl Check for Lag {
     fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
         let Some((i, sample)) = view.new_sample() else { return };
         let max = view.run.plan.invariants.max_lag;
-        let distance_to = |target| view.chain.blocks_behind(&view.run, target, sample.height);
+        let distance_to = |height| view.chain.blocks_behind(&view.run, height, sample.height);
         // Blocks that were committed after the request do not count, so that a slow response is not lag.
-        let target = self.targets.remove(&i).filter(|(at, _)| *at <= sample.sent);
-        let behind_target = target.map_or(0, |(_, height)| distance_to(height));
-        let behind = view.chain.lag(&view.run, sample).max(behind_target);
+        let assumed = self.assumed_heights.remove(&i).filter(|(at, _)| *at <= sample.sent);
+        let behind_assumed = assumed.map_or(0, |(_, height)| distance_to(height));
+        let behind = view.chain.lag(&view.run, sample).max(behind_assumed);
         if distance_to(view.chain.heights.max) > max {
-            let target = view.chain.assumed_quorum_height(&view.nodes);
-            self.targets.insert(i, (view.run.now, target));
+            let assumed = view.chain.assumed_quorum_height(&view.nodes, &view.quorum);
+            self.assumed_heights.insert(i, (view.run.now, assumed));
         }
         let is_judged = view.run.ready.is_some_and(|ready| sample.sent >= ready);
         if !is_judged || behind <= max || view.symptoms().is_lag_excused(i) {

@@ -39,7 +39,7 @@ impl Check for Stall {
         let Some(ready) = view.run.ready else { return };
         self.measure(view);
         let heights = &view.chain.heights;
-        let progressed = heights.quorum_grew.max(heights.synced).max(heights.followed);
+        let progressed = heights.quorum_grew.max(heights.synced).max(heights.trailing_grew);
         let began = view
             .quorum
             .liveness
@@ -120,6 +120,7 @@ impl Stall {
         if stall.is_some() {
             self.unproven.remove(&last_gain);
         } else if view.run.now.since(last_gain) > self.limit + MAX_GAP {
+            // A proof or a new block appears only in the next poll, which is due within `MAX_GAP`.
             self.unproven.insert(last_gain, view.run.now);
         }
         stall

@@ -23,9 +23,10 @@ pub(crate) struct Heights {
     pub(crate) lowest_header: Option<u64>,
     /// When a validator that the quorum needs last gained a block while it caught up after a fault.
     pub(crate) synced: Ms,
-    /// Until when the highest height grew while a validator followed below the quorum height. If a faster validator
-    /// goes down, the quorum height stays the same until the slower one has reached it.
-    pub(crate) followed: Ms,
+    /// The value of `max_grew` when a trailing validator last gained a block up to the quorum height. If a faster
+    /// validator goes down, the quorum height stays the same until the trailing one has reached it, although the chain
+    /// grows. Unlike `synced`, this needs no fault, and so counts as progress only while the highest height grows.
+    pub(crate) trailing_grew: Ms,
     /// When the quorum height last grew.
     pub(crate) quorum_grew: Ms,
     /// The recent values of the quorum height, as (time reached, height). A delayed response is compared with the
@@ -124,21 +125,14 @@ impl Chain {
         if height > self.heights.quorum {
             self.update_quorum_height(nodes, quorum, sent);
         } else if self.net.key_power(i) > 0 {
-            self.heights.followed = self.heights.max_grew;
+            self.heights.trailing_grew = self.heights.max_grew;
         }
     }
 
     /// Recomputes the highest height that a quorum of nodes has reached. A node that is down counts with its last
     /// height.
     fn update_quorum_height(&mut self, nodes: &Nodes, quorum: &Quorum, at: Ms) {
-        let heights = nodes.iter().map(|node| node.max_height);
-        let above: BTreeSet<u64> = heights.filter(|height| *height > self.heights.quorum).collect();
-        let has_quorum = |height: &u64| {
-            let reached = nodes.indices_where(|i| nodes[i].max_height >= *height);
-            let mut declared = quorum.safety.declared_quorums.iter();
-            can_build_blocks(&self.net, &reached) || declared.any(|quorum| quorum.iter().all(|i| reached.contains(i)))
-        };
-        let Some(best) = above.into_iter().take_while(has_quorum).last() else {
+        let Some(best) = self.find_higher_quorum_height(nodes, quorum, |_| false) else {
             return;
         };
         if self.heights.quorum == 0 {
@@ -150,6 +144,25 @@ impl Chain {
         if self.heights.recent.len() > 256 {
             self.heights.recent.pop_front();
         }
+    }
+
+    /// Returns the highest height above the quorum height that a quorum has reached. A node for which `has_every_block`
+    /// is true counts at each height that another node has reported.
+    fn find_higher_quorum_height(
+        &self,
+        nodes: &Nodes,
+        quorum: &Quorum,
+        has_every_block: impl Fn(&NodeTrack) -> bool,
+    ) -> Option<u64> {
+        let others = nodes.iter().filter(|node| !has_every_block(node));
+        let reported = others.map(|node| node.max_height);
+        let above: BTreeSet<u64> = reported.filter(|height| *height > self.heights.quorum).collect();
+        let has_quorum = |height: &u64| {
+            let reached = nodes.indices_where(|i| nodes[i].max_height >= *height || has_every_block(&nodes[i]));
+            let mut declared = quorum.safety.declared_quorums.iter();
+            can_build_blocks(&self.net, &reached) || declared.any(|quorum| quorum.iter().all(|i| reached.contains(i)))
+        };
+        above.into_iter().take_while(has_quorum).last()
     }
 
     /// Stores the validator set that node `i` reported, and updates the voting powers. A set without any voting power
@@ -243,19 +256,10 @@ impl Chain {
 
     /// Returns the quorum height under the assumption that the nodes that are down or do not respond have every block.
     /// Without them, the slowest of the other validators may determine the quorum height, and so would never lag.
-    pub(crate) fn assumed_quorum_height(&self, nodes: &Nodes) -> u64 {
-        let is_silent =
+    pub(crate) fn assumed_quorum_height(&self, nodes: &Nodes, quorum: &Quorum) -> u64 {
+        let is_down_or_unreachable =
             |node: &NodeTrack| node.alive == Some(false) || node.rpc_failure.is_some() && !node.is_disconnected();
-        let reported = nodes.iter().filter(|node| !is_silent(node)).map(|node| node.max_height);
-        let above: BTreeSet<u64> = reported.filter(|height| *height > self.heights.quorum).collect();
-        let has_quorum = |height: &u64| {
-            let reached = nodes.indices_where(|i| nodes[i].max_height >= *height || is_silent(&nodes[i]));
-            can_build_blocks(&self.net, &reached)
-        };
-        above
-            .into_iter()
-            .take_while(has_quorum)
-            .last()
+        self.find_higher_quorum_height(nodes, quorum, is_down_or_unreachable)
             .unwrap_or(self.heights.quorum)
     }
 

@@ -24,7 +24,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// during this wait.
 const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The times at which a request to a node agent stops being retried.
 #[derive(Clone, Copy)]
