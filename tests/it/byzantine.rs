@@ -177,17 +177,18 @@ const CASES: &[Case] = &[
         row("version-0", false, "wrong-version=9.9.9", on_node("expect/version", Class::ExpectationFailed, "version-0", 0..=99, 0)),
         row("peers-0", false, "wrong-peers=42", on_node("expect/peers", Class::ExpectationFailed, "peers-0", 0..=99, 0)),
     ] },
-    // Invalid responses from these nodes must not affect the samples of the others.
+    // Invalid responses from these nodes must not affect the samples of the others. A finding has the last height that
+    // was polled, and a node may gain several blocks between two polls.
     Case { name: "answers", honest: 4, settings: SHORT_SETTLE, steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "wait = \"8s\"",
     ], rows: &[
-        row("garbage-0", false, "garbage@8", on_node("liveness/unreachable", LIVENESS, "garbage-0", 7..=9, 80)),
-        row("endless-0", false, "endless-body@8", on_node("liveness/unreachable", LIVENESS, "endless-0", 7..=9, 80)),
-        row("half-0", false, "half-body@8", on_node("liveness/unreachable", LIVENESS, "half-0", 7..=9, 80)),
-        row("types-0", false, "wrong-types@8", on_node("liveness/unreachable", LIVENESS, "types-0", 7..=9, 80)),
-        row("redirect-0", false, "redirect@8", on_node("liveness/unreachable", LIVENESS, "redirect-0", 7..=9, 80)),
-        row("hangs-0", false, "hang@8", on_node("liveness/hang", LIVENESS, "hangs-0", 7..=9, 110)),
+        row("garbage-0", false, "garbage@8", on_node("liveness/unreachable", LIVENESS, "garbage-0", 3..=9, 80)),
+        row("endless-0", false, "endless-body@8", on_node("liveness/unreachable", LIVENESS, "endless-0", 3..=9, 80)),
+        row("half-0", false, "half-body@8", on_node("liveness/unreachable", LIVENESS, "half-0", 3..=9, 80)),
+        row("types-0", false, "wrong-types@8", on_node("liveness/unreachable", LIVENESS, "types-0", 3..=9, 80)),
+        row("redirect-0", false, "redirect@8", on_node("liveness/unreachable", LIVENESS, "redirect-0", 3..=9, 80)),
+        row("hangs-0", false, "hang@8", on_node("liveness/hang", LIVENESS, "hangs-0", 3..=9, 110)),
         row("lags-0", false, "lag@8", on_node("liveness/lag", LIVENESS, "lags-0", 8..=9, 80)),
         row("frozen-0", false, "freeze@8", on_node("liveness/lag", LIVENESS, "frozen-0", 8..=9, 80)),
         row("no-validators-0", false, "no-validators@8", on_node("liveness/invalid-response", LIVENESS, "no-validators-0", 8..=60, 110)),
