@@ -20,9 +20,6 @@ use trialnet_report::stored_run::StoredRun;
 
 use crate::support;
 
-/// Number of concurrent networks; each is mostly idle.
-const JOBS: &str = "3";
-
 /// Longest allowed gap between samples. A responsive node is sampled at every block, and at least once per second.
 const MAX_SAMPLE_GAP: Ms = Ms::secs(3);
 
@@ -599,8 +596,10 @@ fn each_misbehavior_is_detected_without_false_positives() {
     for (text, name) in &controls {
         write(name, &text.replace("NAME", name));
     }
+    // The largest network needs two CPUs. With less, starvation excuses its findings and those of its neighbors.
+    let jobs = (std::thread::available_parallelism().unwrap().get() / 2).clamp(1, 3);
     let child = support::trialnet(dir.path())
-        .args(["run", "--jobs", JOBS, "--seed", "7", "--run-dir", "runs"])
+        .args(["run", "--jobs", &jobs.to_string(), "--seed", "7", "--run-dir", "runs"])
         .args(&files)
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(dir.path().join("err")).unwrap())
