@@ -68,8 +68,14 @@ pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(),
     Ok(())
 }
 
-/// Runs `ci/soak.toml`, and compares the memory in its last 20 minutes with that from minute 10 to minute 30. Each is
-/// the mean of four peaks, because a single peak varies by 20 %.
+/// The number of samples in the soak. Each is the peak memory of five minutes.
+const SOAK_SAMPLES: usize = 23;
+/// The number of samples that are ignored at the start.
+const WARM_UP_SAMPLES: usize = 2;
+/// The number of samples in a mean. A single one varies by 20 %.
+const SAMPLES_PER_MEAN: usize = 4;
+
+/// Runs `ci/soak.toml`, and compares the mean memory at its end with that after the warm-up.
 pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String> {
     tiers::require_cluster()?;
     crate::agent::build_native()?;
@@ -79,7 +85,7 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
     let (mut child, records) = super::spawn_trialnet(include_str!("../../soak.toml"), &dir, KUBERNETES)?;
     wait_until_ready(&mut child, &records)?;
     let (processes, mut samples) = ([vec![child.id()], find_supervisors()], Vec::new());
-    while samples.len() < 23 && child.try_wait().is_ok_and(|exit| exit.is_none()) {
+    while samples.len() < SOAK_SAMPLES && child.try_wait().is_ok_and(|exit| exit.is_none()) {
         let [trialnet, agent] = processes
             .each_ref()
             .map(|pids| Usage::measure(pids, "RssAnon:", 150).peak_mb);
@@ -94,8 +100,10 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
         .into_iter()
         .enumerate()
     {
-        let mean_from = |first: usize| samples[first..][..4].iter().map(|peaks| peaks[index]).sum::<f64>() / 4.0;
-        let (early, late) = (mean_from(2), mean_from(samples.len() - 4));
+        let [early, late] = [WARM_UP_SAMPLES, samples.len() - SAMPLES_PER_MEAN].map(|first| {
+            let window = &samples[first..][..SAMPLES_PER_MEAN];
+            window.iter().map(|peaks| peaks[index]).sum::<f64>() / SAMPLES_PER_MEAN as f64
+        });
         results.add_size(name, late, Some(early), Target::RatioAtMost(1.2));
     }
     Ok(())

@@ -39,7 +39,10 @@ impl Check for Stall {
         let Some(ready) = view.run.ready else { return };
         self.measure(view);
         let heights = &view.chain.heights;
-        let progressed = heights.quorum_grew.max(heights.synced).max(heights.trailing_grew);
+        let progressed = heights
+            .quorum_grew
+            .max(heights.synced)
+            .max(heights.grew_during_catch_up);
         let began = view
             .quorum
             .liveness
@@ -117,10 +120,11 @@ impl Stall {
         let ahead = view.nodes.iter().filter(|node| node.max_height > chain.heights.quorum);
         let last_gain = ahead.map(|node| node.grew).fold(from, Ms::max);
         let stall = prove(chain.heights.quorum, from).or_else(|| prove(chain.heights.max, last_gain));
+        // A proof or a new block appears only in the next poll, which is due within `MAX_GAP`.
+        let is_overdue = view.run.now.since(last_gain) > self.limit + MAX_GAP;
         if stall.is_some() {
             self.unproven.remove(&last_gain);
-        } else if view.run.now.since(last_gain) > self.limit + MAX_GAP {
-            // A proof or a new block appears only in the next poll, which is due within `MAX_GAP`.
+        } else if is_overdue {
             self.unproven.insert(last_gain, view.run.now);
         }
         stall

@@ -26,7 +26,7 @@ pub(crate) struct Heights {
     /// The value of `max_grew` when a trailing validator last gained a block up to the quorum height. If a faster
     /// validator goes down, the quorum height stays the same until the trailing one has reached it, although the chain
     /// grows. Unlike `synced`, this needs no fault, and so counts as progress only while the highest height grows.
-    pub(crate) trailing_grew: Ms,
+    pub(crate) grew_during_catch_up: Ms,
     /// When the quorum height last grew.
     pub(crate) quorum_grew: Ms,
     /// The recent values of the quorum height, as (time reached, height). A delayed response is compared with the
@@ -125,7 +125,7 @@ impl Chain {
         if height > self.heights.quorum {
             self.update_quorum_height(nodes, quorum, sent);
         } else if self.net.key_power(i) > 0 {
-            self.heights.trailing_grew = self.heights.max_grew;
+            self.heights.grew_during_catch_up = self.heights.max_grew;
         }
     }
 

@@ -13,7 +13,7 @@ use super::connection::RETRY_DELAY;
 /// The time for an attempt that starts late. After the host was suspended, the rules may still be active.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time after its deadline in which an attempt can return its own error.
-const GRACE_PERIOD: Duration = Duration::from_millis(100);
+const DEADLINE_SLACK: Duration = Duration::from_millis(100);
 
 /// Calls `attempt` with a deadline until it succeeds. `renewed` is the start of the current lease, if there is one;
 /// a concurrent rule update changes it.
@@ -29,7 +29,7 @@ pub(super) async fn renew_before_expiry<F: Future<Output = Result<(), InfraError
     loop {
         let earliest = Instant::now() + MIN_TIMEOUT;
         let deadline = due().map_or(earliest, |due| due.max(earliest));
-        let error = match timeout_at(deadline + GRACE_PERIOD, attempt(deadline)).await {
+        let error = match timeout_at(deadline + DEADLINE_SLACK, attempt(deadline)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
             Err(_) => {
