@@ -5,8 +5,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use rand::RngExt;
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use trialnet_kubernetes::api::Api;
 
 use super::harness::{ACTIVE_FAULT_STEPS, CLEANUP_TIMEOUT, ForeignObjects, Run, four_devnodes};
 use super::node_agent::wait_for_deregistration;
@@ -16,7 +17,7 @@ use crate::support::{repetitions, rng};
 
 /// The maximum delay before a signal, in milliseconds. A run usually injects all its faults sooner.
 const MAX_DELAY_MS: u64 = 15_000;
-/// The minimum duration of a teardown, in milliseconds.
+/// The duration of a fast teardown, in milliseconds.
 const TEARDOWN_MS: u64 = 500;
 /// Seconds without renewal by the reaper after which a run's lease expires.
 const EXPIRY: &str = "20";
@@ -66,26 +67,36 @@ async fn wait_random_delay(run: &mut Run, trial: u64, rng: &mut ChaCha8Rng) {
     tokio::time::sleep(delay).await;
 }
 
+/// Starts the run of a trial, and sends SIGKILL to trialnet after [`wait_random_delay`].
+async fn start_and_kill(api: &Api, trial: u64, mut rng: ChaCha8Rng) -> Run {
+    let mut run = Run::start(api, &scenario(trial));
+    wait_random_delay(&mut run, trial, &mut rng).await;
+    send_signal(u64::from(run.child.id()), Signal::SIGKILL);
+    run
+}
+
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
     let api = cluster().await;
     let mut rng = rng();
     let others = ForeignObjects::create(&api).await;
-    for trial in 0..repetitions(2, 200) {
-        let mut run = Run::start(&api, &scenario(trial));
-        wait_random_delay(&mut run, trial, &mut rng).await;
-        send_signal(u64::from(run.child.id()), Signal::SIGKILL);
-        let status = run.child.wait().unwrap();
-        assert_eq!(
-            status.signal(),
-            Some(9),
-            "trialnet had already exited: {status}\n{}",
-            run.output()
-        );
-        run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
-        run.assert_judged_not_passed();
+    let mut kills = 0;
+    while kills < repetitions(2, 200) {
+        // Only one run of a pair uses the node agents, so they must still be removed each time.
+        let pair = [0, 1].map(|trial| start_and_kill(&api, trial, ChaCha8Rng::from_rng(&mut rng)));
+        for mut run in futures::future::join_all(pair).await {
+            let status = run.child.wait().unwrap();
+            if status.signal() == Some(9) {
+                kills += 1;
+            } else {
+                // The teardown after SIGTERM can finish before the SIGKILL.
+                assert_eq!(status.code(), Some(3), "{}", run.output());
+            }
+            run.assert_cleaned_up().await;
+            wait_for_deregistration(&api, &run).await;
+            run.assert_judged_not_passed();
+        }
     }
     others.assert_unchanged().await;
 }
