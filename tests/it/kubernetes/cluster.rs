@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota, Secret,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::ResourceExt;
-use kube::api::{ApiResource, DeleteParams};
+use kube::api::{ApiResource, DeleteParams, DynamicObject, PostParams};
+use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trialnet_agent::registry;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_kubernetes::api::{Api, Manifest};
+use trialnet_kubernetes::api::{Api, Kind, Manifest};
 use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO, expires_in};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::reaper::{Reaper, Setup};
@@ -113,6 +113,22 @@ pub(super) async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> b
         );
         tokio::time::sleep(super::harness::POLL_INTERVAL).await;
     }
+}
+
+/// Waits until a quota rejects a dry run of creating `object`. A quota's status does not show that it is enforced,
+/// because admission reads it from a cache.
+pub(super) async fn wait_for_quota_rejection<K: Kind>(client: &Client, namespace: &str, object: Value) {
+    let objects = kube::Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &ApiResource::erase::<K>(&()));
+    let object = serde_json::from_value(object).unwrap();
+    let dry_run = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+    wait_until("the quota is enforced", async || {
+        let created = objects.create(&dry_run, &object).await;
+        created.is_err_and(|error| error.to_string().contains("exceeded quota"))
+    })
+    .await;
 }
 
 /// Returns manifests for four pods that ignore SIGTERM, as PID 1 does by default. With `claims`, each has a
@@ -275,16 +291,7 @@ async fn api_server_rejections_map_to_distinct_error_codes() {
     api.apply(&[quota]).await.unwrap();
     let secret = manifest::<Secret>(json!({ "apiVersion": "v1", "kind": "Secret",
         "metadata": { "name": "key", "namespace": ns.name } }));
-    // The quota is enforced once its controller has computed the usage.
-    wait_until("the quota is enforced", async || {
-        let quota = api
-            .get::<ResourceQuota>(Some(&ns.name), "small")
-            .await
-            .unwrap()
-            .unwrap();
-        quota.status.is_some_and(|status| status.hard.is_some())
-    })
-    .await;
+    wait_for_quota_rejection::<Secret>(api.client(), &ns.name, secret.value.clone()).await;
     assert_eq!(code(secret).await, "infra/quota");
     drop(
         api.delete::<Namespace>(None, &ns.name, &DeleteParams::background())

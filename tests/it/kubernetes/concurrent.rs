@@ -12,6 +12,7 @@ use super::cluster::wait_until;
 use super::harness::ForeignObjects;
 use super::opt_in::{cluster, trialnet};
 use crate::killed::find_processes;
+use crate::support::with_hang_guards;
 
 /// Small networks whose steps wait for the chain instead of following a fixed schedule.
 const SCENARIOS: [&str; 10] = [
@@ -38,18 +39,19 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
     // Forty pods run at once on a host that may have only two CPUs. Longer timeouts and slower blocks prevent
     // starvation; this test does not measure speed.
     let pace = ("chain = \"devnode\"\n", "chain = \"devnode\"\nblock_time = \"500ms\"\n");
-    let limits = "\n[timeouts]\nstart = \"4m\"\nsettle = \"60s\"\n";
+    // The probe cannot measure a delay that is as short as the scheduling latency on such a host.
+    let latency = ("latency = \"60ms\"", "latency = \"300ms\"");
     let files: Vec<PathBuf> = files
         .iter()
         .map(|file| {
             let text = std::fs::read_to_string(file).unwrap();
-            assert!(!text.contains("[timeouts]"), "{file:?} already sets `[timeouts]`");
             assert!(
                 text.contains(pace.0) && !text.contains("block_time"),
                 "{file:?} sets `block_time` or does not use the devnode"
             );
             let copy = dir.path().join(file.file_name().unwrap());
-            std::fs::write(&copy, text.replace(pace.0, pace.1) + limits).unwrap();
+            let slower = text.replace(pace.0, pace.1).replace(latency.0, latency.1);
+            std::fs::write(&copy, with_hang_guards(&slower)).unwrap();
             copy
         })
         .collect();

@@ -442,7 +442,10 @@ async fn the_permission_check_names_a_missing_verb() {
             .await
             .err()
             .ok_or("everything is allowed")?;
-        if short.to_string().contains("pods") {
+        if ["pods", "create namespaces"]
+            .iter()
+            .any(|granted| short.to_string().contains(granted))
+        {
             Err(short.to_string())
         } else {
             Ok(short)

@@ -88,8 +88,8 @@ async fn faults_expire_with_their_lease() {
     let api = cluster().await;
     let mut rng = rng();
     let first = rng.random_range(0..FAULT_STEPS.len());
-    // Each trial takes half a minute.
-    for trial in 0..usize::try_from(repetitions(3, 25)).unwrap() {
+    // Each trial takes half a minute. Twelve cover each entry of `FAULT_STEPS` with and without killing the agents.
+    for trial in 0..usize::try_from(repetitions(3, 12)).unwrap() {
         let steps = FAULT_STEPS[(first + trial) % FAULT_STEPS.len()].replace("BYTES", &STRESS_BYTES.to_string());
         let mut run = Run::start(&api, &four_devnodes(&steps, &stress_limits()));
         run.wait_for_record("\"state\":\"injected\"").await;
@@ -101,7 +101,7 @@ async fn faults_expire_with_their_lease() {
         kill_both(u64::from(run.child.id()), reaper);
         let killed_at = Instant::now();
         // Some steps need no agents.
-        let agents = if trial % 2 == 1 {
+        let agents = if (trial + trial / FAULT_STEPS.len()) % 2 == 1 {
             kill_agents(&api).await.len()
         } else {
             0
@@ -125,6 +125,8 @@ async fn faults_expire_with_their_lease() {
         let mut expired_after = None;
         let mut observed = String::new();
         loop {
+            // A poll can take seconds, and shows only that the faults were active at its start.
+            let polled_after = killed_at.elapsed();
             let now = heights(&api, &namespace).await;
             let interval = interval(&api, &namespace).await;
             let packets = packet_rules(&api, &addresses).await;
@@ -144,7 +146,7 @@ async fn faults_expire_with_their_lease() {
             } else {
                 lease_expiry_timeout()
             };
-            assert!(killed_at.elapsed() < limit, "{expired_after:?}: {observed}");
+            assert!(polled_after < limit, "{expired_after:?}: {observed}");
             tokio::time::sleep(super::harness::POLL_INTERVAL).await;
         }
         let progress = killed_at.elapsed();

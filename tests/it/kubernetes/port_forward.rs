@@ -344,7 +344,9 @@ fn echo_server() -> String {
 async fn a_port_forward_reaches_the_current_pod_with_its_name() {
     with_namespace("tunnel", json!({}), |namespace| async move {
         let pods = PodWatcher::spawn(&api::Api::new(namespace.client.clone()), &namespace.name, None);
-        let forward = port_forward::open(namespace.client.clone(), &namespace.name, "echo", 7000).unwrap();
+        // The idle connections of a shared client would count as tasks that outlive the port-forward.
+        let client = Client::try_from(namespace.config.clone()).unwrap();
+        let forward = port_forward::open(client, &namespace.name, "echo", 7000).unwrap();
         let at = forward.endpoint();
         let forward_status = at.port_forward.clone().unwrap();
         assert!(echo(at.address, "x").await.is_err());

@@ -80,14 +80,20 @@ async fn volume_is_writable_again_after_sigkill_of_trialnet_and_reaper() {
     let start = Instant::now();
     run.child.wait().unwrap();
     let mut elapsed = start.elapsed();
-    wait_until("the volume is writable", async || {
+    wait_until("no mount is read-only", async || {
         elapsed = start.elapsed();
+        let (read_only, _) = count_mounts(&pod);
+        read_only == 0
+    })
+    .await;
+    println!("the fault expired {elapsed:?} after SIGKILL");
+    assert!(elapsed < lease_expiry_timeout(), "{elapsed:?}");
+    // The lease does not limit how long the kubelet takes to restart the container.
+    wait_until("the volume is writable", async || {
         let (read_only, total) = count_mounts(&pod);
         total > 0 && read_only == 0
     })
     .await;
-    println!("the volume was writable {elapsed:?} after SIGKILL");
-    assert!(elapsed < lease_expiry_timeout(), "{elapsed:?}");
     // With the reaper dead, the namespace would remain until it expires.
     let background = DeleteParams::background();
     api.delete::<Namespace>(None, &namespace, &background).await.unwrap();

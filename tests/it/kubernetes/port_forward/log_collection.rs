@@ -10,6 +10,9 @@ const COUNTER_SCRIPT: &str = "cd /state; busybox --install -s /state; PATH=/stat
     gen=$(cat gen 2>/dev/null || echo 0); gen=$((gen + 1)); echo $gen > gen; \
     trap 'echo $gen bye; exit 0' TERM; i=0; \
     while [ $gen -ge 3 ] || [ $i -lt 150 ]; do i=$((i + 1)); echo $gen $i; usleep 10000; done";
+/// Script that fails twice. The kubelet's first restart is immediate, so only the second log is sure to be readable.
+const INIT_SCRIPT: &str = "echo preparing; for attempt in /state/first /state/second; do \
+    [ -e $attempt ] || { echo > $attempt; echo not yet; exit 3; }; done";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
@@ -21,8 +24,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         let pods = PodWatcher::spawn(&api::Api::new(client.clone()), &namespace.name, None);
         let logs = Logs::spawn(client, &namespace.name, pods.clone(), dir.path()).unwrap();
         let failing = json!([{ "name": "prepare", "image": IMAGE, "imagePullPolicy": "Never",
-            "command": ["/bin/sh", "-c", "echo preparing; [ -e /state/there ] || { echo > /state/there; echo not yet; \
-                                          exit 3; }"],
+            "command": ["/bin/sh", "-c", INIT_SCRIPT],
             "volumeMounts": [{ "name": "state", "mountPath": "/state" }] }]);
         namespace
             .create_stateful_set("a", COUNTER_SCRIPT, json!({ "initContainers": failing }))

@@ -1,6 +1,7 @@
 //! The pod watch: diagnosing pods that do not start, and recovering from a broken watch.
 
 use super::*;
+use crate::kubernetes::cluster::wait_for_quota_rejection;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
@@ -82,15 +83,12 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
         namespace
             .create::<ResourceQuota>(json!({ "metadata": { "name": "small" }, "spec": { "hard": { "pods": "0" } } }))
             .await;
-        eventually("the quota", || async {
-            let quota = namespace.api::<ResourceQuota>().get("small").await.map_err(|error| error.to_string())?;
-            quota.status.and_then(|status| status.used).map(drop).ok_or_else(|| "no status".to_owned())
-        })
-        .await;
         let secure = json!({
             "securityContext": { "runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": { "type": "RuntimeDefault" } },
             "containers": [{ "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } } }],
         });
+        let pod = json!({ "metadata": { "name": "big" }, "spec": spec("true", secure.clone()) });
+        wait_for_quota_rejection::<Pod>(&namespace.client, &namespace.name, pod).await;
         namespace.create_stateful_set("big", "true", secure).await;
         let infra_failure = wait_for_error("big").await;
         assert_eq!(infra_failure.code().as_str(), "infra/quota");
