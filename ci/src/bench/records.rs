@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use super::{memory_kb, trialnet};
@@ -75,11 +74,12 @@ fn print_row(what: &str, measured: u64, unit: &str, target: u64) {
 
 /// Runs a subcommand on the run directory. Returns its duration in milliseconds and its peak memory in MB.
 fn measure_command(command: &str, run_dir: &Path) -> Result<(u64, u64), String> {
+    let output = run_dir.with_file_name("output.txt");
     let started_at = Instant::now();
     let mut child = trialnet()
         .arg(command)
         .arg(run_dir)
-        .stdout(Stdio::null())
+        .stdout(File::create(&output).map_err(|error| error.to_string())?)
         .spawn()
         .map_err(|error| format!("start trialnet: {error}"))?;
     let mut peak = 0;
@@ -94,7 +94,8 @@ fn measure_command(command: &str, run_dir: &Path) -> Result<(u64, u64), String> 
     let time = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     // The records describe a passing run, so any other result means that they were misread.
     if !status.success() {
-        return Err(format!("trialnet {command} failed ({status})"));
+        let output = fs::read_to_string(output).unwrap_or_default();
+        return Err(format!("trialnet {command} failed ({status}):\n{output}"));
     }
     Ok((time, peak >> 10))
 }
@@ -157,6 +158,7 @@ impl RecordWriter {
             self.write_block(HEIGHTS + height, end + height * BLOCK_MS)?;
         }
         let end = end + 5 * BLOCK_MS;
+        self.write_audit(HEIGHTS + 4, end)?;
         self.write_record(end, format_args!(r#"{{"phase":"tearing-down"}}"#))?;
         self.write_record(end, format_args!(r#""end""#))?;
         self.file.flush()
@@ -164,42 +166,64 @@ impl RecordWriter {
 
     /// Writes every node's records for a new block: its height, header and application state.
     fn write_block(&mut self, height: u64, from: u64) -> std::io::Result<()> {
-        let name = |node: u64| match node {
-            0..10 => format!("validator-{node}"),
-            _ => format!("full-{}", node - 10),
-        };
-        let hash = |height: u64| {
-            format!(
-                "{:064X}",
-                u128::from(height).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
-            )
-        };
-        let (block, parent) = (hash(height), if height > 1 { hash(height - 1) } else { String::new() });
-        for node in 0..NODES {
-            let (name, at) = (name(node), from + 2 * node);
-            self.write_record(
-                at + 1,
-                format_args!(
-                    r#"{{"sample":{{"node":"{name}","sent":{at},"took":1,"height":{height},"hash":"{block}","catching_up":false,"version":"0.1.0","chain":"trialnet-hour"}}}}"#
-                ),
-            )?;
-        }
-        for node in 0..NODES {
-            let (name, at) = (name(node), from + 200 + 2 * node);
-            self.write_record(
-                at + 1,
-                format_args!(
-                    r#"{{"headers":{{"node":"{name}","sent":{at},"headers":[{{"height":{height},"hash":"{block}","parent":"{parent}","time":"2026-11-18T11:06:40.000000000Z"}}]}}}}"#
-                ),
-            )?;
-        }
-        for node in 0..NODES {
-            let (name, at) = (name(node), from + 400 + node);
-            self.write_record(
-                at + 1,
-                format_args!(r#"{{"app-state":{{"node":"{name}","sent":{at},"height":{height},"hash":"{parent}0"}}}}"#),
-            )?;
+        (0..NODES).try_for_each(|node| self.write_sample(node, height, from + 2 * node))?;
+        (0..NODES).try_for_each(|node| self.write_header(node, height, from + 200 + 2 * node))?;
+        (0..NODES).try_for_each(|node| self.write_app_state(node, height, from + 400 + node))
+    }
+
+    /// Writes a closing audit of every height up to `last`, which includes any sample that the judge may require.
+    fn write_audit(&mut self, last: u64, at: u64) -> std::io::Result<()> {
+        self.write_record(at, format_args!(r#"{{"phase":"auditing"}}"#))?;
+        for height in 1..=last {
+            for node in 0..NODES {
+                self.write_header(node, height, at)?;
+                self.write_app_state(node, height, at)?;
+            }
         }
         Ok(())
     }
+
+    fn write_sample(&mut self, node: u64, height: u64, at: u64) -> std::io::Result<()> {
+        let (name, block) = (node_name(node), block_hash(height));
+        self.write_record(
+            at + 1,
+            format_args!(
+                r#"{{"sample":{{"node":"{name}","sent":{at},"took":1,"height":{height},"hash":"{block}","catching_up":false,"version":"0.1.0","chain":"trialnet-hour"}}}}"#
+            ),
+        )
+    }
+
+    fn write_header(&mut self, node: u64, height: u64, at: u64) -> std::io::Result<()> {
+        let (name, block, parent) = (node_name(node), block_hash(height), block_hash(height - 1));
+        self.write_record(
+            at,
+            format_args!(
+                r#"{{"headers":{{"node":"{name}","sent":{at},"headers":[{{"height":{height},"hash":"{block}","parent":"{parent}","time":"2026-11-18T11:06:40.000000000Z"}}]}}}}"#
+            ),
+        )
+    }
+
+    fn write_app_state(&mut self, node: u64, height: u64, at: u64) -> std::io::Result<()> {
+        let (name, parent) = (node_name(node), block_hash(height - 1));
+        self.write_record(
+            at,
+            format_args!(r#"{{"app-state":{{"node":"{name}","sent":{at},"height":{height},"hash":"{parent}0"}}}}"#),
+        )
+    }
+}
+
+fn node_name(node: u64) -> String {
+    match node {
+        0..10 => format!("validator-{node}"),
+        _ => format!("full-{}", node - 10),
+    }
+}
+
+/// Returns a distinct hash for each height. It is empty for height 0, because the first block has no parent.
+fn block_hash(height: u64) -> String {
+    if height == 0 {
+        return String::new();
+    }
+    let hash = u128::from(height).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
+    format!("{hash:064X}")
 }
