@@ -20,7 +20,7 @@ use backon::{ExponentialBuilder, Retryable as _};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Request;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Pod, ResourceQuota, Taint};
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::client::Body;
 use kube::core::{ApiResource, DynamicObject, Request as Path};
@@ -47,6 +47,8 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest delay between retries of a call, unless the API server requests a longer one.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The interval between two reads of a new ResourceQuota's status.
+const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A client for one cluster's API server. Clones share the connection.
 #[derive(Clone)]
@@ -147,8 +149,28 @@ impl Api {
         self.call(&on_object(Verb::Apply, object), request).await
     }
 
+    /// Applies a ResourceQuota that has limits, and waits until its controller has copied them into its status. Until
+    /// then, admission ignores them. Fails with [`Cause::Busy`] after the client's total timeout.
+    pub(crate) async fn enforce_quota(&self, quota: &Manifest) -> Result<(), Failure> {
+        self.apply_one(quota).await?;
+        let deadline = Instant::now() + self.total_timeout;
+        while Instant::now() < deadline {
+            let stored = self.get::<ResourceQuota>(quota.namespace(), quota.name()).await?;
+            if stored.and_then(|stored| stored.status?.hard).is_some() {
+                return Ok(());
+            }
+            tokio::time::sleep(QUOTA_POLL_INTERVAL).await;
+        }
+        let timeout = Ms::from(self.total_timeout);
+        let message = format!("the quota controller did not set its status within {timeout}");
+        Err(on_object(Verb::Apply, quota).failure(self.context(), Cause::Busy, message))
+    }
+
     /// Has the API server validate and admit an object, without storing it.
-    pub(crate) async fn dry_run(&self, object: &Manifest) -> Result<(), Failure> {
+    ///
+    /// # Errors
+    /// If the object would be rejected, or the call fails.
+    pub async fn dry_run(&self, object: &Manifest) -> Result<(), Failure> {
         let params = PatchParams::apply(MANAGER).force().dry_run();
         let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
         self.call(&on_object(Verb::Apply, object), request).await.map(drop)

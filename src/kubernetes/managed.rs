@@ -241,6 +241,10 @@ impl Deployer for Kubernetes {
         let mut network = Network::connect(Arc::clone(&pods), specs, &env.control_token, settings.link_faults);
         *lock(&self.0.connections) = network.supervisors().iter().map(|one| one.control.watch()).collect();
         network.relays = Box::pin(relays::create_services(&pods, &remote, &options)).await?;
+        // The run's pods always fit the computed limits, so only a scenario's own limits are worth waiting for.
+        if !settings.quota.is_empty() {
+            env.api.enforce_quota(&objects::quota(specs, &options)?).await?;
+        }
         env.api.apply(&objects).await?;
         self.0.run.record_milestone(Milestone::ObjectsApplied);
         pods.spawn(milestones::record(

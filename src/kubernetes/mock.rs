@@ -32,6 +32,8 @@ pub(super) enum MockResponse {
     Json(u16, Value),
     /// One JSON value per line, as in a watch stream, then the end of the body.
     Lines(Vec<Value>),
+    /// A plain-text body, such as a log.
+    Text(&'static str),
     /// This status code with a plain-text body and a `Retry-After` header in seconds.
     RetryAfter(u16, &'static str, u64),
     /// A connection error with this message.
@@ -76,6 +78,7 @@ pub(super) fn server(
                     let lines: String = values.iter().map(|value| format!("{value}\n")).collect();
                     send.send_response(respond(Response::builder().status(200), lines));
                 }
+                MockResponse::Text(text) => send.send_response(respond(Response::builder(), text.to_owned())),
                 MockResponse::RetryAfter(code, text, seconds) => send.send_response(respond(
                     Response::builder().status(code).header("Retry-After", seconds),
                     text.to_owned(),

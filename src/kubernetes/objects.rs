@@ -351,7 +351,7 @@ fn pull_secrets(options: &Options) -> Vec<Manifest> {
 /// Builds the namespace's ResourceQuota for the nodes, the relays, and a job or the observer. A replaced pod counts
 /// twice, because Kubernetes releases the old pod's share only some time after deleting it. CPU and memory are limited
 /// only by the scenario's `quota`, because an admission controller may add containers.
-fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
+pub(crate) fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
     let claims: usize = match options.persistence {
         Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,

@@ -182,9 +182,10 @@ impl Collector {
                 for container in pod.containers {
                     let follower = || self.follower(node, &pod.name, &container.name);
                     if container.init {
-                        let has_failed = container.last_termination().is_some_and(|ended| ended.code != 0);
-                        if has_failed && failed_inits.insert(container.id.clone()) {
-                            tasks.spawn(Box::pin(follower().read_failed_init()));
+                        if let Some(failed) = container.last_termination().filter(|ended| ended.code != 0)
+                            && failed_inits.insert(failed.id.clone())
+                        {
+                            tasks.spawn(Box::pin(follower().read_failed_init(failed.id.clone())));
                         }
                     } else if followed.insert((pod.name.clone(), container.name.clone())) {
                         let follower = follower();
@@ -234,4 +235,41 @@ fn event_line(event: &Event) -> serde_json::Value {
         "message": event.message,
         "count": event.count,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mock::{MockResponse, server};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_of_a_failed_init_container_is_read_after_its_restart() {
+        let pod = json!({
+            "metadata": { "name": "a", "uid": "1" },
+            "spec": { "initContainers": [{ "name": "prepare" }], "containers": [] },
+            "status": { "initContainerStatuses": [{
+                "name": "prepare",
+                "containerID": "second",
+                "state": { "running": {} },
+                "lastState": { "terminated": { "containerID": "first", "exitCode": 3 } },
+            }] },
+        });
+        let (client, _) = server(move |request| match request.route().as_str() {
+            "GET /api/v1/namespaces/run/pods" if !request.path.contains("watch=true") => {
+                MockResponse::Json(200, json!({ "metadata": { "resourceVersion": "1" }, "items": [pod] }))
+            }
+            "GET /api/v1/namespaces/run/pods/a/log" if request.path.contains("previous=true") => {
+                MockResponse::Text("2026-01-01T00:00:00.000000000Z not yet\n")
+            }
+            _ => MockResponse::Hangs,
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let pods = PodWatcher::spawn(&crate::api::Api::new(client.clone()), "run", None);
+        let logs = Logs::spawn(client, "run", pods, dir.path()).unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        assert_eq!(logs.finish(OPEN_TIMEOUT).await, []);
+        let text = fs_err::read_to_string(log_path(dir.path(), "a", "prepare")).unwrap();
+        assert_eq!(text, "not yet\n");
+    }
 }

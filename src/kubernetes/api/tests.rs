@@ -83,6 +83,23 @@ async fn foreign_namespace_is_never_taken_over() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_quota_is_enforced_only_when_its_status_has_limits() {
+    let quota = manifest("ResourceQuota", "plan");
+    let controller_delay = Duration::from_secs(3);
+    let started = Instant::now();
+    let (client, _) = server(move |_| {
+        let hard = (started.elapsed() >= controller_delay).then(|| json!({ "pods": "2" }));
+        MockResponse::Json(200, json!({ "status": { "hard": hard } }))
+    });
+    Api::new(client).enforce_quota(&quota).await.unwrap();
+    assert_eq!(started.elapsed(), controller_delay);
+
+    let (without_controller, _) = server(|_| ok());
+    let failure = Api::new(without_controller).enforce_quota(&quota).await.unwrap_err();
+    assert_eq!(failure.cause, Cause::Busy);
+}
+
 /// Applies one StatefulSet to a server that returns `failures` and then succeeds. Returns the result, the number of
 /// attempts and the elapsed time.
 async fn apply_with_failures(mut failures: Vec<MockResponse>) -> (Result<(), InfraError>, usize, Duration) {

@@ -148,14 +148,13 @@ async fn an_upgrade_to_a_missing_image_fails_fast() {
 #[ignore = "needs a cluster"]
 async fn an_exceeded_quota_fails_fast() {
     let api = cluster().await;
-    // No pod fits, because the first ones may be admitted, and not counted, before the new quota is enforced.
-    let run = Run::start(&api, &four_devnodes("", "[backend.kubernetes.quota]\npods = \"0\"\n"));
+    let run = Run::start(&api, &four_devnodes("", "[backend.kubernetes.quota]\npods = \"2\"\n"));
     assert_fails_fast(
         &api,
         run,
         "exceeded quota",
         "infra/quota",
-        &["exceeded quota", "limited: pods=0"],
+        &["exceeded quota", "pods=2"],
     )
     .await;
 }

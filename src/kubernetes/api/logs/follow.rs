@@ -80,15 +80,11 @@ impl Follower {
         missing.map_or(Ok(()), Err)
     }
 
-    /// Copies the log of a failed init container into its log file.
-    pub(super) async fn read_failed_init(self) -> Result<(), LogGap> {
+    /// Copies the log of the failed init container `id` into its log file, if the kubelet still has it. No check reads
+    /// that file, so missing lines are not an error.
+    pub(super) async fn read_failed_init(self, id: String) -> Result<(), LogGap> {
         let mut log = Log::open(&self.path, Arc::default())?;
-        for _ in 0..ATTEMPTS {
-            if let StreamEnd::Eof = self.stream(&mut log, ContainerPhase::Exited, false).await? {
-                break;
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        self.read(&id, &mut log).await?;
         Ok(())
     }
 
