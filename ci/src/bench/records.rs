@@ -171,7 +171,7 @@ impl RecordWriter {
         (0..NODES).try_for_each(|node| self.write_app_state(node, height, from + 400 + node))
     }
 
-    /// Writes a closing audit of every height up to `last`, which includes any sample that the judge may require.
+    /// Writes a closing audit of every height up to `last`, so that it covers whichever heights the judge selects.
     fn write_audit(&mut self, last: u64, at: u64) -> std::io::Result<()> {
         self.write_record(at, format_args!(r#"{{"phase":"auditing"}}"#))?;
         for height in 1..=last {

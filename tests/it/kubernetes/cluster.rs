@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota, Secret,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::{ApiResource, DeleteParams, DynamicObject, PostParams};
-use kube::{Client, ResourceExt};
+use kube::ResourceExt;
+use kube::api::{ApiResource, DeleteParams};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trialnet_agent::registry;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_kubernetes::api::{Api, Kind, Manifest};
+use trialnet_kubernetes::api::{Api, Cause, Manifest};
 use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCENARIO, expires_in};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::reaper::{Reaper, Setup};
@@ -27,7 +27,7 @@ use crate::support::{self, exe, is_full_suite};
 /// A generous timeout for a busy host; the waits normally take a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-fn manifest<K: kube::Resource<DynamicType = ()>>(value: Value) -> Manifest {
+pub(super) fn manifest<K: kube::Resource<DynamicType = ()>>(value: Value) -> Manifest {
     Manifest {
         resource: ApiResource::erase::<K>(&()),
         value,
@@ -117,16 +117,10 @@ pub(super) async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> b
 
 /// Waits until a quota rejects a dry run of creating `object`. A quota's status does not show that it is enforced,
 /// because admission reads it from a cache.
-pub(super) async fn wait_for_quota_rejection<K: Kind>(client: &Client, namespace: &str, object: Value) {
-    let objects = kube::Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &ApiResource::erase::<K>(&()));
-    let object = serde_json::from_value(object).unwrap();
-    let dry_run = PostParams {
-        dry_run: true,
-        ..PostParams::default()
-    };
+pub(super) async fn wait_for_quota_rejection(api: &Api, object: &Manifest) {
     wait_until("the quota is enforced", async || {
-        let created = objects.create(&dry_run, &object).await;
-        created.is_err_and(|error| error.to_string().contains("exceeded quota"))
+        let admitted = api.dry_run(object).await;
+        admitted.is_err_and(|failure| failure.cause == Cause::Quota)
     })
     .await;
 }
@@ -291,7 +285,7 @@ async fn api_server_rejections_map_to_distinct_error_codes() {
     api.apply(&[quota]).await.unwrap();
     let secret = manifest::<Secret>(json!({ "apiVersion": "v1", "kind": "Secret",
         "metadata": { "name": "key", "namespace": ns.name } }));
-    wait_for_quota_rejection::<Secret>(api.client(), &ns.name, secret.value.clone()).await;
+    wait_for_quota_rejection(&api, &secret).await;
     assert_eq!(code(secret).await, "infra/quota");
     drop(
         api.delete::<Namespace>(None, &ns.name, &DeleteParams::background())

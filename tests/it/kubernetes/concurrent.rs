@@ -51,6 +51,11 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
             );
             let copy = dir.path().join(file.file_name().unwrap());
             let slower = text.replace(pace.0, pace.1).replace(latency.0, latency.1);
+            assert_eq!(
+                slower.matches("latency = ").count(),
+                slower.matches(latency.1).count(),
+                "{file:?} has a latency that was not replaced"
+            );
             std::fs::write(&copy, with_hang_guards(&slower)).unwrap();
             copy
         })

@@ -442,10 +442,9 @@ async fn the_permission_check_names_a_missing_verb() {
             .await
             .err()
             .ok_or("everything is allowed")?;
-        if ["pods", "create namespaces"]
-            .iter()
-            .any(|granted| short.to_string().contains(granted))
-        {
+        // The role grants these, so an error that names one shows that the role is not in effect yet.
+        let granted = ["pods", "create namespaces"];
+        if granted.iter().any(|permission| short.to_string().contains(permission)) {
             Err(short.to_string())
         } else {
             Ok(short)

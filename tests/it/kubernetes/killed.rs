@@ -83,7 +83,8 @@ async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
     let others = ForeignObjects::create(&api).await;
     let mut kills = 0;
     while kills < repetitions(2, 200) {
-        // Only one run of a pair uses the node agents, so they must still be removed each time.
+        // An even and an odd trial run at once; see `scenario` and `wait_random_delay`. Only the odd one uses the node
+        // agents, so they must still be removed each time.
         let pair = [0, 1].map(|trial| start_and_kill(&api, trial, ChaCha8Rng::from_rng(&mut rng)));
         for mut run in futures::future::join_all(pair).await {
             let status = run.child.wait().unwrap();

@@ -100,8 +100,9 @@ async fn faults_expire_with_their_lease() {
         let reaper = run.registry_entry().unwrap()["supervisor"]["pid"].as_u64().unwrap();
         kill_both(u64::from(run.child.id()), reaper);
         let killed_at = Instant::now();
-        // Some steps need no agents.
-        let agents = if (trial + trial / FAULT_STEPS.len()) % 2 == 1 {
+        // The first round over `FAULT_STEPS` kills the agents in odd trials, and the second round in even ones.
+        let (round, position) = (trial / FAULT_STEPS.len(), trial % FAULT_STEPS.len());
+        let agents = if position % 2 != round % 2 {
             kill_agents(&api).await.len()
         } else {
             0

@@ -1,7 +1,7 @@
 //! The pod watch: diagnosing pods that do not start, and recovering from a broken watch.
 
 use super::*;
-use crate::kubernetes::cluster::wait_for_quota_rejection;
+use crate::kubernetes::cluster::{manifest, wait_for_quota_rejection};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cluster"]
@@ -87,8 +87,9 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
             "securityContext": { "runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": { "type": "RuntimeDefault" } },
             "containers": [{ "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } } }],
         });
-        let pod = json!({ "metadata": { "name": "big" }, "spec": spec("true", secure.clone()) });
-        wait_for_quota_rejection::<Pod>(&namespace.client, &namespace.name, pod).await;
+        let pod = manifest::<Pod>(json!({ "apiVersion": "v1", "kind": "Pod",
+            "metadata": { "name": "big", "namespace": namespace.name }, "spec": spec("true", secure.clone()) }));
+        wait_for_quota_rejection(&api::Api::new(namespace.client.clone()), &pod).await;
         namespace.create_stateful_set("big", "true", secure).await;
         let infra_failure = wait_for_error("big").await;
         assert_eq!(infra_failure.code().as_str(), "infra/quota");
