@@ -2,7 +2,7 @@
 //! that is closest to the cause first. Nothing here changes the verdict.
 
 use trialnet_model::Ms;
-use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
@@ -194,7 +194,7 @@ fn describe_state(node: &NodeTrack) -> String {
 
 /// Returns the finding's "observed" text. If the node logged a fatal error, that line replaces the last log lines
 /// in the text. An upgrade finding quotes the first fatal error, and a liveness finding quotes the last. A finding
-/// about the whole network quotes the error of any node.
+/// about the whole network quotes the error of any node; a start timeout quotes the first of the run.
 fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     let observed = draft.observed.as_str();
     let mut matching = view.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {
@@ -205,6 +205,8 @@ fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
         matching.find(|(at, _, _)| *at >= draft.since)
     } else if draft.code.family() == "liveness" && draft.code != FindingCode::LivenessFatalError {
         matching.next_back()
+    } else if draft.code == FindingCode::Infra(InfraCode::StartTimeout) {
+        view.logs.fatal_lines.first()
     } else {
         None
     };

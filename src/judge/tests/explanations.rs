@@ -208,6 +208,22 @@ fn a_failed_upgrade_quotes_the_first_fatal_error_since_it_began() {
 }
 
 #[test]
+fn a_start_timeout_quotes_the_first_fatal_error() {
+    for (code, observed) in [
+        ("infra/start-timeout", "not ready; log: validator-1: panic: first"),
+        ("infra/supervisor-exited", "not ready"),
+    ] {
+        let mut sim = Sim::begin(&plan(4));
+        sim.live = false;
+        log_line(&mut sim, 1, "panic", "panic: first");
+        log_line(&mut sim, 2, "panic", "panic: second");
+        sim.run(10_000);
+        sim.push(infra_record(code, None, "not ready"));
+        assert_eq!(sim.tear_down().findings[0].observed, observed);
+    }
+}
+
+#[test]
 fn a_gap_is_counted_once_although_it_leaves_several_checks_without_evidence() {
     let mut sim = Sim::up(&plan(4));
     sim.mode[1] = Mode::Unpolled;
