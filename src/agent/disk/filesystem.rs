@@ -28,6 +28,7 @@ use nix::sys::time::TimeSpec;
 use trialnet_model::disk::{DiskOperation, PROBE_FILE_PREFIX};
 use trialnet_model::sync::lock;
 
+use super::hold::fail_if_killed;
 use super::{Disk, Origin};
 
 /// How long the kernel may cache names and attributes. Other processes change the directory below the mount.
@@ -122,6 +123,10 @@ impl Passthrough {
             self.disk.hold.wait_for_release(request.pid())?;
         }
         self.disk.inject(operation, origin)?;
+        // A delayed sync must not complete after the kill of a power loss, or its data would survive.
+        if operation == DiskOperation::Sync {
+            fail_if_killed(request.pid())?;
+        }
         Ok(file)
     }
 

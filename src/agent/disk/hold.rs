@@ -57,17 +57,23 @@ impl SyncHold {
     /// Blocks an operation of the thread with this ID while a sync is held.
     ///
     /// # Errors
-    /// `EINTR` if the thread has been killed. The kernel lets it exit only after the reply to its request.
+    /// As [`fail_if_killed`].
     pub(super) fn wait_for_release(&self, thread: u32) -> io::Result<()> {
         // A write from the page cache has no thread, and a process cannot exit before it completes.
         while thread != 0 && self.held_file().is_some() {
             std::thread::sleep(POLL_INTERVAL);
-            if is_killed(thread) {
-                return Err(nix::Error::EINTR.into());
-            }
+            fail_if_killed(thread)?;
         }
         Ok(())
     }
+}
+
+/// Fails with `EINTR` if a thread has been killed. The kernel lets it exit only after the reply to its request.
+pub(super) fn fail_if_killed(thread: u32) -> io::Result<()> {
+    if is_killed(thread) {
+        return Err(nix::Error::EINTR.into());
+    }
+    Ok(())
 }
 
 /// Returns whether SIGKILL is pending for a thread. proc_pid_status(5) describes the masks.
