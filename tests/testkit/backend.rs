@@ -340,7 +340,7 @@ impl Links for Memory {
             Tamper::DelayMore | Tamper::DelayMoreOnBusyHost => {
                 (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency);
             }
-            Tamper::CutMore | Tamper::DelayOthers => {
+            Tamper::CutMore | Tamper::CutMoreOnBusyHost | Tamper::DelayOthers => {
                 if let Some(first) = state.shapes.first() {
                     requested = world.every_link(first);
                 }
@@ -360,13 +360,17 @@ impl Links for Memory {
         let has_baseline = options.baseline && !(is_busy && self.lock().link_probes.is_multiple_of(5));
         let collect_evidence = || {
             let world = self.lock();
+            let (baseline, proxy_time) = match world.tamper {
+                Tamper::BusyHost | Tamper::CutMoreOnBusyHost => (Ms(600), Ms(1500)),
+                _ => (Ms(0), Ms(0)),
+            };
             let evidence = |link: &LinkId| {
                 let shape = world.shapes.iter().find(|shape| shape.link == *link);
                 let LinkId { from, to, .. } = link;
                 let blocked = world.is_blocked(from, to) || world.is_blocked(to, from);
                 let cut = blocked || shape.is_some_and(|shape| shape.cut);
                 // A round trip.
-                let latency = shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
+                let latency = proxy_time + shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
                 let bytes = if cut { 0 } else { world.height };
                 let mut nodes = world.nodes.iter();
                 let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
@@ -375,7 +379,7 @@ impl Links for Memory {
                 LinkEvidence {
                     link: link.clone(),
                     first_byte,
-                    baseline: (responds && has_baseline).then_some(Ms(0)),
+                    baseline: (responds && has_baseline && baseline < options.timeout).then_some(baseline),
                     open: Some(BTreeMap::from([(1, bytes)])),
                     accepted: Some(BTreeMap::from([(1, bytes)])),
                 }

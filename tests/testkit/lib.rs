@@ -87,6 +87,10 @@ pub enum Tamper {
     DelayMore,
     /// Like `DelayMore`, but each link probe takes two seconds, and every fifth lacks its baseline.
     DelayMoreOnBusyHost,
+    /// A direct connection takes 600 ms, and one over a link at least 1.5 s.
+    BusyHost,
+    /// `CutMore` and `BusyHost` together.
+    CutMoreOnBusyHost,
     /// `set_links` delays all links instead of some.
     DelayOthers,
     /// `set_links` returns at once, but the last cut or delay is removed only after this time.
@@ -173,6 +177,8 @@ pub enum Request {
     Signers,
     /// The lookup of a transaction.
     Tx,
+    /// The submission of a transaction.
+    SendTx,
 }
 
 /// A way in which a query provides less evidence.

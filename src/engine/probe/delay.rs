@@ -16,7 +16,7 @@ const DELAY_SAMPLE_TIME: Ms = Ms(500);
 const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
 /// The factor by which a busy host alone can make a connection through a link proxy slower than a direct connection.
 /// The proxy adds two more waits for the CPU.
-const BASELINE_FACTOR: u64 = 4;
+pub(super) const BASELINE_FACTOR: u64 = 4;
 /// The shortest injected link delay that a probe can distinguish from normal latency.
 pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
 /// A delayed connection counts as too slow if it takes longer than 1.5 times the expected time plus this margin.

@@ -9,14 +9,15 @@ use trialnet_model::evidence::Evidence;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::{Ms, NodeName};
 
-use super::delay::{MIN_MEASURABLE_DELAY, baseline_beats};
-use super::{Attempts, ProbeFailure, Probed, Prober, sample_evenly};
+use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY, baseline_beats};
+use super::{Attempts, ProbeFailure, Probed, Prober, median, sample_evenly};
 
 /// The timeout for the first byte of a new connection over a link.
 const FIRST_BYTE_TIMEOUT: Ms = Ms(250);
-/// The timeout for the first byte when a probe retries a link that should work. It is long enough to tell a link proxy
-/// that is waiting for the CPU from a link that is cut.
-const RETRY_BYTE_TIMEOUT: Ms = Ms(1000);
+/// The timeout for the first byte when a probe retries a link that should work, on an idle host.
+const MIN_RETRY_BYTE_TIMEOUT: Ms = Ms::secs(1);
+/// The limit up to which that timeout grows on a busy host.
+const MAX_RETRY_BYTE_TIMEOUT: Ms = Ms::secs(5);
 /// The maximum number of links that one probe tests. If there are more, it tests an evenly spaced sample.
 pub(super) const MAX_LINKS: usize = 48;
 
@@ -89,20 +90,24 @@ impl Prober {
         };
         let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
         let (mut attempts, mut byte_timeout, mut late) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT, false);
+        let mut baselines = Baselines::default();
         let failure = loop {
             let failure = match self.probe_links(&missing, byte_timeout, true).await {
                 Ok(mut slow) => {
+                    baselines.add_and_raise_to_median(&mut slow);
                     slow.retain(is_slow);
                     missing = slow.iter().map(|evidence| evidence.link.clone()).collect();
-                    late = slow.iter().any(|evidence| evidence.first_byte.is_some());
-                    let Some(failure) = explain_slow_links(&slow) else {
+                    late = slow
+                        .iter()
+                        .any(|evidence| evidence.first_byte.or(evidence.baseline).is_some());
+                    let Some(failure) = explain_slow_links(&slow, byte_timeout) else {
                         return Ok((bounds.len(), None));
                     };
                     failure
                 }
                 Err(error) => error.into(),
             };
-            byte_timeout = RETRY_BYTE_TIMEOUT;
+            byte_timeout = baselines.byte_timeout();
             if let Err(failure) = attempts.retry(failure).await {
                 break failure;
             }
@@ -137,14 +142,36 @@ impl Prober {
     }
 }
 
-/// Converts the results for links that should work, but delivered their first byte late or never, into a probe failure.
-/// Returns `None` if `slow` is empty.
-fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
+/// The times to first byte of all direct connections of a probe, which show how busy the host is.
+#[derive(Default)]
+struct Baselines(Vec<Ms>);
+
+impl Baselines {
+    /// Adds the baselines of an attempt, and raises each to the median so far. Even on a busy host, some connections
+    /// are fast by chance.
+    fn add_and_raise_to_median(&mut self, attempt: &mut [LinkEvidence]) {
+        self.0.extend(attempt.iter().filter_map(|evidence| evidence.baseline));
+        let median = median(&mut self.0);
+        for evidence in attempt {
+            evidence.baseline = evidence.baseline.map(|own| own.max(median));
+        }
+    }
+
+    /// Returns a timeout that tells a link proxy that is waiting for the CPU from a link that is cut.
+    fn byte_timeout(&self) -> Ms {
+        let slowest = self.0.iter().copied().max().unwrap_or_default();
+        Ms(slowest.0 * (BASELINE_FACTOR + 1)).clamp(MIN_RETRY_BYTE_TIMEOUT, MAX_RETRY_BYTE_TIMEOUT)
+    }
+}
+
+/// Converts the results for links that should work, but delivered their first byte late or not within `byte_timeout`,
+/// into a probe failure. Returns `None` if `slow` is empty.
+fn explain_slow_links(slow: &[LinkEvidence], byte_timeout: Ms) -> Option<ProbeFailure> {
     let describe = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
         None => format!("no bytes arrived from {} to {}", link.to, link.from),
         Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
     };
-    let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence));
+    let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence, byte_timeout));
     if let Some(first) = impaired().next() {
         return Some(ProbeFailure {
             collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
@@ -152,8 +179,8 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
         });
     }
     let first @ LinkEvidence { link, .. } = slow.first()?;
-    Some(ProbeFailure::inconclusive(match first.first_byte {
-        Some(_) => describe(first) + ", but a direct connection was slow too, so the link may not be the cause",
+    Some(ProbeFailure::inconclusive(match first.first_byte.or(first.baseline) {
+        Some(_) => describe(first) + ", but a direct connection was slow too, so the host may be too busy",
         None => format!(
             "the TCP port `{}` of {} sends no data, even on a direct connection; if the node waits for the client to \
              send first, set the port's `handshake` to data that it responds to",
@@ -164,9 +191,8 @@ fn explain_slow_links(slow: &[LinkEvidence]) -> Option<ProbeFailure> {
 
 /// Returns whether the link itself made the first byte late or lost. If a direct connection (the baseline) was much
 /// faster, neither the node nor a busy host is the cause.
-fn is_caused_by_link(evidence: &LinkEvidence) -> bool {
-    let is_much_faster = |time| baseline_beats(evidence, time);
-    evidence.first_byte.map_or(evidence.baseline.is_some(), is_much_faster)
+fn is_caused_by_link(evidence: &LinkEvidence, byte_timeout: Ms) -> bool {
+    baseline_beats(evidence, evidence.first_byte.unwrap_or(byte_timeout))
 }
 
 /// Returns the nodes at the ends of these links, starting with the node that has the most of the links.
@@ -248,8 +274,24 @@ pub(super) mod tests {
 
     #[test]
     fn a_busy_host_is_not_a_remaining_delay() {
-        assert!(is_caused_by_link(&link_evidence(90, 2)));
-        assert!(!is_caused_by_link(&link_evidence(90, 45)));
+        assert!(is_caused_by_link(&link_evidence(90, 2), Ms(1000)));
+        assert!(!is_caused_by_link(&link_evidence(90, 45), Ms(1000)));
+    }
+
+    #[test]
+    fn a_timeout_blames_the_link_only_if_most_direct_connections_are_fast() {
+        let explain = |baselines: [u64; 3]| {
+            let mut attempt = baselines.map(|baseline| LinkEvidence {
+                first_byte: None,
+                ..link_evidence(0, baseline)
+            });
+            Baselines::default().add_and_raise_to_median(&mut attempt);
+            explain_slow_links(&attempt, Ms(1000)).unwrap()
+        };
+        assert_eq!(explain([2, 3, 900]).mismatches, 1);
+        let failure = explain([2, 600, 900]);
+        assert_eq!(failure.mismatches, 0);
+        assert!(failure.observed.ends_with("the host may be too busy"), "{failure}");
     }
 
     #[test]
@@ -259,7 +301,7 @@ pub(super) mod tests {
             baseline: None,
             ..link_evidence(0, 0)
         };
-        let failure = explain_slow_links(&[silent]).unwrap();
+        let failure = explain_slow_links(&[silent], Ms(1000)).unwrap();
         assert_eq!(failure.state(), None);
         assert!(failure.observed.contains("port `p2p` of b") && failure.observed.contains("`handshake`"));
     }

@@ -114,6 +114,11 @@ async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
             Tamper::CutMore,
             ["validator-0", "validator-1", "validator-2"].as_slice(),
         ),
+        (
+            cut(),
+            Tamper::CutMoreOnBusyHost,
+            &["validator-0", "validator-1", "validator-2"],
+        ),
         (slow(100), Tamper::DelayMore, &["validator-0", "validator-1"]),
         (slow(100), Tamper::DelayMoreOnBusyHost, &["validator-0", "validator-1"]),
         (slow(100), Tamper::DelayOthers, &["validator-2", "validator-3"]),
@@ -135,6 +140,13 @@ async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
             .await
             .assert_verdict(Verdict::Passed);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_is_slow_on_a_busy_host_does_not_count_as_cut() {
+    let cut = isolate("f", "validator-3", FaultDuration::UntilHealed);
+    let ended = run(plan(vec![("f", cut), ("", heal("f"))]), Tamper::BusyHost).await;
+    ended.assert_verdict(Verdict::Passed);
 }
 
 /// This holds for both injection orders.
