@@ -114,15 +114,18 @@ fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> 
     if effect.excuse.is_some() || effect.draft.code.family() == "upgrade" {
         return None;
     }
+    let draft = fatal_error_draft(view, effect.draft.node)?.with_class(effect.class());
+    Some(FindingEntry::new(draft, effect.faults.clone()))
+}
+
+/// Returns a finding for the first fatal log line after which its node made no progress. It considers the log of
+/// `node`, or else those of all nodes that should be running.
+pub(crate) fn fatal_error_draft(view: &View, node: Option<usize>) -> Option<DraftFinding> {
     let (at, i, line) = view.logs.fatal_lines.iter().find(|(at, i, _)| {
-        let node = &view.nodes[*i];
-        let is_concerned = effect
-            .draft
-            .node
-            .map_or(node.started && !view.faults.is_taken_out(&view.quorum, *i), |named| {
-                named == *i
-            });
-        is_concerned && *at >= node.process_started && node.grew <= *at + MAX_GAP
+        let track = &view.nodes[*i];
+        let should_run = track.started && !view.faults.is_taken_out(&view.quorum, *i);
+        let is_concerned = node.map_or(should_run, |named| named == *i);
+        is_concerned && *at >= track.process_started && track.grew <= *at + MAX_GAP
     })?;
     let observed = format!("the node has made no progress since{FATAL_LINE_LABEL}{line}");
     let draft = DraftFinding::new(
@@ -131,11 +134,7 @@ fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> 
         "no fatal error in the node's log",
         observed,
     );
-    let draft = draft
-        .with_class(effect.class())
-        .on_node(*i)
-        .at_height(view.nodes[*i].max_height);
-    Some(FindingEntry::new(draft, effect.faults.clone()))
+    Some(draft.on_node(*i).at_height(view.nodes[*i].max_height))
 }
 
 /// Describes the fault that ended last, and the last known state of each node. Nodes in one state share a line.

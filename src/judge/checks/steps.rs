@@ -10,6 +10,7 @@ use trialnet_model::{Action, Ms, Snapshot, Step};
 use crate::check::Check;
 use crate::checks::recovery::hung_at_start_draft;
 use crate::expect::conditions::describe_condition;
+use crate::explain::fatal_error_draft;
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::{Proof, State, held_unless};
 use crate::text::join_list;
@@ -25,6 +26,9 @@ impl Check for Steps {
         let draft = match record {
             // After an interruption, pending requests fail because the network is being torn down.
             Record::InfraError(error) if !view.run.tolerates(error.code()) && !view.run.interrupted => {
+                if let Some(cause) = find_failure_of_first_block(view, error.code()) {
+                    findings.add(view, cause);
+                }
                 let draft = DraftFinding::new(error.code().into(), view.run.now, "", error.to_string());
                 Some(draft.on_node(error.node().and_then(|name| view.nodes.index_of(name))))
             }
@@ -87,6 +91,13 @@ impl Check for Steps {
         }
         vec![Proof::new("steps", &[FindingCode::ExpectMaxUnavailable], obligations)]
     }
+}
+
+/// Returns the fatal error that has caused a start timeout, if all nodes respond. They have then accepted their
+/// configuration and genesis, so the error is a failure of the chain, as it would be at any later height.
+fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFinding> {
+    let all_respond = view.list_unresponsive_initial_nodes().is_empty();
+    fatal_error_draft(view, None).filter(|_| code == InfraCode::StartTimeout && all_respond)
 }
 
 /// Returns the finding for a step that has not begun or not ended.

@@ -214,12 +214,34 @@ fn a_start_timeout_quotes_the_first_fatal_error() {
         ("infra/supervisor-exited", "not ready"),
     ] {
         let mut sim = Sim::begin(&plan(4));
-        sim.live = false;
+        (sim.live, sim.mode[3]) = (false, Mode::Unreachable(RpcFailure::Refused));
         log_line(&mut sim, 1, "panic", "panic: first");
         log_line(&mut sim, 2, "panic", "panic: second");
         sim.run(10_000);
         sim.push(infra_record(code, None, "not ready"));
         assert_eq!(sim.tear_down().findings[0].observed, observed);
+    }
+}
+
+#[test]
+fn a_fatal_error_that_prevents_the_first_block_is_a_failure_of_the_chain() {
+    for (panics, code, verdict) in [
+        (true, "infra/start-timeout", Verdict::LivenessFailed),
+        (false, "infra/start-timeout", Verdict::Infrastructure),
+        (true, "infra/rpc", Verdict::Infrastructure),
+    ] {
+        let mut sim = Sim::begin(&plan(4));
+        sim.live = false;
+        if panics {
+            log_line(&mut sim, 1, "panic", "panic: first");
+        }
+        sim.run(10_000);
+        sim.push(infra_record(code, None, "not ready"));
+        let report = sim.tear_down();
+        assert_eq!(report.verdict, verdict, "{:?}", report.findings);
+        if verdict == Verdict::LivenessFailed {
+            assert_finding(&report, "liveness/fatal-error", Class::LivenessFailed, Some(1));
+        }
     }
 }
 

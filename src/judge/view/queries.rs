@@ -213,12 +213,19 @@ impl View {
         self.run.is_disabled(Invariant::MaxLag) || started.all(has_joined)
     }
 
+    /// Returns the nodes that start with the network and do not respond.
+    pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<usize> {
+        let is_initial = |i: usize| self.run.plan.network.nodes[i].start == Start::Auto;
+        let is_unresponsive = |node: &NodeTrack| node.last.is_none() || node.rpc_failure.is_some();
+        self.nodes
+            .indices_where(|i| is_initial(i) && is_unresponsive(&self.nodes[i]))
+    }
+
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
     #[must_use]
     pub fn waiting_for_ready(&self) -> Option<String> {
         let auto = |i: &usize| self.run.plan.network.nodes[*i].start == Start::Auto;
-        let missing = |i: &usize| auto(i) && (self.nodes[*i].last.is_none() || self.nodes[*i].rpc_failure.is_some());
-        let missing: Vec<usize> = self.nodes.indices_where(|i| missing(&i));
+        let missing = self.list_unresponsive_initial_nodes();
         if !missing.is_empty() {
             let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
             return Some(format!("responses from {missing}"));
