@@ -265,7 +265,7 @@ impl NodeClient for Rpc {
     /// Accepts any transaction into the next block.
     fn send_tx<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<String, RpcError>> {
         async move {
-            if self.is_syncing(self.height().await?) {
+            if self.is_syncing(*self.served(Request::SendTx).await?.end()) {
                 return Err(refused("endpoint is closed while node is catching up"));
             }
             let hash = hex::encode_upper(Sha256::digest(bytes));

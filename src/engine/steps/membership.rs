@@ -248,7 +248,7 @@ impl ValidatorSet {
             let error = match send_when_synced(network, rpc, send).await {
                 Ok(hash) => return Ok((vec![node.clone()], Some(hash))),
                 Err(SendError::Build(refusal)) => return Err(refusal),
-                Err(SendError::Rpc(error)) => error,
+                Err(SendError::Rpc(error) | SendError::Hung(error)) => error,
             };
             match error {
                 RpcError::Failed {

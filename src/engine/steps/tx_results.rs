@@ -7,10 +7,10 @@ use trialnet_chain::Queries;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_model::Plan;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{Record, TxEvent};
+use trialnet_model::record::{Record, RpcFailure, TxEvent};
 use trialnet_model::{Ms, effects};
 
-use crate::network::Network;
+use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval for asking a node whether it has committed a transaction.
 pub(super) const POLL_INTERVAL: Ms = Ms(100);
@@ -105,6 +105,26 @@ pub(super) enum SendError<E> {
     Build(E),
     /// The request to the node has failed.
     Rpc(RpcError),
+    /// The request has timed out, although the node responded to another one meanwhile.
+    Hung(RpcError),
+}
+
+/// Sends a transaction and returns its hash. If that takes long, also requests the node's height from the same
+/// endpoint, to tell a node that blocks transactions from one that trialnet cannot reach.
+pub(super) async fn send_and_detect_hang<E>(rpc: &Rpc, bytes: &[u8]) -> Result<String, SendError<E>> {
+    let mut sent = std::pin::pin!(rpc.send_tx(bytes));
+    let status = async {
+        tokio::time::sleep(RPC_TIMEOUT.duration() / 2).await;
+        rpc.status().await
+    };
+    tokio::select! {
+        biased;
+        result = &mut sent => result.map_err(SendError::Rpc),
+        Ok(_) = status => sent.await.map_err(|error| match error.to_failure() {
+            (RpcFailure::Timeout, _) => SendError::Hung(error),
+            _ => SendError::Rpc(error),
+        }),
+    }
 }
 
 /// Calls `send`, which builds and sends a transaction, and returns the transaction's hash. While that fails on a node

@@ -18,12 +18,12 @@ use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
 use super::revisions::Revisions;
 use super::tx_results::{
-    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_lost, is_malformed, record_tx_failure, send_when_synced,
-    with_advice, with_current_fees,
+    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_lost, is_malformed, record_tx_failure, send_and_detect_hang,
+    send_when_synced, with_advice, with_current_fees,
 };
 use crate::backend::unsupported;
 use crate::environment::Environment;
-use crate::network::Network;
+use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
 /// for asking whether it has finalized one.
@@ -63,11 +63,16 @@ impl Transactions {
             let bytes = Box::pin(self.build_tx(network, rpc, tx))
                 .await
                 .map_err(SendError::Build)?;
-            rpc.send_tx(&bytes).await.map_err(SendError::Rpc)
+            send_and_detect_hang(rpc, &bytes).await
         };
         let hash = match send_when_synced(network, rpc, send).await {
             Ok(hash) => hash,
             Err(SendError::Build(failure)) => return Err(failure),
+            Err(SendError::Hung(error)) => {
+                let observed = format!("{error}, although the node reported its height meanwhile");
+                let failure = StepFailure::unmet(FindingCode::ExpectTxRefused, expected(), observed);
+                return Err(failure.with_timeout(RPC_TIMEOUT));
+            }
             // The node did not respond, so it may or may not have the transaction.
             Err(SendError::Rpc(error @ RpcError::Failed { .. })) => {
                 return Err(StepFailure::infra(InfraCode::Rpc, expected(), error));

@@ -450,6 +450,7 @@ finding_codes! {
         "a background step did not finish in time",
         "The step that `join` names was still running when the timeout expired.";
     ExpectTxRefused = "expect/tx-refused",
-        "a node rejected a transaction",
-        "The node that a `tx` step names did not accept the transaction. The finding has its response.";
+        "a node did not accept a transaction",
+        "The node that a `tx` step names rejected the transaction, and the finding has its response. Or the request \
+         timed out while the node still reported its height, as with a deadlock in the mempool.";
 }

@@ -3,6 +3,7 @@
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::query::{self, Queries, SendTxQuery};
+use trialnet_testkit::{Degradation, Request};
 
 use super::*;
 
@@ -86,10 +87,15 @@ async fn removing_an_unconfirmed_validator_is_refused() {
 
 /// Runs an action on `validator-0`, which catches up from the start of the steps until the height `until`.
 async fn run_while_syncing(action: Action, until: u64) -> EndedRun {
+    run_with_defect(action, NodeDefect::SyncsUntil(until)).await
+}
+
+/// Runs an action on `validator-0`, which has a defect from the start of the steps.
+async fn run_with_defect(action: Action, defect: NodeDefect) -> EndedRun {
     let plan = plan(vec![("", Action::Wait(Ms(100))), ("sent", action)]);
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(timed) if matches!(timed.record, Record::Phase(Phase::Running))) {
-            memory.add_defect("validator-0", NodeDefect::SyncsUntil(until));
+            memory.add_defect("validator-0", defect);
         }
     })
     .await
@@ -119,6 +125,19 @@ async fn a_transaction_waits_for_a_node_that_catches_up_but_not_forever() {
             assert_eq!(codes.iter().any(|(found, _)| *found == code), is_refused, "{codes:?}");
             assert_eq!(ended.memory.count_txs(), usize::from(!is_refused));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_submission_without_a_response_blames_the_node_unless_the_connection_failed() {
+    let submission = |how| NodeDefect::Degraded(Request::SendTx, how);
+    for (defect, code) in [
+        (submission(Degradation::Hangs), "expect/tx-refused"),
+        (submission(Degradation::Disconnected), "infra/rpc"),
+        (NodeDefect::Hangs, "liveness/hang"),
+    ] {
+        let ended = run_with_defect(send(TxBody::Raw("a=b".to_owned())), defect).await;
+        assert_eq!(Vec::from_iter(ended.codes().iter().map(|(code, _)| *code)), [code]);
     }
 }
 
