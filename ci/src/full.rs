@@ -19,7 +19,10 @@ use crate::nextest::TestResult;
 /// The page of the book whose last section, from [`HEADING`], has the results.
 const PAGE: &str = "docs/tested.md";
 const HEADING: &str = "## The full suite";
-const INTRODUCTION: &str = "`cargo xtask full --write` writes the latest result of each part here.";
+const INTRODUCTION: &str = "\
+`cargo xtask full --write` writes the latest result of each part here. The minutes are the sum over the tests, some of
+which run concurrently. `benchmarks` passes unless a time or a rate misses its target by a factor of four;
+[Sizing](sizing.md#performance-targets) has the measurements.";
 
 /// Runs the parts that the arguments select, and prints a table of their results.
 pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {

@@ -162,7 +162,7 @@ impl Api {
             tokio::time::sleep(QUOTA_POLL_INTERVAL).await;
         }
         let timeout = Ms::from(self.total_timeout);
-        let message = format!("the quota controller did not set its status within {timeout}");
+        let message = format!("the quota controller did not enforce the quota within {timeout}");
         Err(on_object(Verb::Apply, quota).failure(self.context(), Cause::Busy, message))
     }
 
