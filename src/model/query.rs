@@ -297,6 +297,23 @@ impl Queries {
         self.send_tx.as_ref().is_some_and(|send| send.commits)
     }
 
+    /// Returns whether a node that responds to the height query must also respond to a transaction at once. It need not
+    /// if it waits for the commit, and a command or another port may be slow for reasons outside the node.
+    #[must_use]
+    pub fn can_detect_hung_send(&self) -> bool {
+        fn port_of(query: Option<&Query>) -> Option<&str> {
+            match query {
+                Some(Query { request, .. }) => {
+                    (!request.is_command() && request.with.is_empty()).then_some(&request.port)
+                }
+                // The port of the built-in clients.
+                None => Some("rpc"),
+            }
+        }
+        let send_port = port_of(self.send_tx.as_ref().map(|send| &send.query));
+        !self.commits_on_send() && send_port.is_some() && send_port == port_of(self.height.as_ref())
+    }
+
     /// Returns whether trialnet can list the transactions of a block.
     #[must_use]
     pub fn can_list_txs(&self) -> bool {
@@ -327,5 +344,37 @@ impl Queries {
     #[must_use]
     pub fn can_send_tx(&self) -> bool {
         self.send_tx.is_some() || self.client == Some(BuiltinClient::Cometbft)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hung_send_is_detected_only_for_an_immediate_response_on_the_port_of_the_height() {
+        let command = Operation::Command {
+            command: CommandLine::Text("send".to_owned()),
+            component: "node".to_owned(),
+        };
+        for (request, commits, expected) in [
+            (Request::get("rpc", "/tx"), false, true),
+            (Request::get("rpc", "/tx"), true, false),
+            (Request::get("rest", "/tx"), false, false),
+            (Request::new("rpc", command), false, false),
+        ] {
+            let mut queries = Queries::from(BuiltinClient::Cometbft);
+            assert!(queries.can_detect_hung_send());
+            let query = Query {
+                request,
+                pointer: String::new(),
+            };
+            queries.send_tx = Some(SendTxQuery {
+                query,
+                code: None,
+                commits,
+            });
+            assert_eq!(queries.can_detect_hung_send(), expected, "{:?}", queries.send_tx);
+        }
     }
 }

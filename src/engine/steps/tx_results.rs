@@ -109,9 +109,14 @@ pub(super) enum SendError<E> {
     Hung(RpcError),
 }
 
-/// Sends a transaction and returns its hash. If that takes long, also requests the node's height from the same
-/// endpoint, to tell a node that blocks transactions from one that trialnet cannot reach.
-pub(super) async fn send_and_detect_hang<E>(rpc: &Rpc, bytes: &[u8]) -> Result<String, SendError<E>> {
+/// Sends a transaction and returns its hash. If that takes long, also requests the node's height, to tell a node that
+/// blocks transactions from one that trialnet cannot reach.
+pub(super) async fn send_and_detect_hang<E>(
+    network: &Network,
+    rpc: &Rpc,
+    bytes: &[u8],
+) -> Result<String, SendError<E>> {
+    let is_detectable = network.plan.network.queries().is_none_or(Queries::can_detect_hung_send);
     let mut sent = std::pin::pin!(rpc.send_tx(bytes));
     let status = async {
         tokio::time::sleep(RPC_TIMEOUT.duration() / 2).await;
@@ -120,7 +125,7 @@ pub(super) async fn send_and_detect_hang<E>(rpc: &Rpc, bytes: &[u8]) -> Result<S
     tokio::select! {
         biased;
         result = &mut sent => result.map_err(SendError::Rpc),
-        Ok(_) = status => sent.await.map_err(|error| match error.to_failure() {
+        Ok(_) = status, if is_detectable => sent.await.map_err(|error| match error.to_failure() {
             (RpcFailure::Timeout, _) => SendError::Hung(error),
             _ => SendError::Rpc(error),
         }),

@@ -63,7 +63,7 @@ impl Transactions {
             let bytes = Box::pin(self.build_tx(network, rpc, tx))
                 .await
                 .map_err(SendError::Build)?;
-            send_and_detect_hang(rpc, &bytes).await
+            send_and_detect_hang(network, rpc, &bytes).await
         };
         let hash = match send_when_synced(network, rpc, send).await {
             Ok(hash) => hash,

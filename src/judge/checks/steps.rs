@@ -97,7 +97,10 @@ impl Check for Steps {
 /// configuration and genesis, so the error is a failure of the chain, as it would be at any later height.
 fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFinding> {
     let all_respond = view.list_unresponsive_initial_nodes().is_empty();
-    fatal_error_draft(view, None).filter(|_| code == InfraCode::StartTimeout && all_respond)
+    let mut draft = fatal_error_draft(view, None).filter(|_| code == InfraCode::StartTimeout && all_respond)?;
+    let timeout = view.run.plan.timeouts.start;
+    draft.expected = format!("blocks within timeouts.start = {timeout}, and {}", draft.expected);
+    Some(draft)
 }
 
 /// Returns the finding for a step that has not begun or not ended.
