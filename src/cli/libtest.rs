@@ -230,7 +230,7 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
     let allowed_codes = outcome.allowed_codes.as_ref()?;
     let is_allowed =
         |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code.to_string()));
-    // A fatal log line only explains another finding.
+    // A fatal log line always accompanies the finding that it explains.
     let mut independent = report
         .findings
         .iter()

@@ -89,7 +89,8 @@ impl Prober {
             first_byte.is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
         };
         let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
-        let (mut attempts, mut byte_timeout, mut late) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT, false);
+        let (mut attempts, mut byte_timeout) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT);
+        let mut has_reachable_target = false;
         let mut baselines = Baselines::default();
         let failure = loop {
             let failure = match self.probe_links(&missing, byte_timeout, true).await {
@@ -97,7 +98,7 @@ impl Prober {
                     baselines.add_and_raise_to_median(&mut slow);
                     slow.retain(is_slow);
                     missing = slow.iter().map(|evidence| evidence.link.clone()).collect();
-                    late = slow
+                    has_reachable_target = slow
                         .iter()
                         .any(|evidence| evidence.first_byte.or(evidence.baseline).is_some());
                     let Some(failure) = explain_slow_links(&slow, byte_timeout) else {
@@ -113,7 +114,7 @@ impl Prober {
             }
         };
         // A busy host gets more time, but a link that stays slow does not count as healed.
-        if failure.mismatches > 0 || missing.len() == bounds.len() || late {
+        if failure.mismatches > 0 || missing.len() == bounds.len() || has_reachable_target {
             return Err(failure);
         }
         let unchecked = Evidence::Unchecked {

@@ -213,18 +213,20 @@ impl View {
         self.run.is_disabled(Invariant::MaxLag) || started.all(has_joined)
     }
 
+    fn starts_with_network(&self, node: usize) -> bool {
+        self.run.plan.network.nodes[node].start == Start::Auto
+    }
+
     /// Returns the nodes that start with the network and do not respond.
     pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<usize> {
-        let is_initial = |i: usize| self.run.plan.network.nodes[i].start == Start::Auto;
         let is_unresponsive = |node: &NodeTrack| node.last.is_none() || node.rpc_failure.is_some();
         self.nodes
-            .indices_where(|i| is_initial(i) && is_unresponsive(&self.nodes[i]))
+            .indices_where(|i| self.starts_with_network(i) && is_unresponsive(&self.nodes[i]))
     }
 
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
     #[must_use]
     pub fn waiting_for_ready(&self) -> Option<String> {
-        let auto = |i: &usize| self.run.plan.network.nodes[*i].start == Start::Auto;
         let missing = self.list_unresponsive_initial_nodes();
         if !missing.is_empty() {
             let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
@@ -236,7 +238,7 @@ impl View {
         // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
         let network = &self.run.plan.network;
         let first = self.run.plan.network.initial_height.unwrap_or(1);
-        let is_loading = |i: usize| auto(&i) && self.nodes[i].max_height <= first;
+        let is_loading = |i: usize| self.starts_with_network(i) && self.nodes[i].max_height <= first;
         (network.overrides.genesis_source.is_some() && (0..network.nodes.len()).any(is_loading))
             .then(|| format!("the second block of every node; {}", self.nodes.describe_heights()))
     }

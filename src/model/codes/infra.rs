@@ -120,8 +120,8 @@ infra_codes! {
          step does not respond at all and no fault explains it, the unresponsive node is reported instead of this \
          error. An `expect.rpc` or `expect.metric` step also reports a response that is too large for trialnet. If \
          the node's TLS certificate cannot be verified, set `ca` and `server_name` in the request's `tls` table. A \
-         `tx` that times out is `expect/tx-refused` instead, unless `send_tx` waits for the commit, or is not a single \
-         request to the port of the height query.";
+         `tx` that times out while its node still reports its height is `expect/tx-refused` instead, unless `send_tx` \
+         waits for the commit, or is not a single request to the port of the height query.";
     InvalidTx = "infra/invalid-tx", "trialnet could not build a valid transaction",
         "The chain's binary cannot encode the `message` of a `tx` step, or a node rejected a transaction because of its \
          fee, gas limit, sequence number, signature or encoding. An upgrade proposal or a vote that the chain refuses \
