@@ -108,8 +108,10 @@ pub(super) const PARTS: &[Part] = &[
         name: "local",
         description: "all tests on real processes, including kill storms and the browser",
         needs: Needs::Host(Prerequisite {
-            description: "root, FUSE, pytest and go",
-            check: "test $(id -u) = 0 && test -c /dev/fuse && command -v pytest && command -v go",
+            description: "root, FUSE, pytest, go and Chromium",
+            check: "test $(id -u) = 0 && test -c /dev/fuse && command -v pytest && command -v go && \
+                    (command -v chromium || command -v chromium-browser || command -v google-chrome || \
+                     command -v chrome)",
         }),
         ignores: KUBERNETES_BACKEND,
         work: Work::Tests("not test(/^kubernetes::/)"),
