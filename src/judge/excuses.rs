@@ -1,8 +1,10 @@
 //! Decides whether something other than the chain accounts for a finding. No other module changes a finding's class.
 //!
-//! An excuse comes from a measurement of the host, or from a failure of trialnet's own faults, services or requests.
-//! A node's log never provides one. An excused finding is still reported, with its excuse, and the run cannot pass.
+//! An excuse comes from a measurement of the host or the cluster, or from a failure of trialnet's own faults, services
+//! or requests. A node's log never provides one. An excused finding is still reported, with its excuse, and the run
+//! cannot pass.
 
+mod restarts;
 pub(crate) mod starvation;
 
 use trialnet_model::Ms;
@@ -11,6 +13,7 @@ use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 
+use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::Starvation;
 use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
@@ -33,6 +36,8 @@ pub(crate) enum Cause {
     Disconnection,
     /// The fault with this index did not work as declared, or could not be reverted.
     FailedFault(usize),
+    /// Kubernetes was late to restart a target of a fault.
+    LateRestart,
     /// A service has exited.
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
@@ -57,7 +62,9 @@ impl Excuse {
     /// Returns the class of a finding with this excuse.
     pub(crate) const fn class(&self) -> Class {
         match self.cause {
-            Cause::Starvation | Cause::UnreadSigners | Cause::UndecidedBranch => Class::Inconclusive,
+            Cause::Starvation | Cause::LateRestart | Cause::UnreadSigners | Cause::UndecidedBranch => {
+                Class::Inconclusive
+            }
             Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
                 Class::Infrastructure
             }
@@ -99,7 +106,7 @@ impl Excuse {
         );
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
-            Cause::Starvation => blames_chain && is_deadline,
+            Cause::Starvation | Cause::LateRestart => blames_chain && is_deadline,
             // A node must survive the loss of its peers, so an exit is not excused.
             Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
@@ -221,7 +228,8 @@ impl Excuses {
                 until: None,
             })
         });
-        let mut current = [self.starvation.find(view, draft), unread_signers, undecided_branch]
+        let (starvation, late_restart) = (self.starvation.find(view, draft), find_late_restart(view, draft));
+        let mut current = [starvation, late_restart, unread_signers, undecided_branch]
             .into_iter()
             .flatten();
         self.find_listed(view, draft)

@@ -21,6 +21,7 @@ mod fault_scope;
 mod finality;
 mod initial_height;
 mod invariants;
+mod late_restarts;
 mod load_goals;
 mod load_outcomes;
 mod load_rates;

@@ -167,8 +167,8 @@ impl Faults {
     /// Records that a node's process has started. This ends each fault that waits for Kubernetes to restart the node.
     pub(super) fn record_restart(&mut self, run: &Run, node: usize) {
         for tracked in &mut self.tracks {
-            if tracked.auto_restarts && tracked.is_declared() && tracked.targets.contains(&node) {
-                tracked.restarted.get_or_insert(run.now);
+            if tracked.is_declared() && tracked.targets.contains(&node) {
+                tracked.restarted.entry(node).or_insert(run.now);
             }
         }
     }

@@ -116,6 +116,27 @@ async fn a_pod_that_is_not_replaced_is_an_infra_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_that_is_not_replaced_is_an_infra_error_even_if_an_expectation_times_out_first() {
+    let deletion = fault(
+        "victim",
+        DELETE_POD,
+        &["validator-1"],
+        FaultDuration::UntilKubeletRestart,
+    );
+    let progress_of_victim = Action::Expect(Expect {
+        condition: Condition::Progress { blocks: 2 },
+        nodes: Some(vec!["validator-1".to_owned()]),
+        window: Window::Within(Ms::secs(5)),
+        any_node: false,
+    });
+    let mut plan = kubernetes_plan(vec![("victim", deletion), ("", progress_of_victim)]);
+    plan.timeouts.start = Ms::secs(20);
+    let ended = run(plan, Tamper::StartNothing).await;
+    ended.assert_verdict(Verdict::Infrastructure);
+    assert!(ended.codes().contains(&("infra/revert-failed", Some("validator-1"))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_ineffective_pod_kill_is_an_infra_error() {
     let steps = vec![(
         "victim",

@@ -97,8 +97,8 @@ pub(crate) struct FaultTrack {
     pub(crate) cut: Option<CutBaseline>,
     /// The blocks committed while the fault was active; `None` until its effect is verified.
     pub(crate) commits: Option<FaultBlocks>,
-    /// When Kubernetes first restarted a target. Only set with `auto_restarts`, where a restart ends the fault.
-    pub(crate) restarted: Option<Ms>,
+    /// When each target's process first started again while the fault was declared, by node index.
+    pub(crate) restarted: BTreeMap<usize, Ms>,
 }
 
 impl FaultTrack {
@@ -181,7 +181,7 @@ impl FaultTrack {
             skipped: None,
             cut: None,
             commits: None,
-            restarted: None,
+            restarted: BTreeMap::new(),
         }
     }
 
@@ -335,7 +335,17 @@ impl FaultTrack {
 
     /// Returns the earliest time at which the fault may have ended, also counting a target's restart by Kubernetes.
     pub(crate) fn active_until(&self) -> Option<Ms> {
-        self.certain_until().into_iter().chain(self.restarted).min()
+        let restarts = self.restarted.values().copied().filter(|_| self.auto_restarts);
+        restarts.chain(self.certain_until()).min()
+    }
+
+    /// Returns when the targets began to wait for Kubernetes to restart them; `None` if the fault still keeps them
+    /// down, or if Kubernetes does not restart them.
+    pub(crate) fn restart_requested(&self) -> Option<Ms> {
+        match self.auto_restarts {
+            true => self.verified,
+            false => self.reverted.filter(|_| self.impact.replaces_containers),
+        }
     }
 
     pub(crate) fn is_active(&self, now: Ms) -> bool {
