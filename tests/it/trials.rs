@@ -204,9 +204,13 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
             let misses_expectation = |finding: &Finding| {
                 finding.code.family() == "expect" && finding.node.as_ref().unwrap_or(&finding.observed).contains(name)
             };
+            // Without a quorum, a validator that returns from a fault cannot recover, and that may be detected first.
+            let shows_halt = |finding: &Finding| {
+                ["liveness/stall", "liveness/not-recovered", "expect/recovery"].contains(&finding.code.as_str())
+            };
             any(&on(node, &["liveness/lag", "upgrade/gate"]))
                 || any(&misses_expectation)
-                || may_lose_quorum(plan, node) && any(&|finding| finding.code == "liveness/stall")
+                || may_lose_quorum(plan, node) && any(&shows_halt)
         }
         // The node never has a transaction that is sent later, so the expectation fails instead.
         Defect::Node(node, NodeDefect::LosesTxs | NodeDefect::FailsTxs) => {
