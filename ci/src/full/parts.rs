@@ -109,6 +109,7 @@ pub(super) const PARTS: &[Part] = &[
         description: "all tests on real processes, including kill storms and the browser",
         needs: Needs::Host(Prerequisite {
             description: "root, FUSE, pytest, go and Chromium",
+            // Chromium has the same names as in `tests/it/live/browser.rs`.
             check: "test $(id -u) = 0 && test -c /dev/fuse && command -v pytest && command -v go && \
                     (command -v chromium || command -v chromium-browser || command -v google-chrome || \
                      command -v chrome)",

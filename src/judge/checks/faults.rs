@@ -6,7 +6,7 @@ use trialnet_model::record::{FaultState, Record};
 
 use crate::check::Check;
 use crate::checks::recovery::hung_at_start_draft;
-use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::findings::{DraftFinding, Findings};
 use crate::obligations::{Proof, held_unless};
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
@@ -56,13 +56,7 @@ impl Check for Faults {
                     .nodes
                     .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(view.run.now))
                 {
-                    let mut draft = hung_at_start_draft(view, i);
-                    // The probe's timeout includes the wait for Kubernetes, which may have left the node little time.
-                    if let Some(since) = tracked.restart_requested() {
-                        let timeout = view.run.now.since(since);
-                        draft = draft.with_symptom(Symptom::MissedDeadline { since, timeout });
-                    }
-                    findings.add(view, draft);
+                    findings.add(view, hung_at_start_draft(view, i, tracked.restart_wait_began()));
                     return;
                 }
                 // A target that was restarted and then exited already has a finding.

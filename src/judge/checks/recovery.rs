@@ -7,7 +7,7 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Phase, Record};
 
 use crate::check::Check;
-use crate::findings::{DraftFinding, Findings};
+use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::obligations::{Proof, State, each_node};
 use crate::text::format_duration;
 use crate::view::View;
@@ -177,7 +177,10 @@ fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
 }
 
 /// Returns the finding for node `i`, which trialnet has started and which does not respond.
-pub(super) fn hung_at_start_draft(view: &View, i: usize) -> DraftFinding {
+///
+/// If the node had to wait for Kubernetes, the timeout began at `restart_wait_began`, and excuses are measured from
+/// then.
+pub(super) fn hung_at_start_draft(view: &View, i: usize, restart_wait_began: Option<Ms>) -> DraftFinding {
     let node = &view.nodes[i];
     let waited = view.run.now.since(node.process_started);
     let observed = format!(
@@ -191,5 +194,8 @@ pub(super) fn hung_at_start_draft(view: &View, i: usize) -> DraftFinding {
         "the node responds after it is started",
         observed,
     );
-    draft.on_node(i).at_height(node.height()).after_timeout(waited)
+    let since = restart_wait_began.unwrap_or(node.process_started);
+    let timeout = view.run.now.since(since);
+    let symptom = Symptom::MissedDeadline { since, timeout };
+    draft.on_node(i).at_height(node.height()).with_symptom(symptom)
 }

@@ -143,7 +143,7 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
                 .nodes
                 .find_hung_at_start(&view.nodes.indices_of(nodes), view.steps.began(&view.run, step))
             {
-                return Some(hung_at_start_draft(view, i));
+                return Some(hung_at_start_draft(view, i, None));
             }
         }
         _ => {}

@@ -18,10 +18,11 @@ pub(super) fn find_late_restart(view: &View, draft: &DraftFinding) -> Option<Exc
         return None;
     };
     let excuse_of = |tracked: &FaultTrack, target: usize| {
-        let from = tracked.restart_requested()?.max(since);
+        let from = tracked.restart_wait_began()?.max(since);
         let until = tracked.restarted.get(&target).copied().or(tracked.revert_verified);
         let waited = until.unwrap_or(view.run.now).since(from);
         let was_down_throughout = until.is_none() && tracked.verified? <= since;
+        // Half, not a fifth as for starvation: a normal restart takes seconds, and must not excuse a failure.
         let is_late = was_down_throughout || waited * 2 > timeout;
 
         let (name, id, waited) = (&view.nodes[target].name, &tracked.fault.id, format_duration(waited));

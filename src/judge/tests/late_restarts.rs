@@ -200,3 +200,21 @@ fn a_node_that_is_restarted_just_before_the_revert_probe_times_out_has_not_hung(
         assert_finding(&sim.tear_down(), code, class, Some(3));
     }
 }
+
+#[test]
+fn starvation_excuses_a_hang_after_a_restart_only_if_it_took_a_fifth_of_the_revert_probes_timeout() {
+    for (starved_seconds, code, class) in [
+        (3, "liveness/not-recovered", Class::LivenessFailed),
+        (4, "evidence/starved", Class::Inconclusive),
+    ] {
+        let (plan, kill) = plan_with_restart(plan(4), &[3]);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 3);
+        sim.run(5000);
+        sim.started(3, 2);
+        starvation::starve(&mut sim, &[3], starved_seconds);
+        sim.run((10 - starved_seconds) * 1000);
+        sim.fault("f", FaultState::RevertFailed);
+        assert_finding(&sim.tear_down(), code, class, Some(3));
+    }
+}

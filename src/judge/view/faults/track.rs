@@ -341,7 +341,7 @@ impl FaultTrack {
 
     /// Returns when the targets began to wait for Kubernetes to restart them; `None` if the fault still keeps them
     /// down, or if Kubernetes does not restart them.
-    pub(crate) fn restart_requested(&self) -> Option<Ms> {
+    pub(crate) fn restart_wait_began(&self) -> Option<Ms> {
         match self.auto_restarts {
             true => self.verified,
             false => self.reverted.filter(|_| self.impact.replaces_containers),
