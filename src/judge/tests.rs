@@ -508,10 +508,14 @@ impl Sim {
     }
 
     fn exited(&mut self, i: usize, requested: bool) {
+        self.component_exited(i, "node", requested);
+    }
+
+    fn component_exited(&mut self, i: usize, component: &str, requested: bool) {
         self.node(
             i,
             NodeEvent::Exited {
-                component: "node".to_owned(),
+                component: component.to_owned(),
                 pid: 101,
                 generation: 1,
                 code: (!requested).then_some(13),

@@ -97,6 +97,12 @@ fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
     for (kind, component, found) in [
         (sample::KILL, None, true),
         (sample::STOP, None, true),
+        (sample::KILL, Some("node"), true),
+        (sample::remove_pod(Removal::Delete { grace: None }), None, true),
+        (sample::remove_pod(Removal::Evict), None, true),
+        (sample::DRAIN, None, true),
+        (sample::node_failure(Outage::Stop), None, true),
+        (sample::remove_pod(Removal::Force), None, false),
         // Other components may exit because of the killed one.
         (sample::KILL, Some("app"), false),
         (sample::READ_ONLY, None, false),
@@ -115,6 +121,23 @@ fn an_exit_after_a_restart_is_not_excused_by_the_kill() {
             if found { vec!["liveness/exit"] } else { vec![] },
             "{kind:?}"
         );
+    }
+}
+
+/// Each container of a pod reports its own events, so those of two components arrive in any order.
+#[test]
+fn a_pod_deletion_excuses_the_exit_of_each_component_until_its_own_restart() {
+    for requested in [true, false] {
+        let mut plan = plan(4);
+        let deletion = sample::remove_pod(Removal::Delete { grace: None });
+        let step = plan.with_fault("f", deletion, &[1], FaultDuration::UntilKubeletRestart);
+        let mut sim = Sim::up(&plan);
+        sim.kill(step, 1);
+        sim.started(1, 2);
+        sim.component_exited(1, "app", requested);
+        assert_eq!(sim.codes(), [""; 0]);
+        sim.exited(1, false);
+        assert_eq!(sim.codes(), ["liveness/exit"]);
     }
 }
 

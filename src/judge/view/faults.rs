@@ -91,11 +91,10 @@ impl Faults {
         }
         match state {
             FaultState::Planned => {
-                if tracked.is_one_shot() {
-                    // An earlier restart is irrelevant to this fault.
-                    for node in &tracked.targets {
-                        nodes[*node].restarted = false;
-                    }
+                // An earlier restart is irrelevant to this fault.
+                for node in &tracked.targets {
+                    let restarted = &mut nodes[*node].restarted;
+                    restarted.retain(|component| !tracked.terminates_once(component));
                 }
                 if tracked.impact.blocks_writes {
                     let floors = tracked.targets.iter().map(|node| (*node, nodes[*node].floor));

@@ -71,8 +71,8 @@ pub(crate) struct NodeTrack {
     /// An upper bound for the heights whose data a step has removed or damaged on this node.
     pub(crate) wiped_height: u64,
     pub(crate) corruption: Corruption,
-    /// Whether the node's process has restarted since trialnet last began to kill or stop it.
-    pub(crate) restarted: bool,
+    /// The components that have restarted since trialnet last began to terminate them.
+    pub(crate) restarted: BTreeSet<String>,
     /// The node's consecutive failed status requests; `None` if the last request succeeded.
     pub(crate) rpc_failure: Option<FailureStreak>,
     /// When the node was last polled, whether or not it responded.

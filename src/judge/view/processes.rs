@@ -14,7 +14,9 @@ impl View {
         let highest = self.chain.highest_possible_height(&self.run);
         let node = &mut self.nodes[i];
         match event {
-            NodeEvent::Started { generation, .. } => self.on_process_started(i, *generation),
+            NodeEvent::Started {
+                component, generation, ..
+            } => self.on_process_started(i, component, *generation),
             NodeEvent::Exited {
                 requested,
                 component,
@@ -33,13 +35,13 @@ impl View {
                     node.floor = 0;
                 }
                 if *requested {
-                    node.restarted = false;
+                    node.restarted.remove(component);
                     return self.on_requested_exit(i);
                 }
                 let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
                 node.exit = Some(exit.clone());
                 node.exit_code = *code;
-                self.on_unrequested_exit(i, &exit);
+                self.on_unrequested_exit(i, component, &exit);
             }
             NodeEvent::Wiped => {
                 node.wiped_height = highest;
@@ -56,7 +58,7 @@ impl View {
         }
     }
 
-    fn on_unrequested_exit(&mut self, i: usize, exit: &str) {
+    fn on_unrequested_exit(&mut self, i: usize, component: &str, exit: &str) {
         if self.run.plan.is_twin(i) {
             self.change = Some(Change::UnexpectedExit(i));
             return;
@@ -65,7 +67,7 @@ impl View {
         self.upgrades.attribute_plan_exit(&self.run, &mut self.faults, i, exit);
         // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
         // being reverted.
-        if self.symptoms().is_exit_excused(i) && self.nodes[i].corruption != Corruption::Started {
+        if self.symptoms().is_exit_excused(i, component) && self.nodes[i].corruption != Corruption::Started {
             return;
         }
         self.nodes[i].restarts += 1;
@@ -73,7 +75,7 @@ impl View {
         self.change = Some(Change::UnexpectedExit(i));
     }
 
-    fn on_process_started(&mut self, i: usize, generation: u32) {
+    fn on_process_started(&mut self, i: usize, component: &str, generation: u32) {
         self.txs.mark_stale(i);
         self.faults.record_restart(&self.run, i);
         let starts_node =
@@ -87,7 +89,9 @@ impl View {
         let node = &mut self.nodes[i];
         node.alive = Some(true);
         node.process_started = self.run.now;
-        node.restarted = generation > 1;
+        if generation > 1 {
+            node.restarted.insert(component.to_owned());
+        }
         node.crashed = false;
         node.exit_code = None;
         if node.corruption == Corruption::Down {

@@ -19,10 +19,11 @@ pub(crate) struct Symptoms<'a> {
 }
 
 impl Symptoms<'_> {
-    /// Whether a fault accounts for an exit of node `i` that trialnet did not request. A kill, stop or restart fault
-    /// accounts only for exits before the process has restarted.
-    pub(super) fn is_exit_excused(&self, i: usize) -> bool {
-        let over = |tracked: &FaultTrack| self.nodes[i].restarted && tracked.is_one_shot();
+    /// Whether a fault accounts for an exit of a component of node `i` that trialnet did not request. A fault that
+    /// terminates the component once accounts only for exits before its restart.
+    pub(super) fn is_exit_excused(&self, i: usize, component: &str) -> bool {
+        let has_restarted = self.nodes[i].restarted.contains(component);
+        let over = |tracked: &FaultTrack| has_restarted && tracked.terminates_once(component);
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.impact.explains_exit && tracked.explains(i, self.run.now) && !over(tracked)
         };

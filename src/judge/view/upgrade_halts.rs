@@ -95,7 +95,7 @@ impl UpgradeHalts<'_> {
     /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
     /// reason.
     pub(crate) fn halted_at_start(&self, node: &str) -> Option<u64> {
-        let is_restarted = self.nodes[self.nodes.index_of(node)?].restarted;
+        let is_restarted = !self.nodes[self.nodes.index_of(node)?].restarted.is_empty();
         self.exited_at_upgrade(node).filter(|_| is_restarted)
     }
 

@@ -7,7 +7,7 @@ use trialnet_model::oom::OomKill;
 use trialnet_model::process::{ComponentState, RunState};
 use trialnet_model::record::NodeEvent;
 
-use crate::api::watch::{CrashedContainer, NamespaceView, strip_runtime_prefix};
+use crate::api::watch::{Container, CrashedContainer, NamespaceView, Pod, Terminated, strip_runtime_prefix};
 
 /// Tracks the containers of attached pods, to detect when they start and exit.
 #[derive(Default)]
@@ -26,6 +26,8 @@ struct TrackedContainer {
     pod: String,
     uid: String,
     id: String,
+    /// The restart count in the pod's status when this container was first seen.
+    restarts: u32,
     generation: u32,
     running: bool,
     /// Whether the container's start has been recorded. Until then the container is reported as not running, so that
@@ -37,6 +39,69 @@ impl TrackedContainer {
     /// Returns whether a step terminated this container, that is, its ID or its pod's UID is in `expected_exits`.
     fn is_in(&self, expected_exits: &BTreeSet<String>) -> bool {
         expected_exits.contains(&self.uid) || expected_exits.contains(strip_runtime_prefix(&self.id))
+    }
+
+    /// Returns the termination of a later container than this one, which exited so soon after its start that the pod's
+    /// status never showed it running.
+    fn find_unseen_termination<'a>(&self, pod: &Pod, container: &'a Container) -> Option<&'a Terminated> {
+        let ended = container.last_termination()?;
+        // The kubelet reports a termination without an ID if it cannot find the container.
+        let has_run = !ended.id.is_empty() && !ended.never_ran();
+        // `lastState` can also describe this container or an earlier one.
+        let restarts = container.restarts.saturating_sub(container.is_running().into());
+        let is_later = pod.uid != self.uid || ended.id != self.id && restarts > self.restarts;
+        (has_run && is_later && !pod.deleting).then_some(ended)
+    }
+
+    /// Begins to track the instance of `container` with this `id`, and returns its start.
+    fn track_start(&mut self, pod: &Pod, container: &Container, id: &str, version: &str) -> Change {
+        *self = Self {
+            pod: pod.name.clone(),
+            uid: pod.uid.clone(),
+            id: id.to_owned(),
+            restarts: container.restarts,
+            generation: self.generation + 1,
+            running: true,
+            reported: false,
+        };
+        let started = NodeEvent::Started {
+            component: container.name.clone(),
+            pid: 0,
+            generation: self.generation,
+            version: version.to_owned(),
+        };
+        (started, None)
+    }
+
+    /// Marks this container as not running, and returns its exit. `current` is the node's current pod and container.
+    fn track_exit(
+        &mut self,
+        name: &str,
+        current: Option<(&Pod, &Container)>,
+        expected_exits: &BTreeSet<String>,
+    ) -> Change {
+        self.running = false;
+        let ended = current.and_then(|(_, container)| container.last_termination());
+        let ended = ended.filter(|ended| ended.id == self.id);
+        let oom_kill = ended.and(current).and_then(|(pod, container)| pod.oom_kill(container));
+        let requested = self.is_in(expected_exits);
+        let has_log = current.is_some_and(|(pod, _)| pod.uid == self.uid);
+        let crashed = (has_log && !requested).then(|| CrashedContainer {
+            pod: self.pod.clone(),
+            container: name.to_owned(),
+            restarted: current.is_some_and(|(_, container)| container.is_running()),
+        });
+        let exited = NodeEvent::Exited {
+            component: name.to_owned(),
+            pid: 0,
+            generation: self.generation,
+            code: ended.map(|ended| ended.code),
+            signal: ended.and_then(|ended| ended.signal),
+            requested,
+            tail: Vec::new(),
+            cause: oom_kill.map(OomKill::cause),
+        };
+        (exited, crashed)
     }
 }
 
@@ -52,66 +117,46 @@ pub(super) fn container_names<'a>(view: &'a NamespaceView, node: &str) -> &'a [S
 impl Containers {
     /// Returns a node's container starts and exits since the last call.
     pub(super) fn update(&mut self, view: &NamespaceView, node: &str, version: &str) -> Vec<Change> {
+        self.expect_exits_beside_old_pod(view, node);
         let mut changes = Vec::new();
         for name in container_names(view, node) {
-            let known = self.tracked.entry((node.to_owned(), name.clone())).or_default();
-            let now = view.pod_of(node).and_then(|pod| Some((pod, pod.container(name)?)));
-            if self.replacing.contains(node) && now.is_none_or(|(pod, _)| pod.deleting || pod.uid != known.uid) {
+            let key = (node.to_owned(), name.clone());
+            let is_first_update = !self.tracked.contains_key(&key);
+            let known = self.tracked.entry(key).or_default();
+            let current = view.pod_of(node).and_then(|pod| Some((pod, pod.container(name)?)));
+            if self.replacing.contains(node) && current.is_none_or(|(pod, _)| pod.deleting || pod.uid != known.uid) {
                 self.expected_exits.extend(known.running.then(|| known.uid.clone()));
             }
-            let running = now.filter(|(_, container)| container.is_running());
-            // A container may be OOM-killed before the pod's status ever shows it running.
-            if let Some((pod, container)) = now.filter(|(pod, container)| pod.oom_kill(container).is_some())
-                && let Some(ended) = container.last_termination()
-                && !known.running
-                && ended.id != known.id
-            {
-                (known.pod, known.uid) = (pod.name.clone(), pod.uid.clone());
-                (known.id, known.running) = (ended.id.clone(), true);
-            }
+            let running = current.filter(|(_, container)| container.is_running());
             if known.running && running.is_none_or(|(_, container)| container.id != known.id) {
-                let ended = now.and_then(|(_, container)| container.last_termination());
-                let ended = ended.filter(|ended| ended.id == known.id);
-                let oom_kill = ended.and(now).and_then(|(pod, container)| pod.oom_kill(container));
-                let requested = known.is_in(&self.expected_exits);
-                let has_log = now.is_some_and(|(pod, _)| pod.uid == known.uid);
-                let crashed = (has_log && !requested).then(|| CrashedContainer {
-                    pod: known.pod.clone(),
-                    container: name.clone(),
-                    restarted: running.is_some(),
-                });
-                let exited = NodeEvent::Exited {
-                    component: name.clone(),
-                    pid: 0,
-                    generation: known.generation,
-                    code: ended.map(|ended| ended.code),
-                    signal: ended.and_then(|ended| ended.signal),
-                    requested,
-                    tail: Vec::new(),
-                    cause: oom_kill.map(OomKill::cause),
-                };
-                changes.push((exited, crashed));
-                known.running = false;
+                changes.push(known.track_exit(name, current, &self.expected_exits));
+            }
+            // A deployed pod may need several attempts to start, for example until its peers' names resolve.
+            let ignores_last_exit =
+                is_first_update && running.is_some_and(|(pod, container)| pod.oom_kill(container).is_none());
+            if let Some((pod, container)) = current.filter(|_| !ignores_last_exit)
+                && let Some(ended) = known.find_unseen_termination(pod, container)
+            {
+                changes.push(known.track_start(pod, container, &ended.id, version));
+                changes.push(known.track_exit(name, current, &self.expected_exits));
             }
             if let Some((pod, container)) = running.filter(|(_, container)| container.id != known.id) {
-                *known = TrackedContainer {
-                    pod: pod.name.clone(),
-                    uid: pod.uid.clone(),
-                    id: container.id.clone(),
-                    generation: known.generation + 1,
-                    running: true,
-                    reported: false,
-                };
-                let started = NodeEvent::Started {
-                    component: name.clone(),
-                    pid: 0,
-                    generation: known.generation,
-                    version: version.to_owned(),
-                };
-                changes.push((started, None));
+                changes.push(known.track_start(pod, container, &container.id, version));
             }
         }
         changes
+    }
+
+    /// Attributes the exits in a node's new pod to the step that deleted the old pod, until that pod is gone. A
+    /// Deployment does not wait for the old pod, whose process may still hold a lock on the node's data.
+    fn expect_exits_beside_old_pod(&mut self, view: &NamespaceView, node: &str) {
+        let Some(new) = view.pod_of(node) else { return };
+        let is_old = |pod: &Pod| pod.node == new.node && pod.uid != new.uid && self.expected_exits.contains(&pod.uid);
+        if view.pods.values().any(is_old) {
+            let exits = new.containers.iter().filter_map(Container::last_termination);
+            let ids = exits.map(|ended| strip_runtime_prefix(&ended.id).to_owned());
+            self.expected_exits.extend(ids);
+        }
     }
 
     /// Marks the starts of all tracked containers as recorded. Call this after recording the result of
@@ -131,16 +176,16 @@ impl Containers {
     pub(super) fn states(&self, view: &NamespaceView, node: &str) -> Vec<ComponentState> {
         let state = |name: &String| {
             let known = self.tracked.get(&(node.to_owned(), name.clone()));
-            let now = view.pod_of(node).and_then(|pod| pod.identity(name));
-            let runs = (now.as_ref().zip(known)).is_some_and(|((now, is_running), known)| {
-                *is_running && known.reported && known.id == now.container_id
+            let current = view.pod_of(node).and_then(|pod| pod.identity(name));
+            let runs = (current.as_ref().zip(known)).is_some_and(|((current, is_running), known)| {
+                *is_running && known.reported && known.id == current.container_id
             });
             ComponentState {
                 name: name.clone(),
                 pid: None,
                 generation: known.map_or(0, |known| known.generation),
                 run: if runs { RunState::Running } else { RunState::Gone },
-                container: now.map(|(identity, _)| identity),
+                container: current.map(|(identity, _)| identity),
             }
         };
         container_names(view, node).iter().map(state).collect()
@@ -153,103 +198,180 @@ mod tests {
 
     use super::*;
     use crate::api::watch::bindings::tests::{nodes, pod, view};
-    use crate::api::watch::{self, Container, PodBindings, State, Terminated};
+    use crate::api::watch::{PodBindings, State};
+
+    fn crash_of(id: &str) -> Terminated {
+        Terminated {
+            id: id.into(),
+            code: 2,
+            ..Terminated::default()
+        }
+    }
+
+    fn backoff() -> State {
+        State::Waiting {
+            reason: "CrashLoopBackOff".into(),
+            message: String::new(),
+        }
+    }
+
+    /// Returns the node's pod with this `uid`, and with one container, which has the ID "c1" after one restart.
+    fn pod_with(uid: &str, restarts: u32, state: State, last: Option<Terminated>) -> Pod {
+        let mut pod = pod("tm-0", uid, "s");
+        pod.containers = vec![Container {
+            name: "node".into(),
+            init: false,
+            image: String::new(),
+            id: format!("c{restarts}"),
+            restarts,
+            state,
+            last,
+            initial_restarts: 0,
+        }];
+        pod
+    }
+
+    struct AttachedNode {
+        bindings: PodBindings,
+        containers: Containers,
+    }
+
+    impl AttachedNode {
+        fn bind(pod: Pod) -> Self {
+            Self {
+                bindings: PodBindings::new(&nodes(1), &Selector::default(), vec![pod]),
+                containers: Containers::default(),
+            }
+        }
+
+        /// Attaches while the container "c1" runs in the pod "a". The container "c0" crashed before the run.
+        fn new() -> Self {
+            let first = pod_with("a", 1, State::Running, Some(crash_of("c0")));
+            let mut node = Self::bind(first.clone());
+            assert_eq!(node.observe(first), ["started 1"]);
+            node
+        }
+
+        fn expect_exit(&mut self, id: &str) {
+            self.containers.expected_exits.insert(id.to_owned());
+        }
+
+        fn observe(&mut self, pod: Pod) -> Vec<String> {
+            self.observe_pods(vec![pod])
+        }
+
+        /// Describes the events for a new state of the namespace, and asserts that they are reported only once.
+        fn observe_pods(&mut self, pods: Vec<Pod>) -> Vec<String> {
+            let mut pods = view(pods);
+            self.bindings.rebind(&pods);
+            self.bindings.assign_nodes(&mut pods);
+            let view = NamespaceView {
+                pods,
+                bindings: Some(self.bindings.clone()),
+                ..NamespaceView::default()
+            };
+            let changes = self.containers.update(&view, "validator-0", "1");
+            assert!(self.containers.update(&view, "validator-0", "1").is_empty());
+            let describe = |(event, _)| match event {
+                NodeEvent::Started { generation, .. } => format!("started {generation}"),
+                NodeEvent::Exited { requested: true, .. } => "terminated".to_owned(),
+                NodeEvent::Exited { cause: Some(cause), .. } => cause,
+                NodeEvent::Exited { code: Some(code), .. } => format!("exited with {code}"),
+                other => format!("{other:?}"),
+            };
+            changes.into_iter().map(describe).collect()
+        }
+    }
+
+    #[test]
+    fn an_exit_is_requested_only_if_a_step_terminated_the_pod_or_the_container() {
+        let mut node = AttachedNode::new();
+        let restarted = pod_with("a", 2, State::Running, Some(crash_of("c1")));
+        assert_eq!(node.observe(restarted), ["exited with 2", "started 2"]);
+
+        node.expect_exit("a");
+        assert_eq!(node.observe_pods(Vec::new()), ["terminated"]);
+        assert_eq!(node.observe(pod_with("b", 3, State::Running, None)), ["started 3"]);
+
+        node.expect_exit("c3");
+        let restarted = pod_with("b", 4, State::Running, None);
+        assert_eq!(node.observe(restarted), ["terminated", "started 4"]);
+    }
+
+    #[test]
+    fn a_crash_is_reported_although_the_status_never_showed_the_container_running() {
+        let expected = ["terminated", "started 2", "exited with 2", "started 3"];
+        // A step has deleted the pod, or killed its container.
+        for (terminated, uid) in [("a", "b"), ("c1", "a")] {
+            let exited = pod_with(uid, 2, State::Terminated(crash_of("c2")), None);
+            let waiting = pod_with(uid, 2, backoff(), Some(crash_of("c2")));
+            let restarted = pod_with(uid, 3, State::Running, Some(crash_of("c2")));
+            let states = [exited, waiting, restarted];
+            for skipped in 0..states.len() {
+                let mut node = AttachedNode::new();
+                node.expect_exit(terminated);
+                let events = states[skipped..].iter().flat_map(|pod| node.observe(pod.clone()));
+                assert_eq!(Vec::from_iter(events), expected, "{uid} {skipped}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_exit_in_the_new_pod_is_no_crash_until_the_deleted_pod_is_gone() {
+        let old = Pod {
+            deleting: true,
+            ..pod_with("a", 1, State::Running, None)
+        };
+        let new = |restarts, id| Pod {
+            name: "tm-new".into(),
+            ..pod_with("b", restarts, State::Terminated(crash_of(id)), None)
+        };
+        let mut node = AttachedNode::new();
+        node.expect_exit("a");
+        let events = node.observe_pods(vec![old, new(2, "c2")]);
+        assert_eq!(events, ["terminated", "started 2", "terminated"]);
+        assert_eq!(node.observe(new(3, "c3")), ["started 3", "exited with 2"]);
+    }
 
     #[test]
     fn an_oom_kill_is_an_exit_that_names_the_limit() {
         let ended = Terminated {
-            id: "c1".into(),
             reason: "OOMKilled".into(),
-            ..Terminated::default()
+            ..crash_of("c2")
         };
-        let mut pod = pod("tm-0", "a", "s");
+        let mut pod = pod_with("b", 2, State::Terminated(ended), None);
         pod.memory_limits.insert("node".into(), "64Mi".into());
-        pod.containers.push(Container {
-            name: "node".into(),
-            init: false,
-            image: String::new(),
-            id: "c1".into(),
-            restarts: 0,
-            state: State::Terminated(ended),
-            last: None,
-            initial_restarts: 0,
-        });
-        let view = NamespaceView {
-            bindings: Some(PodBindings::new(&nodes(1), &Selector::default(), vec![pod.clone()])),
-            pods: view(vec![pod]),
-            ..NamespaceView::default()
-        };
-        let mut known = Containers::default();
-        let changes = known.update(&view, "validator-0", "1");
-        let [(NodeEvent::Exited { cause: Some(cause), .. }, _)] = &changes[..] else {
-            panic!("{changes:?}")
-        };
-        assert!(cause.contains("`memory_limit` of 64Mi"), "{cause}");
-        assert!(known.update(&view, "validator-0", "1").is_empty());
+        let events = AttachedNode::new().observe(pod);
+        assert!(events[2].contains("`memory_limit` of 64Mi"), "{events:?}");
     }
 
     #[test]
-    fn container_events_are_reported_once() {
-        let container = |id: &str, state: State, last| Container {
-            name: "node".into(),
-            init: false,
-            image: String::new(),
-            id: id.into(),
-            restarts: 0,
-            state,
-            last,
-            initial_restarts: 0,
-        };
-        let running = || State::Running;
-        let with = |uid: &str, container: Container| {
-            let mut pod = pod("tm-0", uid, "s");
-            pod.containers = vec![container];
-            pod
-        };
-        let first = with("a", container("c1", running(), None));
-        let bindings = PodBindings::new(&nodes(1), &Selector::default(), vec![first.clone()]);
-        let mut known = Containers::default();
-        let mut observe = |pods: Vec<watch::Pod>, ended: &str| {
-            let mut view = NamespaceView {
-                pods: view(pods),
-                bindings: Some(bindings.clone()),
-                ..NamespaceView::default()
+    fn a_container_that_never_ran_has_not_crashed() {
+        for (id, reason) in [("c2", "StartError"), ("", "ContainerStatusUnknown")] {
+            let ended = Terminated {
+                reason: reason.into(),
+                ..crash_of(id)
             };
-            let NamespaceView { pods, bindings, .. } = &mut view;
-            let bindings = bindings.as_mut().unwrap();
-            bindings.rebind(pods);
-            bindings.assign_nodes(pods);
-            known.expected_exits = [ended.to_owned()].into();
-            (known.update(&view, "validator-0", "1"))
-                .into_iter()
-                .map(|(event, _)| match event {
-                    NodeEvent::Started { generation, .. } => format!("started {generation}"),
-                    NodeEvent::Exited {
-                        requested: asked, code, ..
-                    } => format!("exited {asked} {code:?}"),
-                    NodeEvent::Wiped | NodeEvent::Damaged { .. } => "lost".to_owned(),
-                })
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(observe(vec![first.clone()], ""), ["started 1"]);
-        assert_eq!(observe(vec![first], ""), [""; 0]);
-        let last = Terminated {
-            id: "c1".into(),
-            code: 2,
-            ..Terminated::default()
-        };
-        let again = with("a", container("c2", running(), Some(last)));
-        assert_eq!(observe(vec![again], ""), ["exited false Some(2)", "started 2"]);
-        assert_eq!(observe(vec![], "a"), ["exited true None"]);
-        assert_eq!(
-            observe(vec![with("b", container("c3", running(), None))], "a"),
-            ["started 3"]
-        );
-        let again = container("c4", running(), None);
-        assert_eq!(
-            observe(vec![with("b", again)], "c3"),
-            ["exited true None", "started 4"],
-            "a step terminated only the container"
-        );
+            let mut node = AttachedNode::new();
+            node.expect_exit("a");
+            let failed = pod_with("b", 2, State::Terminated(ended), None);
+            assert_eq!(node.observe(failed), ["terminated"], "{reason}");
+        }
+    }
+
+    #[test]
+    fn an_earlier_crash_is_not_reported_when_the_runtime_removes_a_container() {
+        let mut node = AttachedNode::new();
+        node.expect_exit("c1");
+        let removed = pod_with("a", 1, backoff(), Some(crash_of("c0")));
+        assert_eq!(node.observe(removed), ["terminated"]);
+    }
+
+    #[test]
+    fn a_deployed_pod_may_restart_before_the_network_is_up() {
+        let pending = pod_with("a", 0, backoff(), None);
+        let mut node = AttachedNode::bind(pending);
+        let restarted = pod_with("a", 1, State::Running, Some(crash_of("c0")));
+        assert_eq!(node.observe(restarted), ["started 1"]);
     }
 }

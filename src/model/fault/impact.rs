@@ -26,7 +26,7 @@ pub struct Impact {
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
-    /// The fault signals the targets' processes once to terminate them; it does not affect their replacements.
+    /// The fault terminates the targets' processes once; it does not affect their replacements.
     pub one_shot: bool,
     /// The targets' processes stay down until trialnet or the kubelet starts them.
     pub keeps_dead: bool,
@@ -211,6 +211,8 @@ impl Impact {
                 };
                 self.terminate(REMOVAL_TIME + grace);
                 self.duplicates_key |= removal == Removal::Force;
+                // After a forced deletion, the old process may still hold a lock that its replacement needs.
+                self.one_shot |= removal != Removal::Force;
                 self.removes_pods = true;
                 self.replaces_containers = true;
             }
@@ -223,12 +225,14 @@ impl Impact {
             KubeNodeAction::Cordon => {}
             KubeNodeAction::Drain => {
                 self.terminate(DRAIN_TIMEOUT + REMOVAL_TIME);
+                self.one_shot = true;
                 self.may_stay_online = true;
                 self.removes_pods = true;
                 self.replaces_containers = true;
             }
             KubeNodeAction::Fail(outage) => {
                 self.terminate(OUTAGE_TIMEOUT);
+                self.one_shot = true;
                 self.stops_running = true;
                 self.replaces_containers |= outage == Outage::Stop;
             }

@@ -68,7 +68,8 @@ pub(super) fn validate_fault(
     if impact.removes_pods && !impact.on_kube_nodes {
         require_schedulable(ctx, timeline, fault.targets.nodes(), out);
     }
-    if impact.one_shot || impact.removes_pods {
+    // The pods of a failed cluster node keep their volumes.
+    if impact.removes_pods || impact.one_shot && !impact.on_kube_nodes {
         (fault.wipe, fault.keep) = check_data_loss(step, &fault, out)?;
     }
     parsed.table.check(step, &fault, out);

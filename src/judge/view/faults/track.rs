@@ -282,10 +282,10 @@ impl FaultTrack {
         self.is_declared() && (self.may_persist() || self.has_failed())
     }
 
-    /// Whether the fault is a single action on a whole node, such as a kill. Such a fault does not explain a second
-    /// exit after the node has restarted.
-    pub(crate) const fn is_one_shot(&self) -> bool {
-        self.impact.one_shot && self.fault.component.is_none()
+    /// Whether the fault terminates this component of its targets once, as a kill does. It then does not explain an
+    /// exit after the component has restarted.
+    pub(crate) fn terminates_once(&self, component: &str) -> bool {
+        self.impact.one_shot && self.fault.component.as_ref().is_none_or(|target| target == component)
     }
 
     /// Whether trialnet may stop or start a target's process because of this fault. This is also true for a
