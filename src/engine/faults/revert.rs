@@ -20,7 +20,7 @@ use super::queue::Ticket;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
-use crate::probe::{VERIFY_TIMEOUT, poll_probe};
+use crate::probe::{Probed, VERIFY_TIMEOUT, poll_probe};
 
 /// The timeout for reverting faults before teardown.
 pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
@@ -28,6 +28,8 @@ pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
 const REVERT_ATTEMPTS: u32 = 3;
 /// The wait before the second attempt to revert a fault; doubled before the third.
 const REVERT_BACKOFF: Ms = Ms(300);
+/// How often to repeat a failed revert probe of links if another fault that began in the meantime could be the cause.
+const REVERT_RECHECKS: u32 = 3;
 
 /// The inputs for reverting one fault, captured under the controller's lock.
 struct Revert {
@@ -59,7 +61,7 @@ impl FaultController {
     /// Reverts these faults and verifies the reverts. Faults that share a node, or that both affect links, are reverted
     /// in the order of `ids`.
     pub(super) fn revert(self: &Arc<Self>, ids: &[String]) -> Outcome {
-        let (change, reverts, verifications) = self.update(|state| {
+        let (change, changes_begun, reverts, verifications) = self.update(|state| {
             let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
             // Each check expects the state after all of these reverts, so they are not yet listed as pending.
             let verification = |Revert { fault, .. }: &Revert| {
@@ -74,14 +76,15 @@ impl FaultController {
                 .reverting
                 .extend(reverts.iter().map(|revert| revert.fault.clone()));
             let change: Option<Change> = (!reverts.is_empty()).then(|| self.changes.begin());
-            (change, reverts, verifications)
+            (change, self.changes.begun(), reverts, verifications)
         });
         self.spawn(|this| async move {
             let (this, _change) = (&this, change);
             let reverted = join_all(reverts.into_iter().map(|revert| this.run_revert(revert))).await;
             let verifications = verifications.into_iter().zip(reverted);
-            let verified = verifications
-                .map(|((fault, checks, crash), reverted)| this.verify_revert(fault, reverted, checks, crash));
+            let verified = verifications.map(|((fault, checks, crash), reverted)| {
+                this.verify_revert(fault, reverted, checks, changes_begun, crash)
+            });
             join_all(verified).await.into_iter().collect()
         })
     }
@@ -176,12 +179,13 @@ impl FaultController {
         fault: ActiveFault,
         reverted: Result<(), InfraError>,
         checks: Vec<Check>,
+        changes_begun: u64,
         crash: impl Future<Output = Option<NodeName>>,
     ) -> Result<(), FaultError> {
         let result = match reverted {
             Ok(()) => tokio::select! {
                 biased;
-                probed = self.verify(&checks, None) => probed.map_err(FaultError::from),
+                probed = self.probe_revert(&fault, &checks, changes_begun) => probed.map_err(FaultError::from),
                 Some(node) = crash => Err(FaultError::Exited(node)),
             },
             Err(error) => Err(error.into()),
@@ -190,6 +194,23 @@ impl FaultController {
         result
             .map(drop)
             .map_err(|error| FaultError::NotHealed(fault.id().to_owned(), Box::new(error)))
+    }
+
+    /// Runs the `checks` of a revert, which were derived when `changes_begun` injections and reverts had begun.
+    ///
+    /// A later fault may impair the same links, so failed checks of links are derived again and repeated. Those of
+    /// nodes are not, because a later kill would then hide a node that hangs.
+    async fn probe_revert(self: &Arc<Self>, fault: &ActiveFault, checks: &[Check], mut changes_begun: u64) -> Probed {
+        let mut probed = self.verify(checks, None).await;
+        for _ in 0..REVERT_RECHECKS {
+            if probed.is_ok() || !fault.impact.on_links || self.changes.begun() == changes_begun {
+                break;
+            }
+            changes_begun = self.changes.begun();
+            let current = self.update(|state| Checks::of_revert(state, fault));
+            probed = self.verify(&current, None).await;
+        }
+        probed
     }
 
     /// Records the result of verifying a revert.
