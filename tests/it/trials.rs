@@ -521,28 +521,3 @@ fn run_next_valid(number: u64, refused: &AtomicU64) -> Result<String, String> {
     }
     Err(format!("every scenario of trial {number} was rejected"))
 }
-
-#[test]
-fn a_link_that_another_fault_cuts_during_a_revert_probe_is_not_a_failed_revert() {
-    // The revert probe takes about 10 ms on the simulated backend.
-    for wait in (995..=1015).step_by(5) {
-        let text = format!(
-            r#"
-            format = 2
-            name = "overlap"
-            network = {{ chain = "devnode", groups.validator = {{ role = "validator", count = 7 }} }}
-            [[steps]]
-            bandwidth = {{ nodes = ["validator-6"], rate = "2mbit", for = "1s" }}
-            [[steps]]
-            wait = "{wait}ms"
-            [[steps]]
-            isolate = {{ nodes = ["validator-0"] }}
-            [[steps]]
-            wait = "12s"
-            "#
-        );
-        let plan = trialnet_scenario::load_text("overlap.toml", &text, &options(7, false)).unwrap();
-        let (report, _) = runtime().block_on(run_trial(plan, Defect::Nothing, Ms(0)));
-        assert_eq!(report.verdict, Verdict::Passed, "{wait}: {:?}", report.findings);
-    }
-}

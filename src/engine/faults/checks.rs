@@ -18,10 +18,12 @@ use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};
 use super::links::{connects, link_ids};
 use super::state::{ActiveFault, State};
-use crate::probe::{DelayedLink, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
+use crate::probe::{DelayedLink, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
 
 /// The timeout for verifying link delays. It is long because measurements are inconclusive while the host is busy.
 const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
+/// How often to repeat a failed verification if another fault that began in the meantime could be the cause.
+const MAX_REVERIFICATIONS: u32 = 3;
 /// Links with more latency than this are skipped when measuring throughput.
 const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
 
@@ -440,6 +442,30 @@ impl FaultController {
             });
         }
         Ok(evidence)
+    }
+
+    /// Runs `checks`, which were derived when `changes_begun` injections and reverts had begun.
+    ///
+    /// If they fail and another change has begun since, runs the checks that `rederive` returns for the current state.
+    /// `rederive` returns `None` if another change cannot explain the failure.
+    pub(super) async fn verify_across_changes(
+        self: &Arc<Self>,
+        checks: &[Check],
+        mut changes_begun: u64,
+        rederive: impl Fn(&State, &ProbeFailure) -> Option<Vec<Check>>,
+    ) -> Probed {
+        let mut probed = self.verify(checks, None).await;
+        for _ in 0..MAX_REVERIFICATIONS {
+            let Err(failure) = &probed else { break };
+            if self.changes.begun() == changes_begun {
+                break;
+            }
+            changes_begun = self.changes.begun();
+            let current = self.update(|state| rederive(state, failure));
+            let Some(current) = current else { break };
+            probed = self.verify(&current, None).await;
+        }
+        probed
     }
 
     /// Verifies a check on all `nodes` concurrently.

@@ -27,9 +27,6 @@ use crate::probe::{ProbeFailure, Probed, VERIFY_TIMEOUT, poll_probe, poll_until}
 const CORE_EXIT_TIMEOUT: Ms = Ms::secs(3);
 /// The patterns used to look for leftover files in a wiped volume.
 const LEFTOVER_PATTERNS: [&str; 4] = ["*", "*/*", "*/*/*", "*/*/*/*"];
-/// How often to repeat the verification of a new fault when non-target nodes are affected, but another fault that began
-/// in the meantime could be the cause.
-const SCOPE_RECHECKS: u32 = 3;
 
 /// The inputs for injecting and verifying one fault, captured under the controller's lock.
 struct Injection {
@@ -120,19 +117,12 @@ impl FaultController {
             routes.wait_for_use(&self.prober).await?;
         }
         let replaced = self.verify_replaced(fault, before).await?;
-        let mut effect = self.verify(checks, None).await;
-        let mut begun = injection.changes_begun;
-        for _ in 0..SCOPE_RECHECKS {
-            // A fault that started in the meantime may explain the effect on non-targets.
-            let exceeded = effect.as_ref().is_err_and(|failure| !failure.collateral.is_empty());
-            if !exceeded || std::mem::replace(&mut begun, self.changes.begun()) == begun {
-                break;
-            }
-            let current =
-                self.update(|state| Some(Checks::of_effect(state, state.get(fault.id())?, Occasion::Injection)));
-            let Some(checks) = current else { break };
-            effect = self.verify(&checks, None).await;
-        }
+        let effect = self.verify_across_changes(checks, injection.changes_begun, |state, failure| {
+            // Another fault may explain an effect on non-targets, but not a missing effect.
+            let fault = state.get(fault.id()).filter(|_| !failure.collateral.is_empty())?;
+            Some(Checks::of_effect(state, fault, Occasion::Injection))
+        });
+        let effect = effect.await;
         if let Some(routes) = routes {
             routes.recheck(&self.prober).await?;
         }

@@ -20,7 +20,7 @@ use super::queue::Ticket;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
-use crate::probe::{Probed, VERIFY_TIMEOUT, poll_probe};
+use crate::probe::{VERIFY_TIMEOUT, poll_probe};
 
 /// The timeout for reverting faults before teardown.
 pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
@@ -28,8 +28,6 @@ pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
 const REVERT_ATTEMPTS: u32 = 3;
 /// The wait before the second attempt to revert a fault; doubled before the third.
 const REVERT_BACKOFF: Ms = Ms(300);
-/// How often to repeat a failed revert probe of links if another fault that began in the meantime could be the cause.
-const REVERT_RECHECKS: u32 = 3;
 
 /// The inputs for reverting one fault, captured under the controller's lock.
 struct Revert {
@@ -182,10 +180,15 @@ impl FaultController {
         changes_begun: u64,
         crash: impl Future<Output = Option<NodeName>>,
     ) -> Result<(), FaultError> {
+        // A later fault may impair the same links. Checks of nodes are not repeated, because a later kill would then
+        // hide a node that hangs.
+        let probe = self.verify_across_changes(&checks, changes_begun, |state, _| {
+            fault.impact.on_links.then(|| Checks::of_revert(state, &fault))
+        });
         let result = match reverted {
             Ok(()) => tokio::select! {
                 biased;
-                probed = self.probe_revert(&fault, &checks, changes_begun) => probed.map_err(FaultError::from),
+                probed = probe => probed.map_err(FaultError::from),
                 Some(node) = crash => Err(FaultError::Exited(node)),
             },
             Err(error) => Err(error.into()),
@@ -194,23 +197,6 @@ impl FaultController {
         result
             .map(drop)
             .map_err(|error| FaultError::NotHealed(fault.id().to_owned(), Box::new(error)))
-    }
-
-    /// Runs the `checks` of a revert, which were derived when `changes_begun` injections and reverts had begun.
-    ///
-    /// A later fault may impair the same links, so failed checks of links are derived again and repeated. Those of
-    /// nodes are not, because a later kill would then hide a node that hangs.
-    async fn probe_revert(self: &Arc<Self>, fault: &ActiveFault, checks: &[Check], mut changes_begun: u64) -> Probed {
-        let mut probed = self.verify(checks, None).await;
-        for _ in 0..REVERT_RECHECKS {
-            if probed.is_ok() || !fault.impact.on_links || self.changes.begun() == changes_begun {
-                break;
-            }
-            changes_begun = self.changes.begun();
-            let current = self.update(|state| Checks::of_revert(state, fault));
-            probed = self.verify(&current, None).await;
-        }
-        probed
     }
 
     /// Records the result of verifying a revert.

@@ -182,3 +182,22 @@ async fn a_slow_revert_delays_only_the_faults_of_its_own_node() {
     assert!(at("begins", FaultState::RevertVerified) < slow);
     assert!(at("same", FaultState::Injected) >= slow);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_another_fault_cuts_during_a_revert_probe_is_not_a_failed_revert() {
+    // The revert probe takes about 10 ms on the simulated backend.
+    for wait in (995..=1015).step_by(5) {
+        let ends = ["validator-3", "validator-0"];
+        let limit = sample::bandwidth(vec![(ends[0].to_owned(), ends[1].to_owned())], 250_000);
+        let cut = fault("cut", sample::ISOLATE, &["validator-0"], FaultDuration::UntilHealed);
+        let steps = vec![
+            ("slow", fault("slow", limit, &ends, FaultDuration::For(Ms::secs(1)))),
+            ("", Action::Wait(Ms(wait))),
+            ("cut", cut),
+            ("", Action::Wait(Ms::secs(12))),
+        ];
+        let ended = run(plan(steps), Tamper::None).await;
+        ended.assert_verdict(Verdict::Passed);
+        assert_eq!(ended.states("slow"), FULL_LIFECYCLE, "{wait}");
+    }
+}
