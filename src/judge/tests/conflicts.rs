@@ -26,24 +26,21 @@ fn a_minority_at_another_height_breaks_a_tie() {
         [(0, 50, "A"), (1, 50, "A"), (2, 50, "B"), (3, 50, "B")],
         [(2, 50, "B"), (3, 50, "B"), (0, 50, "A"), (1, 50, "A")],
     ];
-    for (nodes, states, wrong) in [
-        // Without other evidence, the first report is trusted.
-        (4, first.to_vec(), &[2, 3][..]),
-        (4, second.to_vec(), &[0, 1]),
-        (4, [first, alone].concat(), &[2, 3]),
-        (4, [second, alone].concat(), &[2, 3]),
-        (2, vec![(0, 50, "A"), (1, 50, "B")], &[1]),
-    ] {
-        let expected: Vec<String> = wrong
-            .iter()
-            .map(|i| format!("SafetyViolated safety/app-state of {i} at 50"))
-            .collect();
-        assert_eq!(
-            summarize(&with_states(nodes, &states).tear_down().findings),
-            expected,
-            "{states:?}"
-        );
+    for tie in [first, second] {
+        let report = with_states(4, &[tie, alone].concat()).tear_down();
+        let expected = [2, 3].map(|i| format!("SafetyViolated safety/app-state of {i} at 50"));
+        assert_eq!(summarize(&report.findings), expected, "{tie:?}");
     }
+}
+
+#[test]
+fn a_tie_blames_no_node_and_lists_both_sides() {
+    let states = [(2, 50, "B"), (3, 50, "B"), (0, 50, "A"), (1, 50, "A")];
+    let report = with_states(4, &states).tear_down();
+    assert_eq!(summarize(&report.findings), ["SafetyViolated safety/app-state at 50"]);
+    let Finding { expected, observed, .. } = &report.findings[0];
+    assert!(expected.ends_with("B from validator-2, validator-3"), "{expected}");
+    assert_eq!(observed, "A from validator-0, validator-1");
 }
 
 #[test]
@@ -161,7 +158,7 @@ fn a_fork_in_status_responses_waits_for_the_headers_of_both_sides() {
     let fork = &sim.findings[0];
     assert_eq!(
         fork.expected,
-        "one block per height: B3 from validator-0 and 1 more (height 3, parent B2, time t)"
+        "one block per height: B3 from validator-0, validator-1 (height 3, parent B2, time t)"
     );
     assert_eq!(fork.observed, "X from validator-2 (height 3, parent B2, time t)");
 }

@@ -86,7 +86,7 @@ fn findings_are_reported_at_their_deadlines() {
             },
             20_000,
             "safety/fork",
-            Some(1),
+            None,
         ),
         // A parent hash mismatch at a height that no other node has reported.
         (

@@ -8,6 +8,7 @@ use trialnet_model::{Invariant, Ms};
 
 use crate::checks::agreement::table::{AgreementTable, Conflict, Group, HashMatch};
 use crate::findings::{DraftFinding, FindingEntry, Findings};
+use crate::text::join_list;
 use crate::view::View;
 
 /// How long the judge waits for the other nodes' hashes before it reports a conflict. With only two hashes, it cannot
@@ -208,8 +209,8 @@ impl Conflicts {
         log
     }
 
-    /// Adds a finding to `log` for each node that disagrees with the majority. `item` is "block" or "application
-    /// state".
+    /// Adds a finding to `log` for each node that disagrees with the majority, or one without a node for a tie that
+    /// nothing breaks. `item` is "block" or "application state".
     fn add_conflict_findings(
         &self,
         view: &View,
@@ -232,13 +233,11 @@ impl Conflicts {
             let expected = format!("one {item} per height: {}", self.describe_group(view, majority));
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(view, group));
-                // A twin is Byzantine on purpose, so the finding is about the other nodes, if there are any.
-                let only_twins = group.members.iter().all(|node| view.run.plan.is_twin(node));
-                for node in group
-                    .members
-                    .iter()
-                    .filter(|node| only_twins || !view.run.plan.is_twin(*node))
-                {
+                let blamed = match group.rank(&suspects) < majority.rank(&suspects) {
+                    true => select_blamed(view, group).map(Some).collect(),
+                    false => vec![None],
+                };
+                for node in blamed {
                     let faults = conflict.faults.clone().unwrap_or_default();
                     FindingEntry::new(draft.clone().on_node(node).at_height(*height), faults).merge_into(log);
                 }
@@ -250,9 +249,8 @@ impl Conflicts {
     }
 
     fn describe_group(&self, view: &View, group: &Group) -> String {
-        let mut text = format!("{} from {}", group.hash, view.nodes[group.first].name);
-        let others = group.members.len().saturating_sub(1);
-        text.extend((others > 0).then(|| format!(" and {others} more")));
+        let names = group.members.iter().map(|node| view.nodes[node].name.clone());
+        let mut text = format!("{} from {}", group.hash, join_list(names));
         text.extend(group.header.as_deref().map(|header| {
             let field = |name: &str, value: &str| (!value.is_empty()).then(|| format!(", {name} {value}"));
             let (parent, time) = (field("parent", &header.parent), field("time", &header.time));
@@ -261,6 +259,14 @@ impl Conflicts {
         }));
         text
     }
+}
+
+/// Returns the nodes of a minority that get a finding. A twin is Byzantine on purpose, so it gets one only if the group
+/// has no other nodes.
+fn select_blamed(view: &View, group: &Group) -> impl Iterator<Item = usize> {
+    let is_twin = |node: usize| view.run.plan.is_twin(node);
+    let only_twins = group.members.iter().all(is_twin);
+    group.members.iter().filter(move |node| only_twins || !is_twin(*node))
 }
 
 /// Returns the time at which a conflict is reported even if some nodes have not reported a hash for its height.

@@ -44,21 +44,24 @@ impl NodeSet {
 pub(crate) struct Group {
     pub(crate) hash: Box<str>,
     pub(crate) members: NodeSet,
-    /// The index of the node that reported this hash first.
-    pub(crate) first: usize,
     /// The header with this hash, if any node reported it.
     pub(crate) header: Option<Box<Header>>,
 }
 
 impl Group {
-    /// Creates an empty group for `hash`. `first` is the node that reported the hash first.
-    fn new(hash: &str, first: usize) -> Self {
+    /// Creates an empty group for `hash`.
+    fn new(hash: &str) -> Self {
         Self {
             hash: hash.into(),
             members: NodeSet::default(),
-            first,
             header: None,
         }
+    }
+
+    /// Ranks how likely this group's hash is correct: by the group's size, and then by having no node in `suspects`.
+    pub(crate) fn rank(&self, suspects: &BTreeSet<usize>) -> (usize, bool) {
+        let is_trusted = !self.members.iter().any(|node| suspects.contains(&node));
+        (self.members.len(), is_trusted)
     }
 
     fn add(&mut self, node: usize, header: Option<&Header>) {
@@ -125,7 +128,7 @@ impl AgreementTable {
         {
             old.header = None;
         }
-        let row = self.rows.entry(height).or_insert_with(|| Group::new(hash, node));
+        let row = self.rows.entry(height).or_insert_with(|| Group::new(hash));
         if *row.hash == *hash {
             row.add(node, header);
 
@@ -188,7 +191,7 @@ impl Conflict {
     fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>) -> HashMatch {
         let at = self.groups.iter().position(|group| *group.hash == *hash);
         let at = at.unwrap_or_else(|| {
-            self.groups.push(Group::new(hash, node));
+            self.groups.push(Group::new(hash));
             self.groups.len() - 1
         });
         self.groups[at].add(node, header);
@@ -213,14 +216,9 @@ impl Conflict {
         sizes().filter(|size| Some(*size) == largest).count() > 1
     }
 
-    /// Returns the largest group of nodes that agree on a hash, and the remaining groups. Among groups of equal size,
-    /// prefers one without a node in `suspects`, and then the one that was observed first.
+    /// Returns the first group with the highest [`Group::rank`], and the remaining groups.
     pub(crate) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
-        let rank = |at: &usize| {
-            let members = &self.groups[*at].members;
-            let is_trusted = !members.iter().any(|node| suspects.contains(&node));
-            (members.len(), is_trusted, Reverse(*at))
-        };
+        let rank = |at: &usize| (self.groups[*at].rank(suspects), Reverse(*at));
         let largest = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
         let others = self.groups.iter().enumerate().filter(|(at, _)| *at != largest);
         (&self.groups[largest], others.map(|(_, group)| group).collect())
