@@ -444,7 +444,7 @@ impl FaultController {
         Ok(evidence)
     }
 
-    /// Runs `checks`, which were derived when `changes_begun` injections and reverts had begun.
+    /// Runs `checks`. `changes_begun` is the number of injections and reverts that had begun when they were derived.
     ///
     /// If they fail and another change has begun since, runs the checks that `rederive` returns for the current state.
     /// `rederive` returns `None` if another change cannot explain the failure.

@@ -85,15 +85,15 @@ finding_codes! {
     SafetyFork = "safety/fork",
         "two nodes reported different blocks at the same height",
         "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
-         finding shows both headers, and names a node in the smaller group, or no node in a tie. On a BFT chain, a \
-         fork requires more than a third of the voting power to be faulty, or a node that reports a block it did not \
-         commit. On Clique, a height is compared once it has enough confirmations (half of the sealers plus one); with \
-         proof of stake, once it is finalized. Newer blocks may differ.";
+         finding shows both headers, and names a node in the smaller group, or no node in a tie that no other height \
+         breaks. On a BFT chain, a fork requires more than a third of the voting power to be faulty, or a node that \
+         reports a block it did not commit. On Clique, a height is compared once it has enough confirmations (half of \
+         the sealers plus one); with proof of stake, once it is finalized. Newer blocks may differ.";
     SafetyAppState = "safety/app-state",
         "two nodes have different application states at the same height",
         "The same blocks produced different states: the application is not deterministic, a node runs a different \
          version of it, or a node's data is corrupted. The finding names a node in the smaller group, or no node in a \
-         tie.";
+         tie that no other height breaks.";
     SafetyHashChange = "safety/hash-change",
         "a node changed the hash that it reports for a height",
         "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
