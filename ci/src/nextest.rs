@@ -12,6 +12,9 @@ const CONFIG: &str = ".config/nextest.toml";
 /// The start of the line that `assert_verdict` in `tests/it/support.rs` prints for a wrong verdict.
 const UNEXPECTED_VERDICT: &str = "unexpected verdict: ";
 
+/// The text before and after the binary's name in the panic message of `require_binary` in `tests/it/support.rs`.
+const MISSING_BINARY: (&str, &str) = ("this test needs `", "` on PATH; see CONTRIBUTING.md");
+
 /// The verdicts that say nothing about the chain or about trialnet's judgement, because the host can cause them.
 const RETRYABLE_VERDICTS: [&str; 2] = ["infrastructure", "inconclusive"];
 
@@ -32,6 +35,15 @@ pub(crate) struct TestResult {
     pub(crate) seconds: f64,
     /// The test's output if it failed; `None` if it passed.
     pub(crate) failure: Option<String>,
+}
+
+impl TestResult {
+    /// Returns whether the test failed because a binary that it requires is not on `PATH`.
+    pub(crate) fn lacks_binary(&self) -> bool {
+        let (prefix, suffix) = MISSING_BINARY;
+        let mut lines = self.failure.iter().flat_map(|output| output.lines());
+        lines.any(|line| line.starts_with(prefix) && line.ends_with(suffix))
+    }
 }
 
 impl Nextest {
@@ -255,6 +267,17 @@ mod tests {
         ] {
             assert_eq!(retryable_verdict(output), None, "{output}");
         }
+    }
+
+    #[test]
+    fn a_missing_binary_is_distinguished_from_other_failures() {
+        let (prefix, suffix) = MISSING_BINARY;
+        let message = format!("{prefix}{{name}}{suffix}");
+        assert!(include_str!("../../tests/it/support.rs").contains(&message));
+        let mut results = sample_results();
+        assert!(!results.iter().any(TestResult::lacks_binary));
+        results[1].failure = Some(format!("thread 'fails' panicked:\n{message}\nstack backtrace:"));
+        assert!(results[1].lacks_binary());
     }
 
     #[test]

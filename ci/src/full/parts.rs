@@ -281,7 +281,7 @@ impl Part {
         }
     }
 
-    /// Runs some of [`Self::list_tests`], and passes each result to `record`, whose error cancels the rest. A
+    /// Runs some of [`Self::list_tests`], and passes each result to `record`, whose error cancels the rest. A test or
     /// scenario whose binary is missing gets no result, so that it can still pass at its first attempt.
     pub(super) fn run_tests(
         &self,
@@ -307,7 +307,8 @@ impl Part {
             }
         };
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        tests.args(&["--", "--exact"]).args(&names).run_with(record)
+        let tests = tests.args(&["--", "--exact"]).args(&names);
+        tests.run_with(|result| if result.lacks_binary() { Ok(()) } else { record(result) })
     }
 
     /// Each scenario generates its own seed and prints it on failure. It is skipped if it is written for the other
