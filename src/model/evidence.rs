@@ -282,6 +282,9 @@ impl fmt::Display for Evidence {
                 let connections = format!("{links} new and {open} open connections");
                 write!(f, "no bytes arrived on {connections} within {duration}")
             }
+            Self::Open { links: 0 } => {
+                f.write_str("no new connection tested: each link of the fault has another fault or a node that is down")
+            }
             Self::Open { links } => write!(f, "bytes received on {}", count(*links, "new connection")),
             Self::Spared { links: 1 } => f.write_str("1 other link carries bytes"),
             Self::Spared { links } => write!(f, "{links} other links carry bytes"),
@@ -384,5 +387,10 @@ mod tests {
             "of 1000 packets per direction, 29.8 % lost in 1 link direction (30.0 to 50.0 % requested); bytes \
              received on 1 new connection"
         );
+    }
+
+    #[test]
+    fn a_probe_of_no_links_does_not_claim_to_have_received_bytes() {
+        assert!(describe(&[Evidence::Open { links: 0 }]).starts_with("no new connection tested"));
     }
 }

@@ -337,6 +337,11 @@ impl Links for Memory {
                 });
                 return Ok(());
             }
+            Tamper::KeepCutWhileDelayed => {
+                for shape in &mut requested {
+                    shape.cut |= world.shapes.iter().any(|old| old.cut && old.link == shape.link);
+                }
+            }
             Tamper::DelayMore | Tamper::DelayMoreOnBusyHost => {
                 (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency);
             }

@@ -95,6 +95,8 @@ pub enum Tamper {
     DelayOthers,
     /// `set_links` returns at once, but the last cut or delay is removed only after this time.
     ClearLinksLate(Ms),
+    /// A link that was cut stays cut for as long as it is delayed.
+    KeepCutWhileDelayed,
     /// `state` fails.
     StateFails,
     /// A stop takes this long, and fails unless the leases are renewed meanwhile.

@@ -26,6 +26,8 @@ const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
 const MAX_REVERIFICATIONS: u32 = 3;
 /// Links with more latency than this are skipped when measuring throughput.
 const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
+/// Links with more latency than this are skipped when verifying that a cut has ended, so that the revert stays short.
+const MAX_REOPENED_LATENCY: Ms = Ms::secs(2);
 
 /// An expected state of nodes or links, which a probe verifies.
 #[derive(Debug)]
@@ -38,8 +40,13 @@ pub(super) enum Check {
     Cut(Vec<LinkId>),
     /// These links, which the fault must not cut, still deliver bytes.
     Spared(Vec<LinkId>),
-    /// A new connection over each link delivers its first byte within the given time; zero means no time limit.
-    Open(Vec<(LinkId, Ms)>),
+    /// A new connection over each link delivers its first byte.
+    Open {
+        /// Each link with its time limit; zero means no time limit.
+        links: Vec<(LinkId, Ms)>,
+        /// The longest latency that other faults add to these links, in each direction.
+        latency: Ms,
+    },
     /// The links in the first list have the requested delay, and the links in the second list have none.
     Delayed(Vec<DelayedLink>, Vec<LinkId>, SampleSize),
     /// Each of these link directions loses the requested share of its packets.
@@ -297,7 +304,8 @@ impl<'a> Checks<'a> {
                 if is_injection && !probes_streams(plan) {
                     checks.push(loss_everywhere());
                 } else if is_injection && !spared().is_empty() {
-                    checks.push(Check::Open(spared().into_iter().map(|link| (link, Ms(0))).collect()));
+                    let links = spared().into_iter().map(|link| (link, Ms(0))).collect();
+                    checks.push(Check::Open { links, latency: Ms(0) });
                 }
                 checks
             }
@@ -330,9 +338,26 @@ impl<'a> Checks<'a> {
         if self.fault.impact.on_links {
             let bounded = |link: LinkId| (link.clone(), former_delays.get(&link).copied().unwrap_or_default());
             let healthy = self.desired.healthy_links(self.fault.links(|_| true));
-            checks.push(Check::Open(healthy.into_iter().map(bounded).collect()));
+            let delayed = self.reopened_delayed_links();
+            checks.push(Check::Open {
+                latency: delayed.values().copied().max().unwrap_or_default(),
+                links: healthy.into_iter().chain(delayed.into_keys()).map(bounded).collect(),
+            });
         }
         checks
+    }
+
+    /// Returns the links that the fault had cut and that other faults only delay, each with its longest latency. The
+    /// rechecks of a delay tolerate slow connections, so they would not detect a link that has stayed cut.
+    fn reopened_delayed_links(&self) -> BTreeMap<LinkId, Ms> {
+        let with_latency = |link: LinkId| {
+            let shape = self.desired.shapes.get(&link)?;
+            let latency = shape.latency + shape.jitter;
+            let delivers = !shape.cut && !self.desired.has_packet_fault(&link);
+            (delivers && latency <= MAX_REOPENED_LATENCY).then_some((link, latency))
+        };
+        let reopened = self.desired.live_links(self.fault.links(Impairment::is_cut));
+        reopened.into_iter().filter_map(with_latency).collect()
     }
 
     /// Returns the desired packet loss and rate limit for both directions of each link that can be probed.
@@ -426,10 +451,10 @@ impl FaultController {
                 Check::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
                 Check::Cut(links) => prober.verify_cut(links, timeout).await?,
                 Check::Spared(links) => prober.verify_spared(links, timeout).await?,
-                Check::Open(links) if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
-                    prober.verify_open(links, delay_timeout).await?
+                Check::Open { links, latency } if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
+                    prober.verify_open(links, *latency, delay_timeout).await?
                 }
-                Check::Open(links) => prober.verify_open(links, timeout).await?,
+                Check::Open { links, latency } => prober.verify_open(links, *latency, timeout).await?,
                 Check::Delayed(links, spared, samples) => {
                     prober.verify_delay(links, spared, *samples, delay_timeout).await?
                 }

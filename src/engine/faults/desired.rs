@@ -243,6 +243,12 @@ impl DesiredState {
         self.shapes.get(link).is_some_and(|shape| shape.cut)
     }
 
+    /// Returns whether either direction of a link has packet loss, a packet anomaly or a rate limit.
+    pub(super) fn has_packet_fault(&self, link: &LinkId) -> bool {
+        let is_filtered = |(from, to): (&NodeName, &NodeName)| self.flows.contains_key(&(from.clone(), to.clone()));
+        directions([link]).into_iter().any(is_filtered)
+    }
+
     /// Returns those of `links` whose ends are both up.
     pub(super) fn live_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
         // A probe's new connection needs the name of the dialed node.
@@ -253,8 +259,7 @@ impl DesiredState {
 
     /// Returns those of `links` whose ends are both up and that no fault affects.
     pub(super) fn healthy_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
-        let is_filtered = |(from, to): (&NodeName, &NodeName)| self.flows.contains_key(&(from.clone(), to.clone()));
-        links.retain(|link| !self.shapes.contains_key(link) && !directions([link]).into_iter().any(is_filtered));
+        links.retain(|link| !self.shapes.contains_key(link) && !self.has_packet_fault(link));
         self.live_links(links)
     }
 

@@ -44,7 +44,7 @@ impl FaultController {
         for port in &self.plan.network.peer_ports {
             let of_port = live.iter().filter(|link| link.port == *port);
             let links: Vec<_> = of_port.map(|link| (link.clone(), Ms(0))).collect();
-            if let Err(failure) = self.prober.verify_open(&links, VERIFY_TIMEOUT).await {
+            if let Err(failure) = self.prober.verify_open(&links, Ms(0), VERIFY_TIMEOUT).await {
                 return Err(InfraError::new(InfraCode::FaultFailed, "cannot verify link faults").caused_by(failure));
             }
         }

@@ -53,7 +53,7 @@ impl Prober {
     /// [`Evidence::Unchecked`] instead of an error.
     pub(crate) async fn verify_spared(&self, links: &[LinkId], timeout: Ms) -> Probed {
         let unbounded: Vec<_> = links.iter().map(|link| (link.clone(), Ms(0))).collect();
-        match self.count_open_links(&unbounded, timeout).await {
+        match self.count_open_links(&unbounded, Ms(0), timeout).await {
             Ok((links, unchecked)) => Ok([Evidence::Spared { links }].into_iter().chain(unchecked).collect()),
             Err(failure) if failure.mismatches == 0 => Ok(vec![Evidence::Unchecked {
                 links: links.len().min(MAX_LINKS),
@@ -67,12 +67,12 @@ impl Prober {
     }
 
     /// Verifies that a new connection over each link delivers its first byte within the time limit paired with the
-    /// link.
+    /// link. `latency` is the longest injected latency of these links, in each direction, and extends the timeouts.
     ///
     /// Limits under [`MIN_MEASURABLE_DELAY`] are not enforced. A link is skipped if a connection that bypasses it fails
     /// too, because the link is then not the cause. The probe fails if all links are skipped.
-    pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], timeout: Ms) -> Probed {
-        let (links, unchecked) = self.count_open_links(links, timeout).await?;
+    pub(crate) async fn verify_open(&self, links: &[(LinkId, Ms)], latency: Ms, timeout: Ms) -> Probed {
+        let (links, unchecked) = self.count_open_links(links, latency, timeout).await?;
         Ok([Evidence::Open { links }].into_iter().chain(unchecked).collect())
     }
 
@@ -81,6 +81,7 @@ impl Prober {
     async fn count_open_links(
         &self,
         links: &[(LinkId, Ms)],
+        latency: Ms,
         timeout: Ms,
     ) -> Result<(usize, Option<Evidence>), ProbeFailure> {
         let bounds: BTreeMap<LinkId, Ms> = sample_evenly(links, MAX_LINKS).into_iter().collect();
@@ -89,11 +90,13 @@ impl Prober {
             first_byte.is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
         };
         let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
-        let (mut attempts, mut byte_timeout) = (Attempts::new(timeout), FIRST_BYTE_TIMEOUT);
+        // Two round trips, in case the node needs a handshake first.
+        let transit = Ms(4 * latency.0);
+        let (mut attempts, mut byte_timeout) = (Attempts::new(timeout + transit + transit), FIRST_BYTE_TIMEOUT);
         let mut has_reachable_target = false;
         let mut baselines = Baselines::default();
         let failure = loop {
-            let failure = match self.probe_links(&missing, byte_timeout, true).await {
+            let failure = match self.probe_links(&missing, byte_timeout + transit, true).await {
                 Ok(mut slow) => {
                     baselines.add_and_raise_to_median(&mut slow);
                     slow.retain(is_slow);

@@ -157,6 +157,40 @@ async fn a_delay_without_a_minimum_gets_the_revert_timeout_of_delays() {
     assert!(at(FaultState::RevertVerified).since(at(FaultState::Reverted)) > Ms::secs(5));
 }
 
+/// Builds a plan that delays all links of a node, isolates it for a while, and then expects it to make progress.
+fn isolation_during_delay_plan(latency: Ms) -> Plan {
+    let nodes = ["validator-0", "validator-1", "validator-2", "validator-3"];
+    let links = nodes[..3]
+        .iter()
+        .map(|&peer| [peer, nodes[3]].map(str::to_owned).into());
+    let delay = sample::delay(links.collect(), latency, Ms(0));
+    let heal = Action::Heal {
+        faults: vec!["cut".to_owned()],
+    };
+    plan(vec![
+        ("slow", fault("slow", delay, &nodes, FaultDuration::UntilHealed)),
+        (
+            "cut",
+            fault("cut", sample::ISOLATE, &nodes[3..], FaultDuration::UntilHealed),
+        ),
+        ("", heal),
+        ("", progress(2)),
+    ])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_that_remains_on_a_delayed_link_is_a_failed_revert() {
+    for latency in [Ms(50), Ms::secs(2)] {
+        let healed = run(isolation_during_delay_plan(latency), Tamper::None).await;
+        healed.assert_verdict(Verdict::Passed);
+        assert_eq!(healed.states("cut"), FULL_LIFECYCLE);
+
+        let still_cut = run(isolation_during_delay_plan(latency), Tamper::KeepCutWhileDelayed).await;
+        still_cut.assert_verdict(Verdict::Infrastructure);
+        assert_eq!(still_cut.states("cut").last(), Some(&FaultState::RevertFailed));
+    }
+}
+
 fn time_of(ended: &EndedRun, fault: &str, expected: FaultState) -> Ms {
     let is_it =
         |record: &Record| matches!(record, Record::Fault { id, state, .. } if id == fault && *state == expected);
