@@ -337,6 +337,9 @@ fn nothing_outlives_a_killed_run_its_killed_owner_or_a_killed_up() {
 
 /// Runs the pytest and Go examples on a backend. `command` is a `trialnet` command, whose environment they get.
 pub(crate) fn run_examples(command: &Command, backend: &str) {
+    for binary in ["cometbft-0.38.17", "pytest", "go"] {
+        support::require_binary(binary);
+    }
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/examples");
     let bin = Path::new(command.get_program()).parent().unwrap();
     for (directory, line) in [

@@ -83,6 +83,7 @@ fn a_transaction_waits_for_a_node_whose_syncing_query_is_true() {
 #[test]
 #[ignore = "needs chain binaries"]
 fn a_chain_without_a_transaction_index_is_not_blamed() {
+    support::require_binary("wasmd-0.60.11");
     let scenario = r#"
         format = 2
         name = "no-index"
@@ -105,6 +106,7 @@ fn a_chain_without_a_transaction_index_is_not_blamed() {
 #[test]
 #[ignore = "needs chain binaries"]
 fn the_audit_waits_for_the_last_transfer_to_become_final() {
+    support::require_binary("geth-1.13.15");
     let scenario = r#"
         format = 2
         name = "slow-finality"
