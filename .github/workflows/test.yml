@@ -29,7 +29,7 @@ jobs:
           key: gate-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run --all
 
-  # Unlike the part `local-scenarios`, this skips a scenario whose binaries are missing.
+  # Unlike the parts `local-scenarios` and `heavy-scenarios`, this skips a scenario whose binaries are missing.
   scenarios:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -49,6 +49,7 @@ jobs:
           - { parts: seeded agent }
           - { parts: mutants }
           - { parts: cluster cgroup-v2, cluster: kind }
+          - { parts: cluster-cleanup, cluster: kind }
           - { parts: shared-cluster, cluster: kind, as_root: true } # One test creates a PID namespace.
           - { parts: benchmarks soak, cluster: kind }
           - { parts: multi-node multi-node-scenarios, cluster: kind, workers: 3 }

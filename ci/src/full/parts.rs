@@ -56,8 +56,15 @@ const TESTS_AND_SCENARIOS: &[&str] = &["tests/", "scenarios/", "fixtures/"];
 /// The pages of the book whose examples run in the part `shared-cluster`.
 pub(super) const EXECUTED_PAGES: [&str; 2] = ["docs/in-cluster.md", "docs/shared-clusters.md"];
 
+/// The filterset of `heavy-scenarios`. It is a macro so that `concat!` can exclude it from `local-scenarios`.
+macro_rules! heavy_scenarios {
+    () => {
+        "(test(cita-cloud) | test(scenarios/ethereum/) | test(ethereum-fork-missed))"
+    };
+}
+
 /// The scenarios of `cluster-scenarios`. The others differ from one of these only in what the chain or the judge does,
-/// which `local-scenarios` covers.
+/// which the parts on the local backend cover.
 const POD_SCENARIOS: &str = "
     test(#*/kubernetes-*) - test(scenarios/cluster/) - test(two-clusters)
   | test(scenarios/helm/)
@@ -119,17 +126,31 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         name: "local-scenarios",
-        description: "all scenarios on the local backend",
+        description: "all scenarios on the local backend, except those of the next part",
         needs: Needs::Nothing,
         ignores: &["src/kubernetes/", "tests/it/"],
-        work: Work::Scenarios("all()"),
+        work: Work::Scenarios(concat!("not ", heavy_scenarios!())),
+    },
+    Part {
+        name: "heavy-scenarios",
+        description: "the scenarios of CITA-Cloud and proof-of-stake Ethereum on the local backend",
+        needs: Needs::Nothing,
+        ignores: &["src/kubernetes/", "tests/it/"],
+        work: Work::Scenarios(heavy_scenarios!()),
     },
     Part {
         name: "cluster",
         description: "all tests on a cluster, except those of the parts below",
         needs: Needs::Cluster(KIND),
         ignores: &[],
-        work: Work::Tests("test(/^kubernetes::/) - test(/^kubernetes::(kube_nodes|minikube|shared_cluster)::/)"),
+        work: Work::Tests("test(/^kubernetes::/) - test(/^kubernetes::(killed|kube_nodes|minikube|shared_cluster)::/)"),
+    },
+    Part {
+        name: "cluster-cleanup",
+        description: "cleanup on a cluster after trialnet is killed, including 200 SIGKILLs at random moments",
+        needs: Needs::Cluster(KIND),
+        ignores: &[],
+        work: Work::Tests("test(/^kubernetes::killed::/)"),
     },
     Part {
         name: "cluster-scenarios",
