@@ -7,6 +7,7 @@ use trialnet_model::oom::OomKill;
 use trialnet_model::process::{ComponentState, RunState};
 use trialnet_model::record::NodeEvent;
 
+use crate::api::watch::bindings::PodBinding;
 use crate::api::watch::{Container, CrashedContainer, NamespaceView, Pod, Terminated, strip_runtime_prefix};
 
 /// Tracks the containers of attached pods, to detect when they start and exit.
@@ -110,8 +111,11 @@ pub(super) type Change = (NodeEvent, Option<CrashedContainer>);
 
 /// Returns the names of a node's containers, which are known even while it has no pod.
 pub(super) fn container_names<'a>(view: &'a NamespaceView, node: &str) -> &'a [String] {
-    let binding = view.bindings.as_ref().and_then(|bindings| bindings.get(node));
-    binding.map_or(&[], |binding| &binding.containers)
+    find_binding(view, node).map_or(&[], |binding| &binding.containers)
+}
+
+fn find_binding<'a>(view: &'a NamespaceView, node: &str) -> Option<&'a PodBinding> {
+    view.bindings.as_ref()?.get(node)
 }
 
 impl Containers {
@@ -131,14 +135,20 @@ impl Containers {
             if known.running && running.is_none_or(|(_, container)| container.id != known.id) {
                 changes.push(known.track_exit(name, current, &self.expected_exits));
             }
-            // A deployed pod may need several attempts to start, for example until its peers' names resolve.
-            let ignores_last_exit =
-                is_first_update && running.is_some_and(|(pod, container)| pod.oom_kill(container).is_none());
-            if let Some((pod, container)) = current.filter(|_| !ignores_last_exit)
+            if let Some((pod, container)) = current
                 && let Some(ended) = known.find_unseen_termination(pod, container)
             {
-                changes.push(known.track_start(pod, container, &ended.id, version));
-                changes.push(known.track_exit(name, current, &self.expected_exits));
+                let precedes_run = if view.is_attached() {
+                    find_binding(view, node).is_some_and(|binding| binding.predates_attach(ended))
+                } else {
+                    // A deployed pod may need several attempts to start, for example until its peers' names resolve.
+                    is_first_update && container.is_running()
+                };
+                // The diagnosis of a pod leaves an OOM kill to the judge, so only this record reports it.
+                if !precedes_run || pod.oom_kill(container).is_some() {
+                    changes.push(known.track_start(pod, container, &ended.id, version));
+                    changes.push(known.track_exit(name, current, &self.expected_exits));
+                }
             }
             if let Some((pod, container)) = running.filter(|(_, container)| container.id != known.id) {
                 changes.push(known.track_start(pod, container, &container.id, version));
@@ -198,7 +208,7 @@ mod tests {
 
     use super::*;
     use crate::api::watch::bindings::tests::{nodes, pod, view};
-    use crate::api::watch::{PodBindings, State};
+    use crate::api::watch::{PodBindings, PodGroup, State};
 
     fn crash_of(id: &str) -> Terminated {
         Terminated {
@@ -233,6 +243,8 @@ mod tests {
 
     struct AttachedNode {
         bindings: PodBindings,
+        /// Empty unless the run has deployed the pod.
+        groups: Vec<PodGroup>,
         containers: Containers,
     }
 
@@ -240,7 +252,15 @@ mod tests {
         fn bind(pod: Pod) -> Self {
             Self {
                 bindings: PodBindings::new(&nodes(1), &Selector::default(), vec![pod]),
+                groups: Vec::new(),
                 containers: Containers::default(),
+            }
+        }
+
+        fn deploy() -> Self {
+            Self {
+                groups: vec![PodGroup::default()],
+                ..Self::bind(pod_with("a", 0, backoff(), None))
             }
         }
 
@@ -268,6 +288,7 @@ mod tests {
             let view = NamespaceView {
                 pods,
                 bindings: Some(self.bindings.clone()),
+                groups: self.groups.clone(),
                 ..NamespaceView::default()
             };
             let changes = self.containers.update(&view, "validator-0", "1");
@@ -369,9 +390,39 @@ mod tests {
 
     #[test]
     fn a_deployed_pod_may_restart_before_the_network_is_up() {
-        let pending = pod_with("a", 0, backoff(), None);
-        let mut node = AttachedNode::bind(pending);
         let restarted = pod_with("a", 1, State::Running, Some(crash_of("c0")));
-        assert_eq!(node.observe(restarted), ["started 1"]);
+        assert_eq!(AttachedNode::deploy().observe(restarted), ["started 1"]);
+
+        let down = pod_with("a", 0, backoff(), Some(crash_of("c0")));
+        assert_eq!(AttachedNode::deploy().observe(down), ["started 1", "exited with 2"]);
+    }
+
+    #[test]
+    fn only_the_exits_after_attaching_are_reported() {
+        let exited = pod_with("a", 1, State::Terminated(crash_of("c1")), Some(crash_of("c0")));
+        let waiting = pod_with("a", 1, backoff(), Some(crash_of("c1")));
+        for first in [exited, waiting.clone()] {
+            let attach = || {
+                let mut node = AttachedNode::bind(first.clone());
+                assert_eq!(node.observe(first.clone()), [""; 0]);
+                assert_eq!(node.observe(waiting.clone()), [""; 0]);
+                node
+            };
+            let recovered = pod_with("a", 2, State::Running, Some(crash_of("c1")));
+            assert_eq!(attach().observe(recovered), ["started 1"]);
+
+            let crashed = pod_with("a", 2, State::Terminated(crash_of("c2")), Some(crash_of("c1")));
+            assert_eq!(attach().observe(crashed), ["started 1", "exited with 2"]);
+        }
+    }
+
+    #[test]
+    fn a_crash_between_attaching_and_the_first_update_is_reported() {
+        let attach = || AttachedNode::bind(pod_with("a", 0, State::Running, None));
+        let down = pod_with("a", 0, State::Terminated(crash_of("c0")), None);
+        assert_eq!(attach().observe(down), ["started 1", "exited with 2"]);
+
+        let restarted = pod_with("a", 1, State::Running, Some(crash_of("c0")));
+        assert_eq!(attach().observe(restarted), ["started 1", "exited with 2", "started 2"]);
     }
 }

@@ -272,7 +272,8 @@ impl CrashLoop {
         }
     }
 
-    /// Returns whether the container has restarted and is in `CrashLoopBackOff`.
+    /// Returns whether the container is in `CrashLoopBackOff` after its third restart. That back-off lasts 40 s, so the
+    /// container does not exit again while a run attaches.
     async fn is_backing_off(&self) -> bool {
         let pods = self.api.list::<Pod>(Some(&self.namespace), "").await.unwrap();
         let mut statuses = pods
@@ -281,7 +282,7 @@ impl CrashLoop {
             .flatten();
         statuses.any(|status| {
             let waits = status.state.and_then(|state| state.waiting?.reason);
-            status.restart_count >= 1 && waits.as_deref() == Some("CrashLoopBackOff")
+            status.restart_count >= 3 && waits.as_deref() == Some("CrashLoopBackOff")
         })
     }
 }

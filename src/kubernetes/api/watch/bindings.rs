@@ -62,7 +62,8 @@ impl PodBindings {
                 node: node.clone(),
                 selector: selector.clone(),
                 exited_before_attach: (pod.containers.iter())
-                    .filter_map(|container| Some(container.last.as_ref()?.id.clone()))
+                    .flat_map(|container| [container.last.as_ref(), container.last_termination()])
+                    .filter_map(|ended| Some(ended?.id.clone()))
                     .collect(),
                 restarts: (pod.containers.iter())
                     .map(|container| (container.name.clone(), container.restarts))
@@ -118,8 +119,7 @@ impl PodBindings {
         for pod in pods.values_mut() {
             let binding = self.of(pod);
             pod.node = binding.map(|binding| binding.node.clone());
-            let predates_attach =
-                |ended: &Terminated| binding.is_some_and(|binding| binding.exited_before_attach.contains(&ended.id));
+            let predates_attach = |ended: &Terminated| binding.is_some_and(|binding| binding.predates_attach(ended));
             let first = binding.filter(|binding| binding.initial_uid == pod.uid);
             for container in &mut pod.containers {
                 let before = first.and_then(|binding| binding.restarts.get(&container.name));
@@ -142,6 +142,11 @@ impl PodBindings {
 }
 
 impl PodBinding {
+    /// Returns whether this container had already exited when the run attached.
+    pub(crate) fn predates_attach(&self, ended: &Terminated) -> bool {
+        self.exited_before_attach.contains(&ended.id)
+    }
+
     fn has_owner_of(&self, pod: &Pod) -> bool {
         self.owner.is_some() && self.owner == pod.owner
     }
