@@ -138,14 +138,14 @@ impl Containers {
             if let Some((pod, container)) = current
                 && let Some(ended) = known.find_unseen_termination(pod, container)
             {
-                let precedes_run = if view.is_attached() {
+                let is_tolerated = if view.is_attached() {
                     find_binding(view, node).is_some_and(|binding| binding.predates_attach(ended))
                 } else {
                     // A deployed pod may need several attempts to start, for example until its peers' names resolve.
                     is_first_update && container.is_running()
                 };
-                // The diagnosis of a pod leaves an OOM kill to the judge, so only this record reports it.
-                if !precedes_run || pod.oom_kill(container).is_some() {
+                // No OOM kill is tolerated: if the node reached its own memory limit, only this record reports it.
+                if !is_tolerated || pod.oom_kill(container).is_some() {
                     changes.push(known.track_start(pod, container, &ended.id, version));
                     changes.push(known.track_exit(name, current, &self.expected_exits));
                 }
