@@ -221,6 +221,7 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
             unpooled_rpc: Some(rpc.with_fresh_connections(config.timeout)),
             node: target.node,
             rpc,
+            timeout: config.timeout,
             interval,
             eager,
             output: output.clone(),
@@ -239,9 +240,11 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
 struct Poller {
     node: NodeName,
     rpc: Rpc,
-    /// The client for the polls before the first response, which reuses no connection. Until a Service is programmed,
-    /// a connection to its address can reach another server, such as a transparent proxy.
+    /// The client for the first poll and for each poll after a failed one, which reuses no connection. While kube-proxy
+    /// adds a pod to a Service, a connection to its address can reach another server, such as a transparent proxy.
     unpooled_rpc: Option<Rpc>,
+    /// The timeout of a request.
+    timeout: Ms,
     interval: Ms,
     /// The shorter polling interval that is used until the node has its first block.
     eager: Ms,
@@ -272,9 +275,7 @@ impl Poller {
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
             let mut response = self.unpooled_rpc.as_ref().unwrap_or(&self.rpc).status().await;
-            if response.is_ok() {
-                self.unpooled_rpc = None;
-            }
+            self.unpooled_rpc = response.is_err().then(|| self.rpc.with_fresh_connections(self.timeout));
             has_block |= response.as_ref().is_ok_and(|status| status.height > 0);
             let epoch = self.view.borrow().epoch;
             self.publish(&response);
