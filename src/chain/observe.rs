@@ -28,7 +28,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Query, Record, RpcFailure, Sample};
 use trialnet_model::{Ms, NodeName};
 
@@ -89,21 +88,14 @@ pub struct Target {
 pub fn observe(config: Config, clock: Clock, out: mpsc::Sender<Record>, cancel: CancellationToken) -> JoinHandle<()> {
     tokio::spawn(async move {
         let output = Output { out, clock };
-        match Client::new() {
-            Ok(client) => drop(cancel.run_until_cancelled(observe_all(config, &client, output)).await),
-            Err(error) => {
-                let error = InfraError::new(InfraCode::Rpc, "cannot observe the nodes").caused_by(error);
-                let _closed = output.write(error.into()).await;
-            }
-        }
+        cancel.run_until_cancelled(observe_all(config, output)).await;
     })
 }
 
 /// Polls only the peers and the validator sets of the nodes, beside an observer, until `out` is closed.
 pub async fn poll_membership(mut config: Config, clock: Clock, out: mpsc::Sender<Record>) {
     let output = Output { out, clock };
-    // The observer has reported the same error.
-    let Ok(client) = Client::new() else { return };
+    let client = Client::default();
     let targets = std::mem::take(&mut config.targets);
     let config = Arc::new(config);
     let always_reachable = watch::Sender::new(NodeView {
@@ -189,7 +181,8 @@ struct NodeView {
 }
 
 /// Runs the tasks of all nodes until the output is closed. Dropping the future aborts them.
-async fn observe_all(mut config: Config, client: &Client, output: Output) {
+async fn observe_all(mut config: Config, output: Output) {
+    let client = Client::default();
     let targets = std::mem::take(&mut config.targets);
     let (interval, config) = (config.interval, Arc::new(config));
     let mut tasks = JoinSet::new();
@@ -218,10 +211,8 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
         let details = details::Details::new(recorder, rpc.clone(), config.clone(), count);
         tasks.spawn(details.run(receiver, pause, offset));
         let poller = Poller {
-            unpooled_rpc: Some(rpc.with_fresh_connections(config.timeout)),
             node: target.node,
             rpc,
-            timeout: config.timeout,
             interval,
             eager,
             output: output.clone(),
@@ -240,11 +231,6 @@ async fn observe_all(mut config: Config, client: &Client, output: Output) {
 struct Poller {
     node: NodeName,
     rpc: Rpc,
-    /// The client for the first poll and for each poll after a failed one, which reuses no connection. While kube-proxy
-    /// adds a pod to a Service, a connection to its address can reach another server, such as a transparent proxy.
-    unpooled_rpc: Option<Rpc>,
-    /// The timeout of a request.
-    timeout: Ms,
     interval: Ms,
     /// The shorter polling interval that is used until the node has its first block.
     eager: Ms,
@@ -274,8 +260,12 @@ impl Poller {
             let max_delay = Ms::from(Instant::now().saturating_duration_since(due));
             self.max_delay.fetch_max(max_delay.0, Ordering::Relaxed);
             let sent = self.output.now();
-            let mut response = self.unpooled_rpc.as_ref().unwrap_or(&self.rpc).status().await;
-            self.unpooled_rpc = response.is_err().then(|| self.rpc.with_fresh_connections(self.timeout));
+            let mut response = self.rpc.status().await;
+            // While kube-proxy adds a pod to a Service, a connection to the Service's address can reach another server,
+            // such as a transparent proxy. So no connection that was opened while the node was unreachable is reused.
+            if response.is_err() || !self.view.borrow().reachable {
+                self.rpc.connection().discard_connections();
+            }
             has_block |= response.as_ref().is_ok_and(|status| status.height > 0);
             let epoch = self.view.borrow().epoch;
             self.publish(&response);

@@ -167,7 +167,7 @@ mod tests {
         let clients = [("validator-0", true), ("validator-1", false)].map(|(name, hangs)| {
             let mut endpoint = Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 0)));
             endpoint.node = Some(Arc::new(FakeNode { hangs }));
-            let client = Client::new().unwrap().node(endpoint, BuiltinClient::Cometbft, Ms(1));
+            let client = Client::default().node(endpoint, BuiltinClient::Cometbft, Ms(1));
             (name.to_owned(), client)
         });
         let run_dir = tempfile::tempdir().unwrap();

@@ -11,7 +11,7 @@ use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_judge::StepOutcome;
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::error::InfraError;
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::spec::Addresses;
 use trialnet_model::{Ms, NodeName, Plan, Start};
@@ -55,7 +55,7 @@ impl Network {
         clock: Clock,
         over: CancellationToken,
     ) -> Result<Self, InfraError> {
-        let http = Client::new().context(InfraCode::Rpc, "cannot create an HTTP client")?;
+        let http = Client::default();
         let factory = ClientFactory::for_chain(chain, plan.network.queries().cloned());
         let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
         let inputs = prepared.inputs.as_ref();

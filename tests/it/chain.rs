@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 
 use indexmap::IndexMap;
 use sha2::{Digest as _, Sha256};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::{Config, Target, observe};
@@ -26,6 +24,7 @@ use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::{
     BackendKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts, Tx, TxBody,
 };
+use trialnet_testutil::Relay;
 
 use crate::support::{exe, isolate, require_binary};
 
@@ -119,7 +118,7 @@ impl Net {
                 .map(|index| SocketAddr::new(IpAddr::V4(ip(index)), 26657))
                 .collect(),
             running: specs.iter().map(|_| None).collect(),
-            client: Client::new().unwrap(),
+            client: Client::default(),
             plan,
             dir,
             specs,
@@ -355,43 +354,23 @@ async fn a_single_validator_produces_blocks() {
     }
 }
 
-/// Relays connections while `open` is true. While it is false, closes existing and new connections.
-async fn relay(listener: TcpListener, target: SocketAddr, open: watch::Receiver<bool>) {
-    while let Ok((mut near, _)) = listener.accept().await {
-        let mut open = open.clone();
-        tokio::spawn(async move {
-            if *open.borrow_and_update()
-                && let Ok(mut far) = TcpStream::connect(target).await
-            {
-                tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
-                    _ = open.changed() => {}
-                }
-            }
-        });
-    }
-}
-
 #[tokio::test]
 #[ignore = "needs chain binaries"]
 async fn validators_connect_only_through_their_links() {
-    let (open, opened) = watch::channel(true);
     let mut relays = Vec::new();
     let plan = plan("cometbft", "0.38.17", 2, 0, Ms(500));
     let mut net = Net::with_routes(plan, 80, |end| {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let address = listener.local_addr().unwrap();
-        relays.push((listener, end));
+        let relay = Relay::start(end);
+        let address = relay.address;
+        relays.push((relay, end));
         address
     });
-    for (listener, end) in relays {
-        tokio::spawn(relay(TcpListener::from_std(listener).unwrap(), end, opened.clone()));
-    }
     net.start(0);
     net.start(1);
     net.wait_for_status(0, "two blocks", |status| status.height >= 2).await;
-    open.send(false).unwrap();
+    for (relay, _) in &relays {
+        relay.cut();
+    }
     let nodes = [net.rpc(0), net.rpc(1)];
     let deadline = Instant::now() + TIMEOUT;
     while nodes[0].peers().await.unwrap().count + nodes[1].peers().await.unwrap().count > 0 {
@@ -409,7 +388,9 @@ async fn validators_connect_only_through_their_links() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let at = net.wait_for_status(0, "a response", |_| true).await.height;
-    open.send(true).unwrap();
+    for (relay, end) in &relays {
+        relay.route_to(*end);
+    }
     net.wait_for_status(0, "progress", |status| status.height >= at + 2)
         .await;
 }

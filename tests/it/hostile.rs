@@ -266,7 +266,7 @@ impl FakeNode {
         let address = listener.local_addr().unwrap();
         let server = axum::Router::new().fallback(move || std::future::ready(response.lock().unwrap().clone()));
         runtime.spawn(async move { axum::serve(listener, server).await });
-        let rpc = Client::new().unwrap().node(address, factory, Ms::secs(120));
+        let rpc = Client::default().node(address, factory, Ms::secs(120));
         Self { runtime, body, rpc }
     }
 

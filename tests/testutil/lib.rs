@@ -1,9 +1,11 @@
-//! Helpers for unit tests: virtual time beside real I/O, reserved ports and a private state directory.
+//! Helpers for tests: virtual time beside real I/O, reserved ports, a TCP relay and a private state directory.
 //!
 //! A test without real I/O needs only `#[tokio::test(start_paused = true)]`. With real I/O that is not enough: tokio
 //! advances a paused clock to the next timer whenever all tasks wait, so every timeout would fire before the I/O
 //! completes. Such a test also calls [`step_clock`] or [`freeze_clock`].
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
+
+mod relay;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,6 +14,8 @@ use std::time::Duration;
 
 use tokio::net::TcpSocket;
 use trialnet_model::Ms;
+
+pub use crate::relay::Relay;
 
 /// The timeout for waits that only a failing test reaches.
 pub const HANG_GUARD: Ms = Ms::secs(60);

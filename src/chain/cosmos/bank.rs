@@ -116,9 +116,7 @@ mod tests {
             axum::Json(json!({ "jsonrpc": "2.0", "id": -1, "result": { "response": response } }))
         };
         let address = crate::rpc::serve(handler).await;
-        Client::new()
-            .unwrap()
-            .node(address, crate::BuiltinClient::Cometbft, HANG_GUARD)
+        Client::default().node(address, crate::BuiltinClient::Cometbft, HANG_GUARD)
     }
 
     #[tokio::test]

@@ -88,7 +88,7 @@ mod tests {
             async move { axum::Json(json!({ "jsonrpc": "2.0", "id": 1, "result": { "response": response } })) }
         };
         let address = crate::rpc::serve(handler).await;
-        let rpc = (Client::new().unwrap()).node(address, crate::BuiltinClient::Cometbft, HANG_GUARD);
+        let rpc = Client::default().node(address, crate::BuiltinClient::Cometbft, HANG_GUARD);
         let mut plan = crate::sample::plan("cosmos-sdk", 1, 0);
         plan.network.config.insert("gas_price".into(), "0.5uown".into());
         let printed = format!("a warning\n{}\n", BASE64.encode(b"\x0a\x04body"));

@@ -101,9 +101,7 @@ mod tests {
     const SLOW: Duration = Duration::from_secs(1);
 
     fn rpc() -> Rpc {
-        Client::new()
-            .unwrap()
-            .node(SocketAddr::from(([127, 0, 0, 1], 1)), Queries::default(), Ms(1))
+        Client::default().node(SocketAddr::from(([127, 0, 0, 1], 1)), Queries::default(), Ms(1))
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use trialnet_model::record::Header;
-use trialnet_testutil::{HANG_GUARD, reserve_port, step_clock};
+use trialnet_testutil::{HANG_GUARD, Relay, reserve_port, step_clock};
 
 use super::*;
 
@@ -657,52 +657,29 @@ async fn observer_stops_when_cancelled_or_its_output_is_closed() {
 }
 
 #[tokio::test]
-async fn a_connection_to_another_server_is_not_reused_after_a_node_was_down() {
+async fn a_connection_to_another_server_is_not_reused_after_a_failed_poll() {
     let node = Node(Arc::new(Mutex::new(Fake::at(3))));
-    let other_server = Node(Arc::new(Mutex::new(Fake::at(0))));
-    other_server.change(|fake| fake.mode = Mode::Garbage);
-    let mut addresses = Vec::new();
-    for server in [&node, &other_server] {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        addresses.push(listener.local_addr().unwrap());
-        server.serve(listener);
-    }
-    let (route, routes) = watch::channel(Some(addresses[0]));
-    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // It responds like the node at first, so that its connections enter the pool while no poll has failed.
+    let other_server = Node(Arc::new(Mutex::new(Fake::at(3))));
+    let [node_address, other_address] = [&node, &other_server].map(|server| {
+        let (socket, address) = reserve_port();
+        server.serve(socket.listen(16).unwrap());
+        address
+    });
+    let service = Relay::start(other_address);
     let target = Target {
         node: "n0".into(),
-        endpoint: service.local_addr().unwrap().into(),
+        endpoint: service.address.into(),
         client: crate::BuiltinClient::Cometbft.into(),
     };
-    tokio::spawn(forward_connections(service, routes));
-    let mut net = Net::observe_targets(vec![node.clone()], Vec::new(), vec![target], Ms(20));
-    let has_height = |height| move |records: &[Record]| samples(records, "n0").iter().any(|at| at.height == height);
-    let has_failure = |cause| move |records: &[Record]| rpc_failures(records, "n0").iter().any(|at| at.1 == cause);
+    let mut net = Net::observe_targets(vec![other_server.clone(), node], Vec::new(), vec![target], Ms(20));
+    net.wait_for_polls(0, 3).await;
+    other_server.change(|fake| fake.mode = Mode::Garbage);
+    net.wait_for_polls(0, 3).await;
+    service.route_to(node_address);
+    net.wait_for_polls(1, 1).await;
 
-    net.wait_until("the first sample", has_height(3)).await;
-    route.send_replace(None);
-    net.wait_until("a broken connection", has_failure(RpcFailure::Broken))
-        .await;
-    route.send_replace(Some(addresses[1]));
-    net.wait_until("the other server", has_failure(RpcFailure::InvalidResponse))
-        .await;
-    node.change(|fake| fake.height = 9);
-    route.send_replace(Some(addresses[0]));
-    net.wait_until("a sample after the restart", has_height(9)).await;
-}
-
-/// Forwards each connection to the address that `route` has when it is accepted, as a Service does. A route of `None`
-/// closes all connections.
-async fn forward_connections(listener: TcpListener, route: watch::Receiver<Option<SocketAddr>>) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let mut route = route.clone();
-        let Some(address) = *route.borrow() else { continue };
-        tokio::spawn(async move {
-            let mut server = tokio::net::TcpStream::connect(address).await.unwrap();
-            tokio::select! {
-                _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
-                _ = route.wait_for(Option::is_none) => {}
-            }
-        });
-    }
+    let misdirected_polls = other_server.request_count("/status");
+    net.wait_for_polls(1, 10).await;
+    assert_eq!(other_server.request_count("/status"), misdirected_polls);
 }

@@ -126,7 +126,7 @@ impl CometClient {
         };
         let (.., received) = self
             .connection
-            .fetch(self.connection.http().get(url), max_bytes)
+            .fetch(self.connection.http()?.get(url), max_bytes)
             .await?;
         received.decode(parse)
     }

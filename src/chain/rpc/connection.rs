@@ -26,15 +26,9 @@ use super::tls::{self, TlsPeer};
 use super::{ClientFactory, Rpc, RpcError};
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
-/// The HTTP clients that all RPC connections to nodes share. Created once per run and cheap to clone.
-#[derive(Clone, Debug)]
+/// The state that the RPC clients of all nodes share. Created once per run and cheap to clone.
+#[derive(Clone, Debug, Default)]
 pub struct Client {
-    /// The HTTP client that keeps connections open for reuse.
-    pooled: reqwest::Client,
-    /// The HTTP client that opens a new connection for each request.
-    unpooled: reqwest::Client,
-    /// The HTTPS clients, by their peer and by whether they keep connections open.
-    with_tls: Arc<Mutex<HashMap<(TlsPeer, bool), reqwest::Client>>>,
     /// The number of transactions that `send_tx` queries have submitted.
     pub(super) transactions: Arc<AtomicU64>,
 }
@@ -48,19 +42,6 @@ pub fn unix_http_client(socket: &std::path::Path) -> Result<reqwest::Client, Rpc
 }
 
 impl Client {
-    /// Creates the HTTP clients.
-    ///
-    /// # Errors
-    /// If the HTTP client cannot be initialized.
-    pub fn new() -> Result<Self, RpcError> {
-        Ok(Self {
-            pooled: http1_client(true, None)?,
-            unpooled: http1_client(false, None)?,
-            with_tls: Arc::default(),
-            transactions: Arc::default(),
-        })
-    }
-
     /// Returns an RPC client for the node at `endpoint`, built by `factory`, with the given request timeout.
     #[must_use]
     pub fn node(&self, endpoint: impl Into<Endpoint>, factory: impl Into<ClientFactory>, timeout: Ms) -> Rpc {
@@ -77,33 +58,14 @@ impl Client {
             address: endpoint.address,
             base: base_url(endpoint.address),
             call_path: String::new(),
-            http: self.pooled.clone(),
+            pool: Arc::default(),
             is_pooled: true,
             tls: None,
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
             node: endpoint.node,
-            channels: Arc::default(),
         }
     }
-
-    /// Returns the HTTPS client for `peer`, which is created on first use.
-    fn https(&self, peer: &TlsPeer, is_pooled: bool) -> Result<reqwest::Client, RpcError> {
-        let key = (peer.clone(), is_pooled);
-        if let Some(client) = lock(&self.with_tls).get(&key) {
-            return Ok(client.clone());
-        }
-        let client = http1_client(is_pooled, Some(peer))?;
-        lock(&self.with_tls).insert(key, client.clone());
-        Ok(client)
-    }
-}
-
-/// Builds an HTTP/1 client that keeps connections open for reuse if `is_pooled`.
-fn http1_client(is_pooled: bool, tls: Option<&TlsPeer>) -> Result<reqwest::Client, RpcError> {
-    let idle_connections = if is_pooled { usize::MAX } else { 0 };
-    let builder = reqwest::Client::builder().http1_only();
-    http_client(builder.pool_max_idle_per_host(idle_connections), tls)
 }
 
 /// Builds an HTTP client with the settings that all requests to nodes share. Without `tls`, it is for plain text only.
@@ -150,6 +112,15 @@ type Fetched = (StatusCode, HeaderMap, Received);
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
+/// The open connections to one node.
+#[derive(Debug, Default)]
+pub(super) struct Pool {
+    /// The HTTP/1 client for plain text, under `None`, and the one for each TLS peer.
+    http: HashMap<Option<Arc<TlsPeer>>, reqwest::Client>,
+    /// The gRPC channel of each request.
+    pub(super) channels: HashMap<Request, Channel>,
+}
+
 /// The transport to one node, with a request timeout.
 #[derive(Clone, Debug)]
 pub struct Connection {
@@ -158,8 +129,9 @@ pub struct Connection {
     pub(super) base: Url,
     /// The HTTP path to which a built-in client posts its JSON-RPC calls.
     call_path: String,
-    http: reqwest::Client,
-    /// Whether `http` keeps connections open for reuse.
+    /// The open connections to the node, which copies of this transport share.
+    pub(super) pool: Arc<Mutex<Pool>>,
+    /// Whether HTTP/1 connections are kept open for reuse.
     is_pooled: bool,
     /// How the node's certificate is verified; `None` for plain text.
     pub(super) tls: Option<Arc<TlsPeer>>,
@@ -167,8 +139,6 @@ pub struct Connection {
     /// The port-forward to the node, if the node does not run on the host.
     port_forward: Option<PortForwardStatus>,
     pub(super) node: Option<Arc<dyn NodeAccess>>,
-    /// The open gRPC channel of each request.
-    pub(super) channels: Arc<Mutex<HashMap<Request, Channel>>>,
 }
 
 impl Connection {
@@ -197,14 +167,14 @@ impl Connection {
     /// # Errors
     /// If the node does not respond in time, or the response is too large or not a `T`.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, RpcError> {
-        let (.., received) = self.fetch(self.http().get(self.url(path)), MAX_BODY).await?;
+        let (.., received) = self.fetch(self.http()?.get(self.url(path)), MAX_BODY).await?;
         received.decode(from_json)
     }
 
     /// Sends a JSON-RPC call, or a batch of calls.
     pub(super) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
         Ok(self
-            .fetch(self.http().post(self.url(&self.call_path)).json(body), MAX_BODY)
+            .fetch(self.http()?.post(self.url(&self.call_path)).json(body), MAX_BODY)
             .await?
             .2)
     }
@@ -238,8 +208,23 @@ impl Connection {
         format!("{}{}", self.base, path.trim_start_matches('/'))
     }
 
-    pub(super) const fn http(&self) -> &reqwest::Client {
-        &self.http
+    /// Returns the HTTP/1 client for this transport's TLS settings, which is created on first use.
+    pub(super) fn http(&self) -> Result<reqwest::Client, RpcError> {
+        let mut pool = lock(&self.pool);
+        if let Some(client) = pool.http.get(&self.tls) {
+            return Ok(client.clone());
+        }
+        let idle_connections = if self.is_pooled { usize::MAX } else { 0 };
+        let builder = reqwest::Client::builder().http1_only();
+        let client = http_client(builder.pool_max_idle_per_host(idle_connections), self.tls.as_deref())?;
+        pool.http.insert(self.tls.clone(), client.clone());
+        Ok(client)
+    }
+
+    /// Makes this transport and its copies open new connections to the node, and forget the types from gRPC reflection.
+    /// Requests in flight continue.
+    pub(crate) fn discard_connections(&self) {
+        *lock(&self.pool) = Pool::default();
     }
 
     /// Returns a copy of this transport that connects to the node's port with this name. The templates in `tls` must be
@@ -257,7 +242,6 @@ impl Connection {
                 settings,
             };
             copy.base = peer.base_url()?;
-            copy.http = self.client.https(&peer, self.is_pooled)?;
             copy.tls = Some(Arc::new(peer));
         }
         Ok(copy)
@@ -267,9 +251,8 @@ impl Connection {
     /// timeout.
     pub(super) fn unpooled(&self, timeout: Ms) -> Self {
         let mut copy = self.clone();
-        copy.http = self.client.unpooled.clone();
+        copy.pool = Arc::default();
         copy.is_pooled = false;
-        copy.channels = Arc::default();
         copy.timeout = timeout.duration();
         copy
     }
@@ -285,7 +268,7 @@ impl Connection {
     /// # Errors
     /// If the node does not respond, or sends no valid date.
     pub async fn server_date(&self) -> Result<std::time::SystemTime, RpcError> {
-        let (_, headers, _) = self.fetch(self.http().get(self.base.clone()), MAX_BODY).await?;
+        let (_, headers, _) = self.fetch(self.http()?.get(self.base.clone()), MAX_BODY).await?;
         let date = headers.get(reqwest::header::DATE);
         let date = date.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         date.ok_or_else(|| RpcError::invalid_response("the response has no valid `Date` header"))

@@ -19,6 +19,8 @@ use super::{Connection, MAX_BODY, RpcError};
 
 /// The gRPC status code for a method that the server does not have.
 const UNIMPLEMENTED: i64 = 12;
+/// The gRPC status code of a server that cannot handle calls now, or of a proxy that cannot reach the server.
+const UNAVAILABLE: i64 = 14;
 /// The maximum number of reflection requests for one symbol, and of `Any` types that are resolved for one response.
 const MAX_LOOKUPS: usize = 200;
 
@@ -101,7 +103,7 @@ impl Connection {
         headers: HeaderMap,
         body: &Value,
     ) -> Result<Value, RpcError> {
-        let known = lock(&self.channels).get(request).cloned();
+        let known = lock(&self.pool).channels.get(request).cloned();
         let channel = known.map_or_else(|| open_channel(descriptors, self.tls.as_deref()), Ok)?;
         let mut call = Call {
             connection: self,
@@ -110,10 +112,12 @@ impl Connection {
             use_reflection: descriptors.is_none(),
         };
         let result = call.run(method, body).await;
-        // After a failure the connection may hang, and the node may return with other message types.
+        // After a failure the connection may hang or lead to a proxy, and the node may return with other message types.
         match result {
-            Err(RpcError::Failed { .. }) => lock(&self.channels).remove(request),
-            _ => lock(&self.channels).insert(request.clone(), call.channel),
+            Err(RpcError::Failed { .. } | RpcError::Refused { code: UNAVAILABLE, .. }) => {
+                lock(&self.pool).channels.remove(request)
+            }
+            _ => lock(&self.pool).channels.insert(request.clone(), call.channel),
         };
         result
     }
@@ -310,7 +314,7 @@ mod tests {
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             ([("grpc-status", status)], [vec![0], length.to_vec(), message].concat())
         });
-        let connection = Client::new().unwrap().connect(address.await.into(), HANG_GUARD);
+        let connection = Client::default().connect(address.await.into(), HANG_GUARD);
         let operation = Operation::Grpc {
             method: method.into(),
             body,
@@ -318,10 +322,10 @@ mod tests {
         };
         let request = Request::new("rpc", operation);
         let channel = Channel {
-            http: connection.http().clone(),
+            http: connection.http().unwrap(),
             types: DescriptorPool::new(),
         };
-        lock(&connection.channels).insert(request.clone(), channel);
+        lock(&connection.pool).channels.insert(request.clone(), channel);
         connection.send(&request, &Variables::default()).await
     }
 
@@ -343,11 +347,11 @@ mod tests {
             own.wait().await;
         });
         let timeout = trialnet_model::Ms(20);
-        let connection = Client::new().unwrap().connect(address.await.into(), timeout);
+        let connection = Client::default().connect(address.await.into(), timeout);
         let call = Call {
             connection: &connection,
             channel: Channel {
-                http: connection.http().clone(),
+                http: connection.http().unwrap(),
                 types: DescriptorPool::new(),
             },
             headers: HeaderMap::new(),

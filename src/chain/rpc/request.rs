@@ -157,12 +157,12 @@ impl Connection {
         }
         let url = port.url(&rendered.path);
         let sent = match rendered.body {
-            Value::Null => port.http().get(url),
-            Value::String(text) => port.http().post(url).body(text),
+            Value::Null => port.http()?.get(url),
+            Value::String(text) => port.http()?.post(url).body(text),
             body => {
                 let json = reqwest::header::HeaderValue::from_static("application/json");
                 headers.entry(CONTENT_TYPE).or_insert(json);
-                port.http().post(url).body(body.to_string())
+                port.http()?.post(url).body(body.to_string())
             }
         };
         let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;

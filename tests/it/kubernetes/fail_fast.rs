@@ -1,6 +1,7 @@
 //! Failures that the chain does not cause. Each must end the run promptly with an infrastructure verdict that names the
 //! cause.
 
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,10 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use trialnet_kubernetes::access::RoleSubject;
 use trialnet_kubernetes::api::{Api, Manifest};
 use trialnet_kubernetes::{access, image};
+use trialnet_testutil::Relay;
 
 use super::cluster::wait_until;
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
@@ -330,42 +330,6 @@ async fn an_attached_pod_in_a_crash_loop_fails_fast() {
     );
 }
 
-/// A TCP proxy to the API server that can be closed and reopened.
-struct ApiProxy {
-    open: watch::Sender<bool>,
-    port: u16,
-}
-
-impl ApiProxy {
-    async fn start() -> Self {
-        let server = server_of(&kubeconfig());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let (open, is_open) = watch::channel(true);
-        tokio::spawn(async move {
-            loop {
-                let (mut client, _) = listener.accept().await.unwrap();
-                let (mut is_open, server) = (is_open.clone(), server.clone());
-                if !*is_open.borrow() {
-                    continue;
-                }
-                tokio::spawn(async move {
-                    let mut upstream = TcpStream::connect(server).await.unwrap();
-                    tokio::select! {
-                        _ = tokio::io::copy_bidirectional(&mut client, &mut upstream) => {}
-                        _ = is_open.wait_for(|open| !open) => {}
-                    }
-                });
-            }
-        });
-        Self { open, port }
-    }
-
-    fn set_open(&self, open: bool) {
-        self.open.send_replace(open);
-    }
-}
-
 /// Returns the tests' kubeconfig as JSON.
 fn kubeconfig() -> Value {
     serde_json::to_value(opt_in::kubeconfig()).unwrap()
@@ -381,17 +345,18 @@ fn current_entry<'a>(config: &'a mut Value, list: &str, what: &str) -> &'a mut V
     &mut entries.iter_mut().find(|entry| entry["name"] == name).unwrap()[what]
 }
 
-/// Returns the host and port of the API server.
-fn server_of(config: &Value) -> String {
-    let url = current_entry(&mut config.clone(), "clusters", "cluster")["server"]
+/// Returns the address of the API server.
+fn api_server() -> SocketAddr {
+    let mut config = kubeconfig();
+    let url = current_entry(&mut config, "clusters", "cluster")["server"]
         .as_str()
-        .unwrap()
-        .to_owned();
-    url.trim_start_matches("https://").trim_end_matches('/').to_owned()
+        .unwrap();
+    let authority = url.trim_start_matches("https://").trim_end_matches('/');
+    authority.to_socket_addrs().unwrap().find(SocketAddr::is_ipv4).unwrap()
 }
 
 /// Writes a copy of the kubeconfig whose server is this loopback port.
-fn write_proxy_kubeconfig(dir: &Path, port: u16) -> PathBuf {
+fn write_relay_kubeconfig(dir: &Path, port: u16) -> PathBuf {
     let mut config = kubeconfig();
     current_entry(&mut config, "clusters", "cluster")["server"] = json!(format!("https://127.0.0.1:{port}"));
     write_kubeconfig(dir, &config)
@@ -421,7 +386,7 @@ async fn an_unreachable_api_server_fails_fast() {
     let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for port in [closed, unresponsive.local_addr().unwrap().port()] {
         let started = Instant::now();
-        let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_proxy_kubeconfig(dir, port));
+        let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_relay_kubeconfig(dir, port));
         run.wait_for_exit(RUN_TIMEOUT).await;
         let took = started.elapsed();
         println!("unreachable: {took:?}");
@@ -435,20 +400,20 @@ async fn an_unreachable_api_server_fails_fast() {
 }
 
 /// Starts a run and disconnects it from the API server once the network is ready.
-async fn start_and_disconnect(api: &Api) -> (ApiProxy, Run) {
-    let proxy = ApiProxy::start().await;
+async fn start_and_disconnect(api: &Api) -> (Relay, Run) {
+    let relay = Relay::start(api_server());
     let scenario = four_devnodes("[[steps]]\nwait = \"5m\"\n", "");
-    let mut run = start_with_kubeconfig(api, &scenario, |dir| write_proxy_kubeconfig(dir, proxy.port));
+    let mut run = start_with_kubeconfig(api, &scenario, |dir| write_relay_kubeconfig(dir, relay.address.port()));
     run.wait_for_record("\"ready\"").await;
-    proxy.set_open(false);
-    (proxy, run)
+    relay.cut();
+    (relay, run)
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn losing_the_api_server_during_a_run_fails_fast() {
     let api = cluster().await;
-    let (proxy, mut run) = start_and_disconnect(&api).await;
+    let (relay, mut run) = start_and_disconnect(&api).await;
     let started = Instant::now();
     while !run.output().contains("infra/cluster-unreachable") {
         assert!(started.elapsed() < detection_timeout(), "{}", run.output());
@@ -457,7 +422,7 @@ async fn losing_the_api_server_during_a_run_fails_fast() {
     let took = started.elapsed();
     println!("disconnect detected after {took:?}");
     // Reconnect so that the run can clean up.
-    proxy.set_open(true);
+    relay.route_to(api_server());
     assert_infra_verdict(&mut run, "infra/cluster-unreachable", &["API server"]).await;
 }
 
@@ -465,7 +430,7 @@ async fn losing_the_api_server_during_a_run_fails_fast() {
 #[ignore = "needs a cluster"]
 async fn the_reaper_cleans_up_after_a_long_api_server_outage() {
     let api = cluster().await;
-    let (proxy, mut run) = start_and_disconnect(&api).await;
+    let (relay, mut run) = start_and_disconnect(&api).await;
     let started = Instant::now();
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     let took = started.elapsed();
@@ -484,7 +449,7 @@ async fn the_reaper_cleans_up_after_a_long_api_server_outage() {
         "the namespace cannot have been deleted yet"
     );
     // The reaper is still retrying.
-    proxy.set_open(true);
+    relay.route_to(api_server());
     run.assert_cleaned_up().await;
 }
 

@@ -3,14 +3,11 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kube::config::Kubeconfig;
 use serde_json::Value;
-use tokio::net::{TcpListener, TcpStream};
-use tokio_util::sync::CancellationToken;
+use trialnet_testutil::Relay;
 
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::{self, cluster};
@@ -20,48 +17,6 @@ use crate::support;
 const IN_CLUSTER: &str = "[observe]\nfrom = \"cluster\"\n";
 /// Duration of the API server outage.
 const OUTAGE: Duration = Duration::from_secs(15);
-
-/// A TCP relay to the API server that can be cut. A cut closes open connections and drops new ones immediately.
-struct Relay {
-    address: SocketAddr,
-    down: Arc<AtomicBool>,
-    open: Arc<Mutex<Vec<CancellationToken>>>,
-}
-
-impl Relay {
-    async fn start(server: SocketAddr) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let relay = Self {
-            address: listener.local_addr().unwrap(),
-            down: Arc::default(),
-            open: Arc::default(),
-        };
-        let (down, open) = (Arc::clone(&relay.down), Arc::clone(&relay.open));
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                if down.load(Ordering::Relaxed) {
-                    continue;
-                }
-                let broken = CancellationToken::new();
-                open.lock().unwrap().push(broken.clone());
-                tokio::spawn(broken.run_until_cancelled_owned(async move {
-                    let mut upstream = TcpStream::connect(server).await.unwrap();
-                    drop(tokio::io::copy_bidirectional(&mut client, &mut upstream).await);
-                }));
-            }
-        });
-        relay
-    }
-
-    async fn cut_for(&self, time: Duration) {
-        self.down.store(true, Ordering::Relaxed);
-        let open: Vec<_> = self.open.lock().unwrap().drain(..).collect();
-        assert!(!open.is_empty(), "no connection uses the relay");
-        open.iter().for_each(CancellationToken::cancel);
-        tokio::time::sleep(time).await;
-        self.down.store(false, Ordering::Relaxed);
-    }
-}
 
 /// Returns the current kubeconfig and the server address of its current context.
 fn kubeconfig() -> (Kubeconfig, SocketAddr) {
@@ -197,7 +152,7 @@ async fn the_in_cluster_observer_detects_a_fork() {
 async fn run_with_outage(scenario: &str, height: u64) -> (Run, Option<i32>, std::ops::Range<u64>) {
     let api = cluster().await;
     let (config, server) = kubeconfig();
-    let relay = Relay::start(server).await;
+    let relay = Relay::start(server);
     let mut run = Run::start_with(&api, scenario, |command, dir| {
         let file = dir.join("kubeconfig");
         write_relay_kubeconfig(config, relay.address, &file);
@@ -208,7 +163,10 @@ async fn run_with_outage(scenario: &str, height: u64) -> (Run, Option<i32>, std:
     let wall = records(&run)[0]["record"]["begin"]["wall"].as_u64().unwrap();
     let now = || u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap() - wall;
     let begin = now();
-    relay.cut_for(OUTAGE).await;
+    assert!(relay.connection_count() > 0, "no connection uses the relay");
+    relay.cut();
+    tokio::time::sleep(OUTAGE).await;
+    relay.route_to(server);
     let end = now();
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     (run, code, begin..end)

@@ -225,9 +225,7 @@ async fn node_with_balances(holdings: BTreeMap<String, u128>) -> Rpc {
         async move { axum::Json(responses) }
     };
     let address = crate::rpc::serve(handler).await;
-    Client::new()
-        .unwrap()
-        .node(address, crate::BuiltinClient::Ethereum, trialnet_testutil::HANG_GUARD)
+    Client::default().node(address, crate::BuiltinClient::Ethereum, trialnet_testutil::HANG_GUARD)
 }
 
 #[tokio::test]

@@ -77,9 +77,7 @@ fn connect(execution: SocketAddr, beacon: SocketAddr) -> Rpc {
         node: Some(Arc::new(Ports { execution, beacon })),
         ..execution.into()
     };
-    Client::new()
-        .unwrap()
-        .node(endpoint, BuiltinClient::EthereumPos, HANG_GUARD)
+    Client::default().node(endpoint, BuiltinClient::EthereumPos, HANG_GUARD)
 }
 
 async fn synced_node(finalized: Option<&'static str>) -> Rpc {

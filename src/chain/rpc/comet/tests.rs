@@ -39,7 +39,7 @@ fn body(status: u16, body: impl Into<Body>) -> Response {
 }
 
 fn rpc(address: SocketAddr, limit: Ms) -> Rpc {
-    Client::new().unwrap().node(address, BuiltinClient::Cometbft, limit)
+    Client::default().node(address, BuiltinClient::Cometbft, limit)
 }
 
 /// Returns a client of a server that always sends this response.
@@ -285,7 +285,7 @@ async fn port_forward_failure_overrides_connection_error() {
             port_forward: Some(port_forward.clone()),
             ..address.into()
         };
-        let rpc = Client::new().unwrap().node(endpoint, BuiltinClient::Cometbft, limit);
+        let rpc = Client::default().node(endpoint, BuiltinClient::Cometbft, limit);
         assert_eq!(cause(rpc.status().await), own);
         for known in [RpcFailure::Refused, RpcFailure::PortForward] {
             port_forward.record_failure(known, "the pod is gone");

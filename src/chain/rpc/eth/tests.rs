@@ -29,9 +29,7 @@ async fn serve(respond: impl Fn(&str, &Value) -> Option<Value> + Clone + Send + 
 }
 
 fn rpc(address: SocketAddr) -> Rpc {
-    Client::new()
-        .unwrap()
-        .node(address, BuiltinClient::Ethereum, HANG_GUARD)
+    Client::default().node(address, BuiltinClient::Ethereum, HANG_GUARD)
 }
 
 async fn always(text: &'static str) -> Rpc {

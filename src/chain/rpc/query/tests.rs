@@ -83,7 +83,7 @@ async fn rpc(queries: Queries) -> Rpc {
         node: Some(Arc::new(Access(node().await))),
         ..SocketAddr::from(([127, 0, 0, 1], 1)).into()
     };
-    Client::new().unwrap().node(endpoint, queries, HANG_GUARD)
+    Client::default().node(endpoint, queries, HANG_GUARD)
 }
 
 fn query(operation: Operation, pointer: &str) -> Query {

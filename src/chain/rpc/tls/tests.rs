@@ -62,9 +62,7 @@ fn request(ca: Option<&str>, server_name: Option<&str>) -> Request {
 
 async fn send(request: &Request) -> Result<Value, RpcError> {
     let variables = variables(1);
-    let connection = Client::new()
-        .unwrap()
-        .connect(serve_once(&variables).into(), HANG_GUARD);
+    let connection = Client::default().connect(serve_once(&variables).into(), HANG_GUARD);
     connection.send(request, &variables).await
 }
 
