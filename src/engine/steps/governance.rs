@@ -161,7 +161,7 @@ pub(super) async fn inject_halt(network: &Network, fault: &Fault, proposal: &Pro
     let nodes = fault.targets.nodes();
     let height = pass_proposal(network, &fault.id, proposal, &Vec::from_iter(nodes)).await?;
     let halt = expect_halt(network, height, false).await;
-    let failures = halt.check(&network.engine, nodes).await;
+    let failures = halt.check(&network.engine, nodes).await.failures;
     if !failures.is_empty() {
         return Err(batch_failure(failures));
     }

@@ -59,6 +59,21 @@ pub(super) struct ExpectedHalt {
     configured: bool,
 }
 
+/// How the wait for a node's [`ExpectedHalt`] has ended, unless the node failed.
+enum NodeHalt {
+    Halted,
+    LeftBehind,
+}
+
+/// The nodes that have not reached an [`ExpectedHalt`].
+#[derive(Debug, Default)]
+pub(super) struct MissedHalts {
+    pub(super) failures: Vec<FailedCheck>,
+    /// The nodes that need blocks from nodes which have exited at the halt. Always empty for an upgrade plan, at which
+    /// nodes keep running.
+    left_behind: Vec<NodeName>,
+}
+
 /// The reason why a batch of nodes could not be upgraded or rolled back.
 #[derive(Debug)]
 enum BatchError {
@@ -441,53 +456,70 @@ impl NodeUpgrade {
 }
 
 impl ExpectedHalt {
-    /// Waits for the nodes to halt as expected; returns the failures of those that do not.
-    pub(super) async fn check(self, engine: &EngineHandle, nodes: &[NodeName]) -> Vec<FailedCheck> {
+    /// Waits until each node has halted as expected, has failed to, or is left behind by one of the others.
+    pub(super) async fn check(self, engine: &EngineHandle, nodes: &[NodeName]) -> MissedHalts {
+        let statuses = join_all(nodes.iter().map(|node| self.wait_for_node(engine, node, nodes))).await;
+        let mut missed = MissedHalts::default();
+        for (node, status) in nodes.iter().zip(statuses) {
+            match status {
+                Ok(NodeHalt::Halted) => {}
+                Ok(NodeHalt::LeftBehind) => missed.left_behind.push(node.clone()),
+                Err(failure) => missed.failures.push(failure),
+            }
+        }
+        missed
+    }
+
+    async fn wait_for_node(
+        self,
+        engine: &EngineHandle,
+        node: &NodeName,
+        peers: &[NodeName],
+    ) -> Result<NodeHalt, FailedCheck> {
         let Self {
             height,
             within,
             configured,
         } = self;
+        let check = if configured {
+            View::check_configured_halt
+        } else {
+            View::check_plan_halt
+        };
+        let (name, peers) = (node.clone(), peers.to_vec());
+        let decided = move |judge: &Judge| match check(judge.view(), &name, height) {
+            HaltStatus::Waiting if configured && judge.view().is_left_behind(&name, height, &peers) => {
+                Some(Ok(NodeHalt::LeftBehind))
+            }
+            HaltStatus::Waiting => None,
+            HaltStatus::Halted => Some(Ok(NodeHalt::Halted)),
+            HaltStatus::Deviated(observed) => Some(Err(observed)),
+        };
+        let decision = engine.wait_within(within, decided).await;
+        // A slow host does not explain why a node has continued past the height.
+        let name = node.clone();
+        let has_continued = move |judge: &Judge| judge.view().height(&name) > Some(height);
+        let timed_out = decision.is_none() && !engine.query(has_continued).await;
+        let observed = match decision {
+            Some(Ok(halt)) => return Ok(halt),
+            Some(Err(deviation)) => deviation,
+            None => format!(
+                "the node did not halt; the quorum is at height {}",
+                engine.query(|judge| judge.view().quorum_height()).await
+            ),
+        };
         let how = if configured {
             "halts"
         } else {
             "halts but keeps responding"
         };
-        let check_node = |node: NodeName| async move {
-            let name = node.clone();
-            let check = if configured {
-                View::check_configured_halt
-            } else {
-                View::check_plan_halt
-            };
-            let decided = move |judge: &Judge| match check(judge.view(), &name, height) {
-                HaltStatus::Waiting => None,
-                HaltStatus::Halted => Some(None),
-                HaltStatus::Deviated(observed) => Some(Some(observed)),
-            };
-            let decision = engine.wait_within(within, decided).await;
-            // A slow host does not explain why a node has continued past the height.
-            let name = node.clone();
-            let has_continued = move |judge: &Judge| judge.view().height(&name) > Some(height);
-            let timed_out = decision.is_none() && !engine.query(has_continued).await;
-            let observed = match decision {
-                Some(deviation) => deviation?,
-                None => format!(
-                    "the node did not halt; the quorum is at height {}",
-                    engine.query(|judge| judge.view().quorum_height()).await
-                ),
-            };
-            let expected = format!("{node} {how} at height {height}, within {within}");
-            Some(FailedCheck {
-                code: FindingCode::UpgradeHalt,
-                node: Some(node),
-                expected,
-                observed,
-                timeout: timed_out.then_some(within),
-            })
-        };
-        let checked = join_all(nodes.iter().cloned().map(check_node)).await;
-        checked.into_iter().flatten().collect()
+        Err(FailedCheck {
+            code: FindingCode::UpgradeHalt,
+            node: Some(node.clone()),
+            expected: format!("{node} {how} at height {height}, within {within}"),
+            observed,
+            timeout: timed_out.then_some(within),
+        })
     }
 }
 

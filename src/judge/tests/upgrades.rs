@@ -560,6 +560,46 @@ fn at_halt_height() -> Sim {
 }
 
 #[test]
+fn a_node_is_left_behind_once_a_peer_has_exited_at_the_halt_and_the_chain_has_stopped() {
+    let is_left_behind = |sim: &Sim, height, peers: &[usize]| {
+        let view = sim.judge.view();
+        view.is_left_behind("validator-3", height, &names(peers))
+    };
+    let mut sim = at_halt_height();
+    sim.exit_with(0, 0);
+    sim.exit_with(1, 1);
+    log_line(&mut sim, 2, "FAILURE", "halt at 13.");
+    sim.run(2000);
+    assert!(!is_left_behind(&sim, 13, &[0]), "more blocks may come");
+    sim.run(2000);
+    assert!(is_left_behind(&sim, 13, &[0, 1, 2]));
+    assert!(!is_left_behind(&sim, 12, &[0]), "the node has every block");
+    assert!(!is_left_behind(&sim, 13, &[1]), "the peer has crashed");
+    assert!(!is_left_behind(&sim, 13, &[2]), "the peer still serves blocks");
+    sim.mode[3] = Mode::Unreachable(RpcFailure::Refused);
+    sim.run(1000);
+    assert!(!is_left_behind(&sim, 13, &[0]), "the node does not respond");
+}
+
+#[test]
+fn a_batch_keeps_all_its_nodes_while_some_of_them_restart() {
+    let mut sim = at_halt_height();
+    sim.exit_with(0, 0);
+    sim.fault("roll.1", FaultState::Planned);
+    sim.push(Record::Fault {
+        id: "roll.1".to_owned(),
+        state: FaultState::Injected,
+        targets: names(&[0]),
+        detail: String::new(),
+        evidence: Vec::new(),
+    });
+    sim.exit_with(3, 0);
+    assert_eq!(sim.codes(), [""; 0]);
+    let exited = sim.judge.view().find_exited(&names(&[2, 3]));
+    assert_eq!(exited.as_deref(), Some("validator-3"));
+}
+
+#[test]
 fn a_running_node_has_halted_once_it_logs_the_halt_height() {
     for (line, status, codes) in [
         ("FAILURE: halt at 12.", HaltStatus::Halted, vec![]),

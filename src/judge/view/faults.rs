@@ -66,7 +66,8 @@ impl Faults {
             FaultState::Dropped => tracked.dropped_targets.extend(named.iter().map(|i| (*i, run.now))),
             // The record names the other nodes that the fault has affected.
             FaultState::ExceededScope => {}
-            _ if named.is_empty() => {}
+            // The nodes of an upgrade batch may restart in several groups, each of which has its own records.
+            _ if named.is_empty() || tracked.impact.upgrades => {}
             _ => tracked.targets = named.to_vec(),
         }
     }
@@ -368,6 +369,12 @@ impl Faults {
     pub(super) fn is_held_down(&self, i: usize) -> bool {
         let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
         self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(i))
+    }
+
+    /// Returns the first of the nodes `among` that has exited, and that no fault other than an upgrade keeps down.
+    pub(super) fn find_exited(&self, nodes: &Nodes, among: &[usize]) -> Option<NodeName> {
+        let has_exited = |i: &&usize| nodes[**i].alive == Some(false) && !self.is_held_down(**i);
+        among.iter().find(has_exited).map(|i| nodes[*i].name.clone())
     }
 
     /// Whether no fault keeps any of `names` stopped or paused. Failed faults and failed upgrade batches are ignored.

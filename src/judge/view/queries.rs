@@ -152,6 +152,19 @@ impl View {
         self.upgrade_halts().check_configured_halt(node, height)
     }
 
+    /// Returns whether `node` may be unable to reach `height`, its configured halt height, until its `peers` run again,
+    /// because one of them has exited there.
+    #[must_use]
+    pub fn is_left_behind(&self, node: &str, height: u64, peers: &[NodeName]) -> bool {
+        self.upgrade_halts().is_left_behind(node, height, peers)
+    }
+
+    /// Returns the first of `nodes` that has exited, and that no fault other than an upgrade keeps down.
+    #[must_use]
+    pub fn find_exited(&self, nodes: &[NodeName]) -> Option<NodeName> {
+        self.faults.find_exited(&self.nodes, &self.nodes.indices_of(nodes))
+    }
+
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
     /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
     #[must_use]

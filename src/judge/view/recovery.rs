@@ -192,9 +192,8 @@ impl RecoveryStatus<'_> {
             return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };
         let tracked = &self.faults[at];
-        let has_exited = |i: &&usize| self.nodes[**i].alive == Some(false) && !self.faults.is_held_down(**i);
-        if let Some(i) = tracked.targets.iter().find(has_exited) {
-            return GateStatus::Exited(self.nodes[*i].name.clone());
+        if let Some(node) = self.faults.find_exited(self.nodes, &tracked.targets) {
+            return GateStatus::Exited(node);
         }
         let q = self.chain.heights.quorum;
         let lagging = if tracked.recovered.is_some() {

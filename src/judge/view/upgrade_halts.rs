@@ -1,6 +1,7 @@
 //! Recognizes the halt of a node at the height of an upgrade.
 
-use trialnet_model::Ms;
+use trialnet_model::record::Sample;
+use trialnet_model::{Ms, NodeName};
 
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
@@ -49,6 +50,26 @@ impl UpgradeHalts<'_> {
         self.exit_status(i)
     }
 
+    /// Whether `node` may be unable to reach `height`, its configured halt height, until its `peers` run again: one of
+    /// them has exited there, and the node still responds with a lower height after the chain has stopped.
+    pub(crate) fn is_left_behind(&self, node: &str, height: u64, peers: &[NodeName]) -> bool {
+        let Some(node) = self.nodes.index_of(node).map(|i| &self.nodes[i]) else {
+            return false;
+        };
+        let is_behind = |last: &Sample| last.height < height && self.has_chain_stopped(last.sent);
+        let has_exited_at_halt = |peer: &NodeName| {
+            let has_exited = |i: usize| self.nodes[i].alive == Some(false);
+            self.nodes.index_of(peer).is_some_and(has_exited)
+                && self.check_configured_halt(peer, height) == HaltStatus::Halted
+        };
+        node.is_responding() && node.last.as_ref().is_some_and(is_behind) && peers.iter().any(has_exited_at_halt)
+    }
+
+    /// Whether, at the time `at`, no node had gained a block for long enough that the chain counts as halted.
+    fn has_chain_stopped(&self, at: Ms) -> bool {
+        at.since(self.chain.heights.max_grew) >= MIN_HALT_TIME.max(Ms(3 * self.run.plan.network.block_time.0))
+    }
+
     /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
     /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
     pub(super) fn has_logged_halt(&self, i: usize, height: u64) -> bool {
@@ -63,8 +84,7 @@ impl UpgradeHalts<'_> {
             return HaltStatus::Waiting;
         };
         let node = &self.nodes[i];
-        let min_time = MIN_HALT_TIME.max(Ms(3 * self.run.plan.network.block_time.0));
-        let is_stable = |sent: Ms| node.rpc_failure.is_none() && sent.since(self.chain.heights.max_grew) >= min_time;
+        let is_stable = |sent: Ms| node.rpc_failure.is_none() && self.has_chain_stopped(sent);
         match &node.last {
             _ if node.alive == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
             // The rest of the chain has passed the upgrade.

@@ -377,6 +377,57 @@ async fn nodes_may_exit_at_the_halt_height_before_the_step_starts() {
     assert_eq!(ended.memory.version("validator-3").as_deref(), Some(NEW));
 }
 
+/// Runs an at-height upgrade in which two validators exit at the halt, which leaves the other two without a quorum.
+/// Once the chain has resumed, the nodes `exiting_later` exit with `code`.
+async fn run_with_nodes_left_behind(exiting_later: &'static [&'static str], code: i32) -> EndedRun {
+    let mut plan = at_height(60);
+    // The judge accepts an exit this far below the halt height.
+    plan.invariants.max_lag = 60;
+    plan.timeouts.run = Ms::secs(120);
+    plan.steps[0].continue_on_failure = false;
+    let halting = &["validator-0", "validator-1"][..];
+    let exits = std::sync::Mutex::new(vec![(10, halting, 0), (20, exiting_later, code)]);
+    run_with(plan, Tamper::None, move |memory, _, event| {
+        let Event::Record(TimedRecord {
+            record: Record::Sample(sample),
+            ..
+        }) = event
+        else {
+            return;
+        };
+        let mut exits = exits.lock().unwrap();
+        for (_, nodes, code) in exits.extract_if(.., |(height, ..)| sample.height >= *height) {
+            for node in nodes {
+                memory.die(node, code);
+            }
+        }
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_are_left_behind_are_upgraded_after_the_others() {
+    let ended = run_with_nodes_left_behind(&["validator-2", "validator-3"], 0).await;
+    ended.assert_verdict(Verdict::Passed);
+    assert_eq!(ended.memory.version("validator-3").as_deref(), Some(NEW));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_left_behind_must_still_halt() {
+    let ended = run_with_nodes_left_behind(&[], 0).await;
+    ended.assert_verdict(Verdict::ExpectationFailed);
+    let not_halted = ["validator-2", "validator-3"].map(|node| ("upgrade/halt", Some(node)));
+    assert_eq!(ended.codes(), not_halted);
+    assert_eq!(ended.memory.version("validator-0").as_deref(), Some(NEW));
+    assert_eq!(ended.memory.version("validator-3").as_deref(), Some("0.1.0"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_of_an_upgraded_node_is_not_blamed_on_the_nodes_that_are_left_behind() {
+    let ended = run_with_nodes_left_behind(&["validator-1"], 2).await;
+    assert_eq!(ended.codes(), [("upgrade/exited", Some("validator-1"))]);
+}
+
 /// Builds a plan in which a full node takes over a validator's key. The old holder restarts first, then the new holder
 /// with the key's signing state.
 fn key_move_plan(chain: &str) -> Plan {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
+use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::Evidence;
@@ -11,7 +12,7 @@ use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Fault, NodeName};
 
-use super::{BatchError, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
+use super::{BatchError, ExpectedHalt, FailedCheck, MissedHalts, NodeUpgrade, require_none};
 use crate::faults::FaultController;
 use crate::network::Network;
 use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
@@ -26,37 +27,83 @@ pub(super) async fn restart_batch(
     nodes: Vec<NodeUpgrade>,
     halt: Option<ExpectedHalt>,
 ) -> Result<(), BatchError> {
+    let engine = &network.engine;
+    let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
+    // Until the nodes halt, the chain is judged as usual.
+    let mut missed = wait_for_halt(&network, halt, &names).await;
+    let change = match nodes.first() {
+        Some(node) if node.key_files.is_none() => format!("to {}", node.to),
+        _ => "swap consensus keys".to_owned(),
+    };
+    engine.record_fault(&fault.id, FaultState::Planned, &names, change);
+    nodes.iter().for_each(|node| node.record(engine, UpgradeState::Begun));
+
+    // A node that is left behind must still execute the last blocks with its old version. It gets them from the nodes
+    // that have halted, so those restart first.
+    let (mut pending, mut restarted, mut evidence) = (nodes, Vec::new(), Vec::new());
+    loop {
+        let MissedHalts { failures, left_behind } = missed;
+        require_none(failures)?;
+        let halted = Vec::from_iter(pending.extract_if(.., |node| !left_behind.contains(&node.node)));
+        evidence.extend(restart_nodes(&network, &fault, &halted, halt).await?);
+        if pending.is_empty() {
+            break;
+        }
+        restarted.extend(halted.into_iter().map(|node| node.node));
+        missed = tokio::select! {
+            biased;
+            crash = wait_for_crash(&network, restarted.clone()) => return Err(BatchError::Failed(vec![crash])),
+            missed = wait_for_halt(&network, halt, &left_behind) => missed,
+        };
+    }
+    engine.record_evidence(&fault.id, FaultState::RevertVerified, &names, evidence);
+    Ok(())
+}
+
+async fn wait_for_halt(network: &Network, halt: Option<ExpectedHalt>, nodes: &[NodeName]) -> MissedHalts {
+    match halt {
+        Some(halt) => halt.check(&network.engine, nodes).await,
+        None => MissedHalts::default(),
+    }
+}
+
+/// Waits until one of the `upgraded` nodes exits. The nodes that need its blocks are then not to blame.
+async fn wait_for_crash(network: &Network, upgraded: Vec<NodeName>) -> FailedCheck {
+    let find_exited = move |judge: &Judge| judge.view().find_exited(&upgraded);
+    let node = network.engine.wait_for(find_exited).await;
+    FailedCheck {
+        code: FindingCode::UpgradeExited,
+        expected: format!("{node} keeps running after its upgrade"),
+        observed: "the node's process exited".to_owned(),
+        node: Some(node),
+        timeout: None,
+    }
+}
+
+/// Restarts `nodes` together with their new specs, as part of the fault `fault`. Returns the evidence that they run.
+async fn restart_nodes(
+    network: &Network,
+    fault: &Fault,
+    nodes: &[NodeUpgrade],
+    halt: Option<ExpectedHalt>,
+) -> Result<Vec<Evidence>, BatchError> {
     let id = &fault.id;
     let engine = &network.engine;
     let faults = &network.faults;
     let component = fault.component.as_deref();
     let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
-    let record_all = |state: UpgradeState| nodes.iter().for_each(|node| node.record(engine, state.clone()));
-    // Until the nodes halt, the chain is judged as usual.
-    let not_halted = match halt {
-        Some(halt) => halt.check(engine, &names).await,
-        None => Vec::new(),
-    };
-    let change = match nodes.first() {
-        Some(node) if node.key_files.is_none() => format!("to {}", node.to),
-        _ => "swap consensus keys".to_owned(),
-    };
-    engine.record_fault(id, FaultState::Planned, &names, change);
-    record_all(UpgradeState::Begun);
-    require_none(not_halted)?;
-
     let before = faults.prober.states(&names).await?;
-    let gone = faults.stop_targets(&fault, &names).await??;
+    let gone = faults.stop_targets(fault, &names).await??;
     engine.record_evidence(id, FaultState::Verified, &names, gone);
 
     for node in nodes.iter().filter(|node| node.snapshot) {
         if node.rollback {
-            restore_snapshot(&network, &node.node, &node.id, true).await?;
+            restore_snapshot(network, &node.node, &node.id, true).await?;
         } else {
-            save_snapshot(&network, &node.node, &node.id).await?;
+            save_snapshot(network, &node.node, &node.id).await?;
         }
     }
-    let started = match &nodes[..] {
+    let started = match nodes {
         [from, to] if from.key_files.is_some() => swap_keys(faults, from, to).await,
         _ => try_join_all(nodes.iter().map(|node| faults.injector.replace(&node.spec, component)))
             .await
@@ -64,16 +111,16 @@ pub(super) async fn restart_batch(
     };
     started.map_err(|error| faults.report(error))?;
     engine.record_fault(id, FaultState::Reverted, &names, "");
-    record_all(UpgradeState::Replaced);
+    nodes
+        .iter()
+        .for_each(|node| node.record(engine, UpgradeState::Replaced));
 
     // Wait for every node even if one has failed, so that the state of the whole batch is known.
     let restarted = nodes.iter().zip(&before);
-    let verify = |(node, before)| verify_upgraded(&network, node, component, before, halt);
+    let verify = |(node, before)| verify_upgraded(network, node, component, before, halt);
     let verified = join_all(restarted.map(verify)).await;
     require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
-    let evidence = verified.into_iter().flatten().flatten().collect();
-    engine.record_evidence(id, FaultState::RevertVerified, &names, evidence);
-    Ok(())
+    Ok(verified.into_iter().flatten().flatten().collect())
 }
 
 /// Waits until a node has restarted, and checks the version that it reports. If an upgrade plan caused the
