@@ -59,13 +59,19 @@ impl Checkout {
         Ok(Self(dir))
     }
 
-    /// Runs cargo with two jobs.
+    /// Runs cargo with two jobs and the repository's profiles, which environment variables would override.
     fn time_cargo(&self, arguments: &[&str]) -> Result<Times, String> {
         let mut command = cargo(&["--quiet", "--config=build.jobs=2"]);
         command
             .args(arguments)
             .current_dir(&self.0)
-            .env("CARGO_TARGET_DIR", "target");
+            .env("CARGO_TARGET_DIR", "target")
+            .env_remove("CARGO_INCREMENTAL");
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("CARGO_PROFILE_") {
+                command.env_remove(name);
+            }
+        }
         let (start, cpu_before) = (Instant::now(), children_cpu_seconds());
         run(command.stdout(Stdio::null()))?;
         Ok(Times {
