@@ -118,19 +118,24 @@ struct Usage {
     /// In percent of one CPU.
     cpu_percent: f64,
     peak_mb: f64,
+    median_mb: f64,
 }
 
 impl Usage {
     /// Watches the processes for `seconds`. `memory_field` is the line of `/proc/PID/status` to read.
     fn measure(pids: &[u32], memory_field: &str, seconds: u64) -> Self {
         let mean = |value: &dyn Fn(u32) -> f64| pids.iter().copied().map(value).sum::<f64>() / pids.len() as f64;
-        let (start, before, mut peak_mb) = (Instant::now(), mean(&cpu_seconds), 0.0);
+        let (start, before, mut samples_kb) = (Instant::now(), mean(&cpu_seconds), Vec::new());
         while start.elapsed().as_secs() < seconds {
             std::thread::sleep(Duration::from_millis(250));
-            peak_mb = mean(&|pid| memory_kb(pid, memory_field) as f64 / 1024.0).max(peak_mb);
+            samples_kb.push(mean(&|pid| memory_kb(pid, memory_field) as f64) as u64);
         }
         let cpu_percent = 100.0 * (mean(&cpu_seconds) - before) / start.elapsed().as_secs_f64();
-        Self { cpu_percent, peak_mb }
+        Self {
+            cpu_percent,
+            peak_mb: samples_kb.iter().copied().max().unwrap_or(0) as f64 / 1024.0,
+            median_mb: median(samples_kb.into_iter()) as f64 / 1024.0,
+        }
     }
 }
 
@@ -201,10 +206,15 @@ const LOCAL: &str = "local";
 
 /// Starts trialnet on a scenario. Returns the process and the path of its records.
 fn spawn_trialnet(text: &str, dir: &Path, backend: &str) -> Result<(Child, PathBuf), String> {
+    spawn_run(trialnet(), text, dir, backend)
+}
+
+/// Like [`spawn_trialnet`], with a `command` from [`trialnet`] to which the caller has added environment variables.
+fn spawn_run(mut command: Command, text: &str, dir: &Path, backend: &str) -> Result<(Child, PathBuf), String> {
     let file = dir.join("bench.toml");
     let run_dir = dir.join("run");
     fs::write(&file, text).map_err(|error| error.to_string())?;
-    let child = trialnet()
+    let child = command
         .arg("run")
         .arg(&file)
         .args(["--backend", backend])

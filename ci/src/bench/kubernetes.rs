@@ -68,31 +68,38 @@ pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(),
     Ok(())
 }
 
-/// The number of samples in the soak. Each is the peak memory of five minutes.
+/// The number of samples in the soak. Each takes five minutes: half for trialnet, half for the agents.
 const SOAK_SAMPLES: usize = 23;
 /// The number of samples that are ignored at the start.
 const WARM_UP_SAMPLES: usize = 2;
-/// The number of samples in a mean. A single one varies by 20 %.
+/// The number of samples in a mean.
 const SAMPLES_PER_MEAN: usize = 4;
+/// Makes glibc return a port-forward's buffers to the kernel when they are freed; see `M_MMAP_THRESHOLD` in mallopt(3).
+/// Otherwise, resident memory shows the largest recent burst of connections, not the memory in use.
+const RETURN_FREED_BUFFERS: &str = "glibc.malloc.mmap_threshold=4096";
 
-/// Runs `ci/soak.toml`, and compares the mean memory at its end with that after the warm-up.
+/// Runs `ci/soak.toml`, and compares the memory at its end with that after the warm-up. It compares medians, which a
+/// leak raises and a burst of connections does not.
 pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String> {
     tiers::require_cluster()?;
     crate::agent::build_native()?;
     let dir = tempfile::TempDir::with_prefix_in("soak-", crate::command::target_dir());
     let dir = dir.map_err(|error| error.to_string())?.keep();
     println!("the run directory stays in {}", dir.display());
-    let (mut child, records) = super::spawn_trialnet(include_str!("../../soak.toml"), &dir, KUBERNETES)?;
+    let mut command = super::trialnet();
+    command.env("GLIBC_TUNABLES", RETURN_FREED_BUFFERS);
+    let (mut child, records) = super::spawn_run(command, include_str!("../../soak.toml"), &dir, KUBERNETES)?;
     wait_until_ready(&mut child, &records)?;
     let (processes, mut samples) = ([vec![child.id()], find_supervisors()], Vec::new());
     while samples.len() < SOAK_SAMPLES && child.try_wait().is_ok_and(|exit| exit.is_none()) {
-        let [trialnet, agent] = processes
-            .each_ref()
-            .map(|pids| Usage::measure(pids, "RssAnon:", 150).peak_mb);
-        samples.push([trialnet, agent]);
+        let [trialnet, agent] = processes.each_ref().map(|pids| Usage::measure(pids, "RssAnon:", 150));
+        samples.push([trialnet.median_mb, agent.median_mb]);
         println!(
-            "minute {}: trialnet {trialnet:.1} MB, agent {agent:.1} MB",
-            5 * samples.len()
+            "minute {}: trialnet {:.1} MB (peak {:.1} MB), agent {:.1} MB",
+            5 * samples.len(),
+            trialnet.median_mb,
+            trialnet.peak_mb,
+            agent.median_mb
         );
     }
     require_pass(child, &records)?;
@@ -102,7 +109,7 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
     {
         let [early, late] = [WARM_UP_SAMPLES, samples.len() - SAMPLES_PER_MEAN].map(|first| {
             let window = &samples[first..][..SAMPLES_PER_MEAN];
-            window.iter().map(|peaks| peaks[index]).sum::<f64>() / SAMPLES_PER_MEAN as f64
+            window.iter().map(|medians| medians[index]).sum::<f64>() / SAMPLES_PER_MEAN as f64
         });
         results.add_size(name, late, Some(early), Target::RatioAtMost(1.2));
     }
