@@ -124,13 +124,13 @@ struct Usage {
 impl Usage {
     /// Watches the processes for `seconds`. `memory_field` is the line of `/proc/PID/status` to read.
     fn measure(pids: &[u32], memory_field: &str, seconds: u64) -> Self {
-        let mean = |value: &dyn Fn(u32) -> f64| pids.iter().copied().map(value).sum::<f64>() / pids.len() as f64;
-        let (start, before, mut samples_kb) = (Instant::now(), mean(&cpu_seconds), Vec::new());
+        let mean_cpu_seconds = || pids.iter().copied().map(cpu_seconds).sum::<f64>() / pids.len() as f64;
+        let (start, before, mut samples_kb) = (Instant::now(), mean_cpu_seconds(), Vec::new());
         while start.elapsed().as_secs() < seconds {
             std::thread::sleep(Duration::from_millis(250));
-            samples_kb.push(mean(&|pid| memory_kb(pid, memory_field) as f64) as u64);
+            samples_kb.push(mean_memory_kb(pids, memory_field));
         }
-        let cpu_percent = 100.0 * (mean(&cpu_seconds) - before) / start.elapsed().as_secs_f64();
+        let cpu_percent = 100.0 * (mean_cpu_seconds() - before) / start.elapsed().as_secs_f64();
         Self {
             cpu_percent,
             peak_mb: samples_kb.iter().copied().max().unwrap_or(0) as f64 / 1024.0,
@@ -336,6 +336,13 @@ fn memory_kb(pid: u32, field: &str) -> u64 {
         .nth(1)
         .and_then(|number| number.parse().ok())
         .unwrap_or(0)
+}
+
+/// Returns the mean of [`memory_kb`] over the processes that are still running, or 0 if none is.
+fn mean_memory_kb(pids: &[u32], field: &str) -> u64 {
+    let sizes = pids.iter().map(|&pid| memory_kb(pid, field));
+    let sizes: Vec<u64> = sizes.filter(|&size| size > 0).collect();
+    sizes.iter().sum::<u64>() / sizes.len().max(1) as u64
 }
 
 /// Returns the Unix time in milliseconds.

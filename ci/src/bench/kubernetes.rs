@@ -77,6 +77,8 @@ const SAMPLES_PER_MEAN: usize = 4;
 /// Makes glibc return a port-forward's buffers to the kernel when they are freed; see `M_MMAP_THRESHOLD` in mallopt(3).
 /// Otherwise, resident memory shows the largest recent burst of connections, not the memory in use.
 const RETURN_FREED_BUFFERS: &str = "glibc.malloc.mmap_threshold=4096";
+/// The limit on trialnet's peak memory in the soak, which includes the bursts. Peaks of 66 MB have been measured.
+const SOAK_PEAK_LIMIT_MB: f64 = 100.0;
 
 /// Runs `ci/soak.toml`, and compares the memory at its end with that after the warm-up. It compares medians, which a
 /// leak raises and a burst of connections does not.
@@ -91,9 +93,11 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
     let (mut child, records) = super::spawn_run(command, include_str!("../../soak.toml"), &dir, KUBERNETES)?;
     wait_until_ready(&mut child, &records)?;
     let (processes, mut samples) = ([vec![child.id()], find_supervisors()], Vec::new());
+    let mut peak_mb = 0.0;
     while samples.len() < SOAK_SAMPLES && child.try_wait().is_ok_and(|exit| exit.is_none()) {
         let [trialnet, agent] = processes.each_ref().map(|pids| Usage::measure(pids, "RssAnon:", 150));
         samples.push([trialnet.median_mb, agent.median_mb]);
+        peak_mb = trialnet.peak_mb.max(peak_mb);
         println!(
             "minute {}: trialnet {:.1} MB (peak {:.1} MB), agent {:.1} MB",
             5 * samples.len(),
@@ -113,6 +117,8 @@ pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String>
         });
         results.add_size(name, late, Some(early), Target::RatioAtMost(1.2));
     }
+    let limit = Target::AtMost(SOAK_PEAK_LIMIT_MB);
+    results.add_size("soak: trialnet's peak memory (MB)", peak_mb, None, limit);
     Ok(())
 }
 

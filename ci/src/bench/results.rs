@@ -26,8 +26,12 @@ impl Results {
         self.add_with_tolerance(name, measured, baseline, target, TOLERANCE);
     }
 
-    /// Adds a size or a memory use, which fails the task if it misses its target at all.
+    /// Adds a size or a memory use, which fails the task if it misses its target at all. Zero means that there was
+    /// nothing to measure, which also fails the task.
     pub(super) fn add_size(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
+        if measured == 0.0 {
+            return self.add_error(format!("{name} was not measured"));
+        }
         self.add_with_tolerance(name, measured, baseline, target, 1.0);
     }
 
@@ -60,7 +64,7 @@ impl Results {
         ]);
         println!("{row}");
         self.rows.push(row);
-        if excess > tolerance {
+        if excess > tolerance || excess.is_nan() {
             self.add_error(format!("{name} misses its target by a factor of {excess:.2}"));
         }
     }
@@ -102,5 +106,14 @@ mod tests {
             results.finish().unwrap_err(),
             "c misses its target by a factor of 4.10\nd misses its target by a factor of 1.10"
         );
+    }
+
+    #[test]
+    fn a_missing_measurement_fails() {
+        let mut results = Results::default();
+        results.add_size("a", 0.0, None, Target::AtMost(10.0));
+        results.add_size("b", 0.0, Some(0.7), Target::RatioAtMost(1.2));
+        results.add("c", 0.0, Some(0.0), Target::RatioAtLeast(0.95));
+        assert_eq!(results.errors.len(), 3, "{:?}", results.errors);
     }
 }
