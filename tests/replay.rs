@@ -104,7 +104,7 @@ fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
     if predates_audit && loaded.plan.outcome().is_none() && report.findings.iter().all(lacks_records) {
         return Ok(report);
     }
-    match trialnet_cli::check_outcome(&loaded.plan, &report) {
+    match trialnet_report::outcome::check_outcome(&loaded.plan, &report) {
         Ok(()) => Ok(report),
         Err(mismatch) => Err(format!("{mismatch}\n{:#?}", report.findings).into()),
     }

@@ -1,5 +1,5 @@
 name: trialnet
-description: Runs trialnet scenarios on kind, uploads the reports, and writes the verdicts to the job summary.
+description: Runs trialnet scenarios on kind, annotates failures, uploads the reports, and writes a job summary.
 
 inputs:
   scenarios:

@@ -123,7 +123,7 @@ pub(crate) enum Command {
     Up(session::UpArgs),
     /// Show the nodes and active faults of a running network.
     Status(status::StatusArgs),
-    /// Print the logs of a node in a running network.
+    /// Print the logs of the nodes of a run.
     Logs(logs::LogsArgs),
     /// Run a command in a node of a running network.
     Exec(exec::ExecArgs),

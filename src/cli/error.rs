@@ -49,7 +49,7 @@ impl CommandError {
     }
 
     /// Converts a run directory error that occurs during a run. It exits as an infrastructure error, or as a usage
-    /// error if `--run-dir` names a directory that is not empty.
+    /// error if `--dir` names a directory that is not empty.
     pub(crate) fn during_run(error: RunDirError) -> Self {
         let exit_code = match error {
             RunDirError::Exists(_) => exit::USAGE,

@@ -4,6 +4,7 @@
 
 use trialnet_model::error::InfraCode;
 use trialnet_model::verdict::{Report, Verdict};
+use trialnet_report::suite::{RunResult, Status};
 
 /// Every scenario passed, or the command succeeded.
 pub const PASSED: u8 = 0;
@@ -29,7 +30,10 @@ pub const INCONCLUSIVE: u8 = 102;
 /// A proven failure of the chain is first, so that no other error masks it. A bug in trialnet is second, because it
 /// makes the other results unreliable. The remaining verdicts are in the order of [`Verdict`].
 pub const TABLE: [(u8, &str); 9] = [
-    (SCENARIO_FAILED, "a scenario failed: safety, liveness or an expectation"),
+    (
+        SCENARIO_FAILED,
+        "a scenario failed: safety, liveness, an expectation or its outcome",
+    ),
     (INTERNAL_ERROR, "internal error"),
     (USAGE, "invalid command line"),
     (SCENARIO_INVALID, "a scenario file is invalid; nothing was started"),
@@ -54,6 +58,25 @@ pub fn for_report(report: &Report) -> u8 {
         Verdict::Infrastructure if bug => INTERNAL_ERROR,
         verdict => code(verdict),
     }
+}
+
+/// Returns the exit code of a run whose scenario may have an `outcome`.
+#[must_use]
+pub fn for_result(result: &RunResult) -> u8 {
+    let report = &result.last.report;
+    match result.status() {
+        Status::Passed | Status::ExpectedFailure | Status::Flaky => PASSED,
+        Status::Failed => SCENARIO_FAILED,
+        // The expected failure was found before an interruption.
+        Status::Error if code(report.verdict) == SCENARIO_FAILED => INTERRUPTED,
+        Status::Error => for_report(report),
+    }
+}
+
+/// Returns whether a run with this exit code says nothing about the chain, and might if it were repeated.
+#[must_use]
+pub const fn is_retryable(code: u8) -> bool {
+    matches!(code, INFRASTRUCTURE | INCONCLUSIVE)
 }
 
 /// Returns the exit code of a verdict. An interrupted run that found a violation has the violation's verdict, so its

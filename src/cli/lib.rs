@@ -13,7 +13,7 @@ pub mod run;
 mod shrink;
 
 pub use detached::{UpError, up};
-pub use libtest::{OutcomeMismatch, check_outcome, libtest_main};
+pub use libtest::libtest_main;
 
 /// Parses the arguments of this process, runs the command and returns the exit code.
 #[must_use]

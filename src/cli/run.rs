@@ -337,7 +337,7 @@ impl Outputs<'_> {
                     self.combine_reports();
                 }
             }
-            Event::Record(_) | Event::Finding(_) => {}
+            Event::Record(_) | Event::Finding(_) | Event::Step(_) => {}
         }
     }
 

@@ -376,7 +376,7 @@ mod tests {
         let network = format!("{{ chain = 'devnode', {groups} }}");
         let inline = format!("networks = {{ zone = {network}, hub = {network} }}");
         let matrix = format!("{tables}\n[matrix]\n'hub.groups.v.count' = [5]");
-        let kill = "kill = { nodes = ['v-0'], down = '1s' }";
+        let kill = "kill = { nodes = ['v-0'], for = '1s' }";
         for networks in [tables, inline, matrix] {
             let text = format!(
                 "format = 2\nname = 'two'\n{networks}\n[chaos]\n[[chaos.schedule]]\nat = '1s'\nid = 'one'\n{kill}\n\
@@ -421,7 +421,7 @@ mod tests {
     fn candidates_and_results_keep_the_load() {
         let text = "format = 2\nname = 'busy'\nload = { rate = 7 }\n[network]\nchain = 'devnode'\n\
                     groups.v = { role = 'validator', count = 4 }\n[chaos]\n[[chaos.schedule]]\nat = '1s'\nid = 'one'\n\
-                    kill = { nodes = ['v-0'], down = '1s' }\n[[steps]]\nwait = '5s'\n";
+                    kill = { nodes = ['v-0'], for = '1s' }\n[[steps]]\nwait = '5s'\n";
         let plan = load(text);
         let failure = Failure {
             schedule: plan.chaos.clone().unwrap().schedule,

@@ -10,7 +10,7 @@ use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, describe};
-use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
+use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, StepState, TimedRecord};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, NodeName, Plan};
 
@@ -274,9 +274,17 @@ impl<'a> Dispatcher<'a> {
         self.over |= record == Record::End;
         let stamped = TimedRecord { at: self.last, record };
         let findings = self.judge.feed(&stamped);
+        let ended = match &stamped.record {
+            Record::Step {
+                step,
+                state: StepState::Ended | StepState::Failed { .. },
+            } => self.judge.view().step(*step),
+            _ => None,
+        };
+        let result = ended.map(|step| Event::Step(self.judge.step_report(step)));
         (self.sink)(Event::Record(stamped));
-        for finding in findings {
-            (self.sink)(Event::Finding(finding));
+        for event in findings.into_iter().map(Event::Finding).chain(result) {
+            (self.sink)(event);
         }
         if self.judge.should_stop() {
             self.abort.cancel();

@@ -1,12 +1,12 @@
 //! Builds the report: derives the verdict, and describes each check, step and fault.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::verdict::{
-    CheckReport, FaultReport, Finding, ObligationState, Report, StepEnd, StepReport, Verdict,
+    CheckReport, FaultReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict,
 };
-use trialnet_model::{Action, FORMAT, Ms, Step};
+use trialnet_model::{Action, Condition, FORMAT, Ms, Step};
 
 use crate::Judge;
 use crate::checks::steps::step_title;
@@ -95,8 +95,24 @@ impl Judge {
             began_ms: track.began.map(|at| view.run.since_ready(at)),
             ended_ms: track.ended.or(decided).map(|at| view.run.since_ready(at)),
             observed,
+            overlap: overlap_report(view, step),
         }
     }
+}
+
+fn overlap_report(view: &View, step: &Step) -> Option<OverlapReport> {
+    let overlap = view.scopes.overlap(step.index)?;
+    let faults = overlap.ids.iter().flat_map(|id| view.faults.repetitions(id));
+    let targets: BTreeSet<usize> = faults.flat_map(|tracked| tracked.targets.iter().copied()).collect();
+    // The chain may commit more blocks between the decision and the end of the step.
+    let most = match view.run.expectation(step.index).map(|expect| &expect.condition) {
+        Some(Condition::Progress { blocks }) => *blocks,
+        _ => u64::MAX,
+    };
+    Some(OverlapReport {
+        nodes: targets.iter().map(|i| view.nodes[*i].name.clone()).collect(),
+        blocks: overlap.blocks.min(most),
+    })
 }
 
 /// Returns the class of the worst finding. Even without one, a run passes only if every obligation is held or waived.

@@ -208,6 +208,7 @@ impl PlanExt for Plan {
             id: id.map(str::to_owned),
             name: None,
             when: None,
+            during: None,
             change: None,
             continue_on_failure: false,
             background: false,

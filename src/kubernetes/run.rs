@@ -178,6 +178,8 @@ impl Run {
             return Err(pin.conflict());
         }
         self.record_milestone(Milestone::ClusterConnected);
+        let provider = cluster.provider;
+        drop(self.records.send(Record::Cluster { provider }));
         Ok(Arc::new(Environment {
             options,
             own_namespace: self.own_namespace.clone(),

@@ -22,6 +22,8 @@ pub enum Event {
     Record(TimedRecord),
     /// A finding of the judge; follows the record that caused it.
     Finding(Finding),
+    /// The result of a step that has just ended; follows its record. Later evidence can still change it.
+    Step(crate::verdict::StepReport),
     /// The run is over; the last event.
     Done(Report),
 }
@@ -68,8 +70,20 @@ pub enum Record {
     },
     /// The run enters a phase.
     Phase(Phase),
-    /// The backend has finished a part of the network's start. `trialnet run --timings` shows these.
+    /// The backend has finished a part of the network's start. `trialnet run --verbose` shows these.
     Milestone(Milestone),
+    /// The backend has connected to a cluster.
+    Cluster {
+        /// The type of the cluster.
+        provider: crate::Provider,
+    },
+    /// The reason why a node's first pod is not running has changed. The judge ignores it.
+    PodWaiting {
+        /// The node that the pod runs.
+        node: NodeName,
+        /// What the pod is waiting for, as a phrase; `None` once its containers run.
+        reason: Option<String>,
+    },
     /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
     /// A step was sent to the run, and is now the last step of its plan.
@@ -528,6 +542,8 @@ impl Record {
             | Self::PollDelay { .. }
             | Self::CpuWait { .. }
             | Self::Milestone(_)
+            | Self::Cluster { .. }
+            | Self::PodWaiting { .. }
             | Self::Supervisor { .. }
             | Self::Observer { .. }
             | Self::Log { .. }

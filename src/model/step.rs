@@ -18,6 +18,9 @@ pub struct Step {
     pub name: Option<String>,
     /// The condition to wait for before the step starts.
     pub when: Option<StartCondition>,
+    /// The ID of a fault during which the step's expectation must be met, even if Kubernetes decides when it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub during: Option<String>,
     /// Whether the run continues if this step's expectation fails (`continue = true`).
     pub continue_on_failure: bool,
     /// Whether this step runs in the background, so that the next step starts at once. A `join` step can wait for it.
@@ -44,6 +47,7 @@ impl Step {
             id: None,
             name: None,
             when: None,
+            during: None,
             continue_on_failure: false,
             background: false,
             allow: Vec::new(),

@@ -215,6 +215,18 @@ pub struct StepReport {
     pub ended_ms: Option<i64>,
     /// The last observation, or the reason for the failure.
     pub observed: String,
+    /// For an expectation that counts across a restart or the replacement of a pod: how much of it fell inside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<OverlapReport>,
+}
+
+/// The part of an expectation that fell inside faults whose end the scenario does not choose.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlapReport {
+    /// The nodes that the faults took down.
+    pub nodes: Vec<NodeName>,
+    /// The number of blocks that the chain committed during the step while any of them was down.
+    pub blocks: u64,
 }
 
 /// The final state of a step.

@@ -1,9 +1,11 @@
 //! Summarizes what a run has checked, and what was waived or left unchecked.
 
+use std::collections::BTreeMap;
+
 use itertools::Itertools;
 use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState, Report};
 
-use crate::describe::{format_node_names, prefixed};
+use crate::describe::{count, format_node_names, prefixed};
 
 /// Returns one line for each group of invariants that held on the same nodes and heights, such as
 /// `fork, parent-link: 4 of 4 nodes, heights 1-212`.
@@ -22,6 +24,30 @@ pub(crate) fn held_lines(report: &Report) -> Vec<String> {
             _ => Some(format!("{} of {all} nodes{extent}", held.nodes.len())),
         }
     })
+}
+
+/// Counts the invariants of all networks of a run that has passed: `13 invariants held, 1 waived`. One that is waived
+/// on any node counts as waived.
+pub(crate) fn count_invariants(report: &Report) -> String {
+    let reports = std::iter::once(report).chain(report.networks.values());
+    let invariants = reports
+        .flat_map(|report| &report.checks)
+        .filter(|check| check.step.is_none());
+    let mut worst: BTreeMap<&str, ObligationState> = BTreeMap::new();
+    for check in invariants {
+        for obligation in &check.obligations {
+            // The steps and the faults have checks without nodes, which are not invariants.
+            if obligation.state != ObligationState::Held || !obligation.nodes.is_empty() || !check.extent.is_empty() {
+                let state = worst.entry(&check.name).or_insert(obligation.state);
+                *state = obligation.state.min(*state);
+            }
+        }
+    }
+    let held = worst.values().filter(|state| **state == ObligationState::Held).count();
+    match worst.len() - held {
+        0 => format!("{} held", count(held, "invariant")),
+        waived => format!("{} held, {waived} waived", count(held, "invariant")),
+    }
 }
 
 /// Returns one line for each group of invariants that are in `state` for the same reason.

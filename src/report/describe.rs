@@ -139,6 +139,11 @@ pub fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
     let mut wrapped = textwrap::wrap(&text, options).into_iter().map(String::from);
     let mut shown = wrapped.by_ref().take(lines).collect_vec();
     if let (Some(last), Some(_)) = (shown.last_mut(), wrapped.next()) {
+        while last.chars().count() + 2 > width
+            && let Some(space) = last.rfind(' ')
+        {
+            last.truncate(space);
+        }
         *last = ellipsize(&format!("{last} …"), width);
     }
     shown
@@ -427,9 +432,21 @@ fn describe_sides(sides: &[Vec<NodeName>]) -> String {
 }
 
 fn describe_expectation(expect: &Expect) -> String {
-    let subject = match &expect.condition {
+    let subject = describe_condition(&expect.condition);
+    let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
+    match expect.window {
+        Window::Now => format!("expect {subject}{nodes} now"),
+        Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
+        Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),
+        Window::Never => format!("expect never {subject}{nodes}"),
+    }
+}
+
+/// Describes what an expectation requires, without its nodes and its window.
+pub(crate) fn describe_condition(condition: &Condition) -> String {
+    match condition {
         Condition::Height(bounds) => format!("height {bounds}"),
-        Condition::Progress { blocks } => format!("progress of {}", count(blocks, "block")),
+        Condition::Progress { blocks } => count(blocks, "more block"),
         Condition::Finality(finality) => finality.to_string(),
         Condition::Halt { of } => format!("halt caused by {of}"),
         Condition::Recovery { of } => format!("recovery from {of}"),
@@ -451,13 +468,6 @@ fn describe_expectation(expect: &Expect) -> String {
         Condition::Evidence { against } => format!("evidence against {}", format_node_names(against)),
         Condition::Load { goal, .. } => goal.to_string(),
         Condition::Balances => "consistent balances on every node".to_owned(),
-    };
-    let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
-    match expect.window {
-        Window::Now => format!("expect {subject}{nodes} now"),
-        Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
-        Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),
-        Window::Never => format!("expect never {subject}{nodes}"),
     }
 }
 

@@ -20,13 +20,18 @@ pub(crate) fn headline(verdict: Verdict) -> String {
     verdict.to_string().to_uppercase()
 }
 
-/// Formats a verdict as a heading: green if the run passed, red if the chain failed, otherwise yellow.
-pub(crate) fn colored_headline(verdict: Verdict) -> String {
+/// Returns the color of a verdict: green if the run passed, red if the chain failed, otherwise yellow.
+pub(crate) fn color(verdict: Verdict) -> fn(&str) -> String {
     match verdict {
-        Verdict::Passed => paint::good(&headline(verdict)),
-        _ if blames_chain(verdict) => paint::bad(&headline(verdict)),
-        _ => paint::warn(&headline(verdict)),
+        Verdict::Passed => paint::good,
+        _ if blames_chain(verdict) => paint::bad,
+        _ => paint::warn,
     }
+}
+
+/// Formats a verdict as a heading in its [`color`].
+pub(crate) fn colored_headline(verdict: Verdict) -> String {
+    color(verdict)(&headline(verdict))
 }
 
 /// Formats a finding's label, which is its code and location: `safety/fork on validator-2 at height 13`.
@@ -72,7 +77,7 @@ pub fn message_rows(finding: &Finding) -> Vec<(&'static str, String)> {
 }
 
 /// The most lines about the state of the nodes. `verdict.json` and the HTML report have all of them.
-const MAX_DIAGNOSIS_LINES: usize = 5;
+pub(crate) const MAX_DIAGNOSIS_LINES: usize = 5;
 
 /// Returns a finding's message, start time and active faults, as labeled rows.
 pub(crate) fn evidence_rows(report: &Report, finding: &Finding) -> Vec<(&'static str, String)> {

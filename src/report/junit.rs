@@ -2,16 +2,18 @@
 //!
 //! Incorrect chain behavior is a *failure*. Anything that prevented a verdict (infrastructure, an interruption, missing
 //! evidence) is an *error*. The type is the finding's code, and the message carries the evidence. A run that did not
-//! pass never produces a passing suite.
+//! pass produces a passing suite only if its `outcome` expects that result.
 
 use std::time::Duration;
 
 use itertools::Itertools;
-use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestSuite};
+use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite};
+use trialnet_model::ScenarioPlan;
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
 
 use crate::describe::{elapsed, keyword, step_result, strip_controls};
 use crate::finding;
+use crate::outcome::check_outcome;
 
 /// Maximum number of findings described in one JUnit test case.
 const MAX_FINDINGS: usize = 20;
@@ -25,10 +27,10 @@ const CLASS_CASES: [(&str, &[Class]); 5] = [
     ("infrastructure", &[Class::Infrastructure, Class::Interrupted]),
 ];
 
-/// Renders the reports of one or more runs as XML.
-pub(crate) fn xml(reports: &[&Report]) -> Result<String, SerializeError> {
+/// Renders test suites as XML.
+pub(crate) fn xml(suites: impl IntoIterator<Item = TestSuite>) -> Result<String, SerializeError> {
     let mut document = Document::new("trialnet");
-    document.add_test_suites(reports.iter().map(|report| suite(report)));
+    document.add_test_suites(suites);
     Ok(document.to_string()?.replace(is_forbidden_in_xml, "\u{FFFD}"))
 }
 
@@ -37,7 +39,59 @@ fn is_forbidden_in_xml(character: char) -> bool {
     !matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..)
 }
 
-fn suite(report: &Report) -> TestSuite {
+/// Returns the test suites of a run: one for each network, and one for its `outcome` if it has one. The findings of a run
+/// that has failed as expected are not test failures.
+pub(crate) fn suites(plan: &ScenarioPlan, report: &Report) -> Vec<TestSuite> {
+    let mut suites = match report.networks.is_empty() {
+        true => vec![suite(report)],
+        false => report.networks.values().map(suite).collect(),
+    };
+    let Some(outcome) = plan.outcome() else {
+        return suites;
+    };
+    let status = match check_outcome(plan, report) {
+        Ok(()) => {
+            suites = vec![empty_suite(report)];
+            TestCaseStatus::success()
+        }
+        Err(mismatch) if report.verdict == Verdict::Passed => {
+            non_success(Class::ExpectationFailed, "outcome", &mismatch.to_string())
+        }
+        Err(mismatch) => non_success(report.verdict, "outcome", &mismatch.to_string()),
+    };
+    let mut case = TestCase::new(format!("outcome: {}", outcome.verdict), status);
+    case.set_classname(report.scenario.as_str());
+    suites[0].add_test_case(case);
+    suites
+}
+
+/// Returns the test case of a run that has succeeded after the `retried` attempts, as Maven Surefire marks flaky tests.
+pub(crate) fn flaky_case<'a>(scenario: &str, note: &str, retried: impl Iterator<Item = &'a Report>) -> TestCase {
+    let mut status = TestCaseStatus::success();
+    for report in retried {
+        let mut rerun = TestRerun::new(NonSuccessKind::Error);
+        if let Some(first) = report.findings.first() {
+            rerun.set_type(first.code.as_str());
+            rerun.set_message(finding::one_line(first, usize::MAX));
+        }
+        status.add_rerun(rerun);
+    }
+    let mut case = TestCase::new("attempts", status);
+    case.set_classname(scenario).set_system_out(note);
+    case
+}
+
+/// Returns the suite of a run that has no result.
+pub(crate) fn skipped_suite(scenario: &str) -> TestSuite {
+    let mut case = TestCase::new("verdict", skipped("not run"));
+    case.set_classname(scenario);
+    let mut suite = TestSuite::new(scenario);
+    suite.add_test_case(case);
+    suite
+}
+
+/// Returns a suite with the properties of a run, and no test cases.
+fn empty_suite(report: &Report) -> TestSuite {
     let mut suite = TestSuite::new(report.scenario.as_str());
     let coverage = format!("{} of {} heights", report.coverage.compared, report.coverage.total);
     suite.add_property(("verdict", report.verdict.to_string().as_str()));
@@ -45,6 +99,11 @@ fn suite(report: &Report) -> TestSuite {
     suite.add_property(("backend", keyword(&report.backend).as_str()));
     suite.add_property(("coverage", coverage.as_str()));
     suite.time = report.timings.get("run").copied().map(Duration::from_millis);
+    suite
+}
+
+fn suite(report: &Report) -> TestSuite {
+    let mut suite = empty_suite(report);
     let case = |name: &str, status| {
         let mut case = TestCase::new(name, status);
         case.set_classname(report.scenario.as_str());
@@ -137,8 +196,7 @@ mod tests {
     #[test]
     fn renders_every_verdict() {
         let reports = sample::every_verdict();
-        let reports: Vec<&Report> = reports.iter().collect();
-        insta::assert_snapshot!(xml(&reports).unwrap());
+        insta::assert_snapshot!(xml(reports.iter().map(suite)).unwrap());
     }
 
     #[test]
@@ -177,7 +235,7 @@ mod tests {
             for finding in &mut report.findings {
                 finding.observed.extend(forbidden);
             }
-            assert!(!xml(&[&report]).unwrap().contains(forbidden));
+            assert!(!xml([suite(&report)]).unwrap().contains(forbidden));
         }
     }
 }

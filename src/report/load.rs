@@ -3,7 +3,7 @@
 use trialnet_model::Ms;
 use trialnet_model::load::{LoadPeriod, format_rate};
 
-use crate::describe::table_with_header;
+use crate::describe::{prefixed, table_with_header};
 
 /// The most periods that are shown for one load.
 const MAX_ROWS: usize = 12;
@@ -28,6 +28,20 @@ pub(crate) fn tables(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
             0 => table,
             more => format!("{table}\n  and {more} more in the HTML report"),
         }
+    })
+}
+
+/// Describes each load over its whole duration: `20.0 tx/s offered, 19.8 committed, p95 latency 400ms`.
+pub(crate) fn totals(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
+    periods.chunk_by(|a, b| a.load == b.load).map(|periods| {
+        let total = &periods[0];
+        let reached = match total.committed {
+            Some(rate) => format!("{} committed", format_rate(rate)),
+            None => format!("{} accepted", format_rate(total.accepted)),
+        };
+        let latency = prefixed(", p95 latency ", total.latency_ms.map(|[_, p95, _]| Ms(p95)));
+        let limit = prefixed("; limit: ", total.limit);
+        format!("{} tx/s offered, {reached}{latency}{limit}", format_rate(total.offered))
     })
 }
 

@@ -1,8 +1,7 @@
 //! The verdicts of several runs as a Markdown table, for the summary of a CI job.
 
-use trialnet_model::verdict::{Report, Verdict};
-
 use crate::finding;
+use crate::suite::{RunResult, Status};
 
 /// The header of the table, which precedes the first [`row`].
 pub const HEADER: &str = "\n| verdict | scenario | seed | most severe finding |\n|---|---|---|---|\n";
@@ -12,11 +11,12 @@ const FINDING_WIDTH: usize = 400;
 
 /// Returns the line for one run, with its newline.
 #[must_use]
-pub fn row(report: &Report) -> String {
-    let mark = match report.verdict {
-        Verdict::Passed => "✅",
-        verdict if finding::blames_chain(verdict) => "❌",
-        _ => "⚠️",
+pub fn row(result: &RunResult) -> String {
+    let report = &result.last.report;
+    let mark = match result.status() {
+        Status::Passed | Status::ExpectedFailure => "✅",
+        Status::Failed => "❌",
+        Status::Flaky | Status::Error => "⚠️",
     };
     let finding = report
         .findings
@@ -25,7 +25,8 @@ pub fn row(report: &Report) -> String {
     let (scenario, finding) = (as_code(&report.scenario), finding.unwrap_or_default());
     format!(
         "| {mark} {} | {scenario} | {} | {finding} |\n",
-        report.verdict, report.seed
+        result.describe_verdict(),
+        report.seed
     )
 }
 
@@ -45,7 +46,7 @@ mod tests {
     fn a_nodes_output_stays_in_its_cell() {
         let mut report = crate::sample::violated();
         report.findings[0].observed = "a | `b`\nc".to_owned();
-        let row = super::row(&report);
+        let row = super::row(&crate::suite::tests::result(report));
         assert!(
             row.starts_with("| ❌ safety violated |") && row.contains("a \\| 'b'"),
             "{row}"

@@ -21,6 +21,7 @@ use sha2::{Digest, Sha256};
 use trialnet_model::record::{Event, json_line};
 use trialnet_model::{FORMAT, Plan, ScenarioPlan};
 
+use crate::stored_run::StoredRun;
 use crate::{junit, page};
 
 /// The name of the file with the scenario's text in a run directory.
@@ -45,6 +46,8 @@ const NETWORKS: &str = "networks";
 
 /// The default parent of run directories, relative to the current directory.
 pub const HOME: &str = ".trialnet";
+/// The symbolic link to the directory of the newest run or suite, relative to the current directory.
+pub const LATEST: &str = ".trialnet/latest";
 
 /// An error while writing or reading a run directory.
 #[derive(Debug, thiserror::Error)]
@@ -185,13 +188,12 @@ impl RunDir {
         match event {
             // Unbuffered: one write per line costs microseconds, and a SIGKILL can truncate only the current line.
             Event::Record(record) => self.records.write_all(&json_line(record).map_err(Error::other)?)?,
-            // Findings follow from the records; the report holds them.
-            Event::Finding(_) => {}
+            // These follow from the records; the report holds them.
+            Event::Finding(_) | Event::Step(_) => {}
             Event::Done(report) => {
                 write_json(&self.path.join(VERDICT), report)?;
-                let networks: Vec<_> = report.networks.values().collect();
-                let suites = if networks.is_empty() { vec![report] } else { networks };
-                let xml = junit::xml(&suites).map_err(Error::other)?;
+                let plan = StoredRun::open(&self.path)?.plan;
+                let xml = junit::xml(junit::suites(&plan, report)).map_err(Error::other)?;
                 write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
                 // The HTML report is built from the records and logs, which are complete by now.
                 write_atomically(&self.path.join(page::FILE), page::page(&self.path)?.as_bytes())?;
@@ -251,30 +253,55 @@ pub fn relative_path(path: &Path) -> PathBuf {
     path.strip_prefix(&current).unwrap_or(path).to_owned()
 }
 
-/// Chooses a distinct directory for each run under the path given with `--run-dir`.
+/// Points [`LATEST`] under `base` at `run_dir`. Does nothing if `base` has no [`HOME`], so that a run with a directory
+/// of its own writes nowhere else.
+///
+/// # Errors
+/// On an I/O error.
+pub fn link_latest(base: &Path, run_dir: &Path) -> std::io::Result<()> {
+    let Ok(home) = base.join(HOME).canonicalize() else {
+        return Ok(());
+    };
+    let target = fs::canonicalize(run_dir)?;
+    // A relative link survives a move of the project. Renaming replaces the old link atomically.
+    let new = home.join(format!("latest.{:08x}", rand::random::<u32>()));
+    fs::os::unix::fs::symlink(target.strip_prefix(&home).unwrap_or(&target), &new)?;
+    fs::rename(&new, base.join(LATEST)).inspect_err(|_| drop(fs::remove_file(&new)))
+}
+
+/// Returns the shorter name that a directory in [`HOME`] has through [`LATEST`], or else `path`.
+#[must_use]
+pub fn short_path(path: &Path) -> PathBuf {
+    let through_latest = || {
+        let (real, latest) = (path.canonicalize().ok()?, Path::new(LATEST).canonicalize().ok()?);
+        let below = real.strip_prefix(latest).ok()?;
+        Some(Path::new(LATEST).components().chain(below.components()).collect())
+    };
+    let is_in_home = relative_path(path).starts_with(HOME) || path.starts_with(Path::new(".").join(HOME));
+    through_latest()
+        .filter(|_| is_in_home)
+        .unwrap_or_else(|| path.to_owned())
+}
+
+/// Chooses a distinct directory for each run of a suite.
 #[derive(Clone, Debug)]
 pub struct RunDirAllocator {
     base: PathBuf,
-    several: bool,
     allocated: BTreeSet<PathBuf>,
 }
 
 impl RunDirAllocator {
-    /// Creates an allocator. If there are `several` runs, each gets a subdirectory of `base`; a single run uses `base`.
+    /// Creates an allocator of subdirectories of `base`.
     #[must_use]
-    pub fn new(base: &Path, several: bool) -> Self {
+    pub fn new(base: &Path) -> Self {
         Self {
             base: base.to_owned(),
-            several,
             allocated: BTreeSet::new(),
         }
     }
 
     /// Returns the next run's directory, named after its scenario, with a numeric suffix if the name is taken.
     pub fn allocate(&mut self, scenario: &str) -> PathBuf {
-        if !self.several {
-            return self.base.clone();
-        }
         let mut path = self.base.join(scenario);
         let mut number = 2;
         while !self.allocated.insert(path.clone()) {
@@ -519,14 +546,27 @@ mod tests {
             fs::read_to_string(temp.path().join(".trialnet/.gitignore")).unwrap(),
             "*\n"
         );
-        assert_eq!(
-            RunDirAllocator::new(Path::new("out"), false).allocate("a"),
-            Path::new("out")
-        );
-        let mut several = RunDirAllocator::new(Path::new("out"), true);
+        let mut several = RunDirAllocator::new(Path::new("out"));
         let given = ["a", "b", "a", "a-2", "a"].map(|name| several.allocate(name));
         let names = ["out/a", "out/b", "out/a-2", "out/a-2-2", "out/a-3"];
         assert_eq!(given, names.map(PathBuf::from));
+    }
+
+    #[test]
+    fn latest_follows_the_newest_run_only_in_a_project_with_default_runs() {
+        let (base, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let latest = base.path().join(LATEST);
+        link_latest(base.path(), elsewhere.path()).unwrap();
+        assert!(!base.path().join(HOME).exists());
+        let own = default_path(base.path(), "a", SystemTime::UNIX_EPOCH, "123456").unwrap();
+        fs::create_dir(&own).unwrap();
+        link_latest(base.path(), &own).unwrap();
+        assert_eq!(
+            fs::read_link(&latest).unwrap(),
+            Path::new("runs/a-19700101T000000Z-123456")
+        );
+        link_latest(base.path(), elsewhere.path()).unwrap();
+        assert_eq!(latest.canonicalize().unwrap(), elsewhere.path().canonicalize().unwrap());
     }
 
     #[test]

@@ -155,6 +155,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             id: id.map(str::to_owned),
             name: name.map(str::to_owned),
             when: (index == 5).then_some(StartCondition::After(Ms::secs(2))),
+            during: None,
             change: None,
             continue_on_failure: false,
             background: false,
@@ -397,6 +398,7 @@ pub fn passed() -> Report {
         began_ms: Some(end - 300),
         ended_ms: Some(end),
         observed: String::new(),
+        overlap: None,
     });
     let fault_report = |id: &str, kind: &str, targets: Vec<NodeName>, from: i64| FaultReport {
         id: id.into(),
@@ -591,6 +593,7 @@ pub fn oversized() -> Report {
             began_ms: (index <= 60).then_some(1_000),
             ended_ms: (index <= 60).then_some(2_000),
             observed: long.clone(),
+            overlap: None,
         })
         .collect();
     report.scenario = "a-name-of-forty-characters-which-is-most".into();

@@ -1,13 +1,12 @@
-//! The one-screen summary of a run: about 40 lines of 100 columns, except that paths and commands are never wrapped.
+//! The summary of a run. It ends with the verdict and the path of the report. Paths and commands are never wrapped.
 //!
-//! A passed run shows its checks, steps and faults. Any other run shows the most severe finding with its evidence,
-//! the relevant files, and the command to reproduce it. A failed revert always comes first, followed by an exhausted
-//! host resource.
+//! A run that did not pass shows its most severe finding with the evidence, and the command to reproduce it. A brief
+//! summary follows the lines of the steps, and fits on a screen. A full one also has the checks, steps and faults.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
 use itertools::Itertools;
-use trialnet_model::codes::FindingCode;
 use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::definition::Definition;
 use trialnet_model::error::InfraCode;
@@ -19,21 +18,20 @@ use trialnet_model::verdict::{
 use trialnet_model::{BackendKind, Invariant, Plan, ScenarioPlan, StepQuorum};
 
 use crate::describe::{
-    count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, keyword, prefixed, step_result,
-    strip_controls, table, wrap, wrap_indented,
+    count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, from_ready, prefixed, step_result,
+    strip_controls, wrap, wrap_indented,
 };
 use crate::logs::{self, Excerpt};
-use crate::page;
-use crate::run_dir::{RECORDS, REPLAY, network_path};
-use crate::ui::paint;
-use crate::{checks, finding};
+use crate::outcome::check_outcome;
+use crate::run_dir::{RECORDS, REPLAY, network_path, short_path};
+use crate::step_lines::{describe_overlap, label};
+use crate::ui::{MAX_WIDTH, Ui, paint};
+use crate::{checks, finding, load, page};
 
-/// Maximum line width of the run summary, in columns. Lines with a path or a command may be longer.
-const WIDTH: usize = 100;
+/// The most lines of a brief summary: a terminal of 24 lines also shows the line before it and the prompt.
+pub(crate) const SCREEN_LINES: usize = 22;
 /// Width of the summary's label column, in characters, excluding the two spaces of indentation.
-const LABEL: usize = 12;
-/// Width of the summary's text column, which follows the label column, in characters.
-const TEXT: usize = WIDTH - LABEL - 4;
+const LABEL: usize = 9;
 /// Maximum number of steps in the summary. Longer scenarios show the steps around the first one that did not pass.
 const MAX_STEPS: usize = 8;
 /// Maximum number of faults listed in the run summary.
@@ -47,70 +45,171 @@ const TAIL_LINES: usize = 5;
 /// Maximum number of a node's log files that the summary of a failed run lists.
 const LOG_FILES: usize = 2;
 
+/// The space that a summary may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// The width in columns.
+    pub(crate) width: usize,
+    /// For a brief summary, the number of lines that log lines and the nodes' states may fill it up to. `None` for a
+    /// full summary.
+    pub(crate) lines: Option<usize>,
+}
+
+impl Layout {
+    /// The full summary for a reader without a terminal.
+    pub const FULL: Self = Self {
+        width: MAX_WIDTH,
+        lines: None,
+    };
+
+    /// Returns the layout of a full summary on `ui`.
+    #[must_use]
+    pub const fn full(ui: &Ui) -> Self {
+        Self {
+            width: ui.width(),
+            lines: None,
+        }
+    }
+
+    /// Returns the layout of a brief summary on `ui`.
+    #[must_use]
+    pub const fn brief(ui: &Ui) -> Self {
+        Self {
+            width: ui.width(),
+            lines: Some(SCREEN_LINES),
+        }
+    }
+}
+
 /// Renders the summary of a run of the scenario `file` as colored text, without a trailing newline.
 #[must_use]
-pub fn summary(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path) -> String {
+pub fn summary(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path, layout: Layout) -> String {
+    let verdict = verdict_lines(report, plan, layout.width);
+    let page = format!("report  {}", short_path(run_dir).join(page::FILE).display());
+    let lines = layout.lines.map(|lines| lines.saturating_sub(verdict.len() + 2));
+    let mut text = details(report, plan, file, run_dir, Layout { lines, ..layout });
+    if !text.is_empty() {
+        text.push(String::new());
+    }
+    text.into_iter().chain(verdict).chain([page]).join("\n")
+}
+
+/// Returns the lines of a summary that precede the verdict. With several networks, each that has findings or has passed
+/// gets a section.
+pub(crate) fn details(
+    report: &Report,
+    plan: &ScenarioPlan,
+    file: &Path,
+    run_dir: &Path,
+    layout: Layout,
+) -> Vec<String> {
     let replay = run_dir.join(REPLAY);
     let file = if replay.is_file() { &replay } else { file };
-    match plan.is_combined() {
-        true => summarize_networks(report, plan, file, run_dir),
-        false => summarize_network(report, plan.first(), file, run_dir),
-    }
-}
-
-fn summarize_network(report: &Report, plan: &Plan, file: &Path, run_dir: &Path) -> String {
-    let node = report.findings.first().and_then(|finding| finding.node.as_deref());
-    let logs = node.map(|node| logs::tails(run_dir, node, TAIL_LINES));
-    render(report, plan, file, run_dir, &logs.unwrap_or_default())
-}
-
-/// Renders the summary of each network that has findings or passed, followed by the verdicts of all networks.
-fn summarize_networks(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path) -> String {
-    let (mut sections, mut rows) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
     for network in plan.networks() {
-        let name = network.network_name().unwrap_or_default();
-        let Some(own) = report.networks.get(name) else { continue };
-        let mut reason = finding::first_label(own);
-        if own.verdict == Verdict::Passed || !own.findings.is_empty() {
-            sections.push(summarize_network(own, network, file, &network_path(run_dir, network)));
-        } else {
-            "no findings; stopped because another network failed".clone_into(&mut reason);
+        let Some(own) = report.of_network(network) else {
+            continue;
+        };
+        let run_dir = short_path(&network_path(run_dir, network));
+        let node = own.findings.first().and_then(|finding| finding.node.as_deref());
+        let logs = node.map(|node| logs::tails(&run_dir, node, TAIL_LINES));
+        let section = match own.verdict {
+            // The failure of another network has stopped this one.
+            verdict if plan.is_combined() && verdict != Verdict::Passed && own.findings.is_empty() => Vec::new(),
+            _ => render(own, network, (file, &run_dir), &logs.unwrap_or_default(), layout),
+        };
+        if let Some(name) = network.network_name().filter(|_| !section.is_empty()) {
+            lines.extend((!lines.is_empty()).then(String::new));
+            lines.push(format!("network {}: {}", paint::bold(name), own.verdict));
         }
-        rows.push([name.to_owned(), own.verdict.to_string(), reason]);
+        lines.extend(section);
     }
-    let (verdict, scenario) = (finding::colored_headline(report.verdict), paint::bold(&report.scenario));
-    let (networks, page) = (table("  ", &rows), run_dir.join(page::FILE));
-    sections.push(format!(
-        "{verdict}  {scenario}\n{networks}\n  report: {}",
-        page.display()
-    ));
-    sections.join("\n\n")
+    lines
 }
 
-/// Renders a run's summary. `logs` are excerpts from the logs of the node that the most severe finding names.
-fn render(report: &Report, plan: &Plan, file: &Path, run_dir: &Path, logs: &[Excerpt]) -> String {
+/// Returns the verdict with the run's duration, and either what has held or the most severe finding.
+fn verdict_lines(report: &Report, plan: &ScenarioPlan, width: usize) -> Vec<String> {
+    let reason = match report.findings.first() {
+        Some(first) => finding::label(first),
+        None if report.verdict == Verdict::Passed => checks::count_invariants(report),
+        None => "the run did not pass".to_owned(),
+    };
+    let verdict = report.verdict;
+    let (headline, color, reason): (_, fn(&str) -> String, _) =
+        match plan.outcome().map(|_| check_outcome(plan, report)) {
+            Some(Ok(())) if verdict != Verdict::Passed => ("FAILED AS EXPECTED".to_owned(), paint::good, reason),
+            Some(Err(mismatch)) if verdict == Verdict::Passed => {
+                ("UNEXPECTED PASS".to_owned(), paint::bad, mismatch.to_string())
+            }
+            Some(Err(mismatch)) => (
+                finding::headline(verdict),
+                finding::color(verdict),
+                format!("{reason}; {mismatch}"),
+            ),
+            Some(Ok(())) | None => (finding::headline(verdict), finding::color(verdict), reason),
+        };
+    let time = humantime::format_duration(Duration::from_secs((duration_ms(report) + 500) / 1000));
+    let mut lines = wrap(&format!("{headline} in {time}: {reason}"), width, 3);
+    lines[0] = lines[0].replacen(&headline, &color(&headline), 1);
+    lines
+}
+
+/// Returns the duration of a run from its start to the end of its teardown, in milliseconds.
+pub(crate) fn duration_ms(report: &Report) -> u64 {
+    let of_networks = report.networks.values().map(duration_ms);
+    of_networks.fold(report.timings.values().sum(), u64::max)
+}
+
+/// Renders the details of one network. `logs` are excerpts from the logs of the node that the most severe finding names.
+fn render(
+    report: &Report,
+    plan: &Plan,
+    (file, run_dir): (&Path, &Path),
+    logs: &[Excerpt],
+    layout: Layout,
+) -> Vec<String> {
     let lines = Vec::new();
-    let mut summary = Summary { report, plan, lines };
-    summary.push_revert_failure();
-    if report.verdict == Verdict::Passed {
-        summary.push_passed();
-        summary.push_unwrapped("evidence", run_dir.display());
-    } else {
-        summary.push_failed(run_dir, logs);
+    let mut summary = Summary {
+        report,
+        plan,
+        layout,
+        lines,
+    };
+    let (is_full, has_passed) = (layout.lines.is_none(), report.verdict == Verdict::Passed);
+    if is_full {
+        summary.push_overview();
+    }
+    if has_passed {
+        summary.push_caveats();
+    }
+    summary.push_measurements();
+    let mut ending = Summary {
+        lines: Vec::new(),
+        ..summary
+    };
+    if is_full {
         let diagnostics = run_dir.join(Definition::DIAGNOSTICS_DIR);
         if diagnostics.is_dir() {
-            summary.push_unwrapped("diagnostics", diagnostics.display());
+            ending.push_unwrapped("dumps", diagnostics.display());
         }
-        summary.push_unwrapped("records", run_dir.join(RECORDS).display());
+        ending.push_unwrapped("records", run_dir.join(RECORDS).display());
     }
-    summary.push_unwrapped("reproduce", reproduce_command(file, report, plan));
+    if is_full || !has_passed {
+        ending.push_unwrapped("reproduce", reproduce_command(file, report, plan));
+    }
     if let Some(first) = report.findings.first() {
-        summary.push_unwrapped("explain", format!("trialnet explain {}", first.code));
+        ending.push_unwrapped("explain", format!("trialnet explain {}", first.code));
     }
-    summary.lines.join("\n")
+    ending.push_alerts();
+    let ending = ending.lines;
+    if !has_passed {
+        summary.push_cause(run_dir, logs, ending.len());
+    }
+    summary.lines.extend(ending);
+    summary.lines
 }
 
-/// Formats the resources that teardown could not remove; `None` if there are none. Printed to stderr after the summary;
+/// Formats the resources that teardown could not remove; `None` if there are none. Printed to stderr before the summary;
 /// does not affect the verdict.
 #[must_use]
 pub fn format_leftovers(leftovers: &[String]) -> Option<String> {
@@ -118,23 +217,6 @@ pub fn format_leftovers(leftovers: &[String]) -> Option<String> {
     let list = leftovers.iter().map(|resource| strip_controls(resource)).join("\n  ");
     let text = format!("{label} {number} could not be removed; run `trialnet gc` to retry:\n  {list}");
     (!leftovers.is_empty()).then_some(text)
-}
-
-/// Summarizes several runs as colored text: the number that passed, and the directory of each that did not.
-#[must_use]
-pub fn summarize_runs(runs: &[(PathBuf, Report)]) -> String {
-    let row = |(run_dir, report): &(PathBuf, Report)| {
-        let (verdict, reason) = (finding::headline(report.verdict), finding::first_label(report));
-        [verdict, report.scenario.clone(), reason, run_dir.display().to_string()]
-    };
-    let not_passed = runs.iter().filter(|(_, report)| report.verdict != Verdict::Passed);
-    let rows = not_passed.map(row).collect_vec();
-    let all = count(runs.len(), "run");
-    if rows.is_empty() {
-        return paint::good(&format!("{all}, all passed"));
-    }
-    let passed = format!("{all}, {} passed", runs.len() - rows.len());
-    format!("{}\n{}", paint::bad(&passed), table("  ", &rows))
 }
 
 /// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
@@ -166,13 +248,19 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
 struct Summary<'a> {
     report: &'a Report,
     plan: &'a Plan,
+    layout: Layout,
     lines: Vec<String>,
 }
 
 impl Summary<'_> {
+    /// Returns the width of the text column, which follows the label column, in characters.
+    const fn text_width(&self) -> usize {
+        self.layout.width - LABEL - 4
+    }
+
     /// Adds a label and its text, wrapped to at most `max_lines` lines.
     fn push_row(&mut self, mut label: &str, text: &str, max_lines: usize) {
-        for line in wrap(text, TEXT, max_lines) {
+        for line in wrap(text, self.text_width(), max_lines) {
             self.push_unwrapped(std::mem::take(&mut label), line);
         }
     }
@@ -199,7 +287,14 @@ impl Summary<'_> {
         }
     }
 
-    fn push_revert_failure(&mut self) {
+    /// Adds what the reader must act on whatever the verdict is: an exhausted host resource, and a failed revert.
+    fn push_alerts(&mut self) {
+        if let Some(exhausted) = (self.report.findings.iter().skip(1)).find(|finding| is_exhaustion(finding.code)) {
+            // Not truncated, because it contains a path.
+            let cause = strip_controls(exhausted.observed.split([';', '\n']).next().unwrap_or_default());
+            self.lines
+                .push(format!("{}  {cause}", paint::warn("RESOURCE EXHAUSTED")));
+        }
         let is_revert_failure = |finding: &&Finding| finding.code == InfraCode::RevertFailed.as_str();
         let mut failures = self.report.findings.iter().filter(is_revert_failure);
         let Some(first) = failures.next() else { return };
@@ -215,36 +310,27 @@ impl Summary<'_> {
         let faults = ellipsize(&finding::fault_names(self.report, &first.faults), 40);
         let node = prefixed(" on ", first.node.as_ref());
         let text = format!("{remedy}: fault {faults}{node}{more}: {}", first.observed);
-        let text = wrap_indented(&text, 14, WIDTH, 2).join("\n");
+        let text = wrap_indented(&text, 14, self.layout.width, 2).join("\n");
         let label = paint::bad("NOT REVERTED");
-        self.lines.push(format!("{label}  {}\n", text.trim_start()));
+        self.lines.push(format!("{label}  {}", text.trim_start()));
     }
 
-    /// Adds the verdict and the scenario's name, followed by `suffix`.
-    fn push_headline(&mut self, suffix: &str) {
-        let verdict = finding::colored_headline(self.report.verdict);
-        let scenario = paint::bold(&self.report.scenario);
-        self.lines.push(format!("{verdict}  {scenario}{suffix}"));
-    }
-
-    fn push_passed(&mut self) {
+    /// Adds the scenario's name and description, and its checks, steps, faults and timings.
+    fn push_overview(&mut self) {
         let report = self.report;
-        self.push_headline(&match report.disabled_invariants.iter().map(keyword).join(", ") {
-            disabled if disabled.is_empty() => disabled,
-            disabled => paint::warn(&format!("  (not checked: {disabled})")),
-        });
+        self.lines.push(paint::bold(&report.scenario));
         if let Some(description) = &self.plan.description {
-            let lines = wrap_indented(description, 2, WIDTH, 2);
+            let lines = wrap_indented(description, 2, self.layout.width, 3);
             self.lines.extend(lines.iter().map(|line| paint::dim(line)));
         }
-        self.lines.push(String::new());
         self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
-        self.push_list("checked", checks::held_lines(report).into_iter());
-        self.push_reasons("waived", ObligationState::Waived);
+        self.push_steps();
+        if report.verdict == Verdict::Passed {
+            self.push_list("checked", checks::held_lines(report).into_iter());
+        } else if self.plan.network.nodes.len() != 1 {
+            self.push_row("heights", &format_coverage(report), 1);
+        }
         self.push_list("finality", report.finality.as_ref().map(format_finality).into_iter());
-        let succeeded = report.steps.iter().filter(|step| step.state == StepEnd::Ok).count();
-        self.push_row("steps", &format!("{succeeded} of {} passed", report.steps.len()), 1);
-        self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_LIST_LINES));
         self.push_upgrades();
         // Upgrades have their own rows.
         let is_listed = |fault: &&FaultReport| !self.plan.upgrade_faults().any(|batch| batch.id == fault.id);
@@ -261,74 +347,95 @@ impl Summary<'_> {
         }
     }
 
-    fn push_failed(&mut self, run_dir: &Path, logs: &[Excerpt]) {
+    /// Adds everything that makes a pass say less than the scenario suggests.
+    fn push_caveats(&mut self) {
         let report = self.report;
-        let first = report.findings.first();
-        let mut suffix = ellipsize(&prefixed(": ", first.map(finding::label)), WIDTH - 40);
-        let exhausted = (report.findings.iter()).find_position(|finding| is_exhaustion(finding.code));
-        if let Some((index, finding)) = exhausted {
-            // Not truncated, because it contains a path.
-            let cause = strip_controls(finding.observed.split([';', '\n']).next().unwrap_or_default());
-            match index {
-                0 => suffix = format!("{suffix}: {cause}"),
-                _ => self
-                    .lines
-                    .push(format!("{}  {cause}", paint::warn("RESOURCE EXHAUSTED"))),
-            }
+        self.push_reasons("waived", ObligationState::Waived);
+        self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_LIST_LINES));
+        let skipped = report
+            .faults
+            .iter()
+            .filter(|fault| fault.skipped.is_some())
+            .collect_vec();
+        self.push_list(
+            "skipped",
+            skipped.iter().copied().take(MAX_LIST_LINES).map(format_fault),
+        );
+        if skipped.len() > MAX_LIST_LINES {
+            self.push_row(
+                "",
+                &format!("and {}", count(skipped.len() - MAX_LIST_LINES, "more fault")),
+                1,
+            );
         }
-        self.push_headline(&suffix);
-        self.lines.push(String::new());
-        // After a crash the log ends in a stack trace, so the cause takes the lines of the log tail.
-        let has_label = |label| first.is_some_and(|finding| finding.observed.contains(label));
-        let has_cause = has_label(CAUSE_LABEL) || has_label(FATAL_LINE_LABEL);
-        // A fork shows two block headers, which take some of those lines.
-        let header_lines = if !has_cause && first.is_some_and(|finding| finding.code == FindingCode::SafetyFork) {
-            2
-        } else {
-            0
-        };
-        if let Some(first) = first {
-            self.push_evidence(first, header_lines, if has_cause { TAIL_LINES - 1 } else { 0 });
-        }
-        self.push_list("clusters", crate::describe::describe_clusters(self.plan).into_iter());
-        if self.plan.network.nodes.len() != 1 {
-            self.push_row("heights", &format_coverage(report), 1);
-        }
-        if report.verdict == Verdict::Inconclusive {
-            self.push_reasons("unchecked", ObligationState::Unchecked);
-        }
-        self.push_list("finality", report.finality.as_ref().map(format_finality).into_iter());
-        self.push_upgrades();
-        self.push_other_findings();
-        self.lines.push(String::new());
-        self.push_steps();
-        self.lines.push(String::new());
-        let tail_lines = if has_cause {
-            0
-        } else {
-            (TAIL_LINES - header_lines) / logs.len().clamp(1, LOG_FILES)
-        };
-        for log in logs.iter().take(LOG_FILES) {
-            self.push_unwrapped("log", run_dir.join(&log.file).display());
-            for line in &log.lines[log.lines.len().saturating_sub(tail_lines)..] {
-                let line = format!("  {:LABEL$}  | {}", "", ellipsize(line, TEXT - 2));
-                self.lines.push(paint::dim(&line));
-            }
-        }
+        let dropped = report.faults.iter().filter(|fault| !fault.dropped.is_empty());
+        self.push_list("dropped", dropped.take(MAX_LIST_LINES).map(format_fault));
     }
 
-    fn push_evidence(&mut self, finding: &Finding, header_lines: usize, extra_lines: usize) {
-        for (label, text) in finding::evidence_rows(self.report, finding) {
+    /// Adds the throughput of the loads, and the times of the migrations.
+    fn push_measurements(&mut self) {
+        let report = self.report;
+        self.push_list("load", load::totals(&report.load).take(MAX_LIST_LINES));
+        let migrations = report.upgrades.iter().filter_map(format_migrations);
+        self.push_list("migration", migrations.take(MAX_LIST_LINES));
+    }
+
+    /// Adds the most severe finding. `reserved` is the number of lines that will follow it.
+    fn push_cause(&mut self, run_dir: &Path, logs: &[Excerpt], reserved: usize) {
+        let report = self.report;
+        let Some(first) = report.findings.first() else { return };
+        if !self.lines.is_empty() {
+            self.lines.push(String::new());
+        }
+        let title = ellipsize(&finding::label(first), self.layout.width);
+        self.lines.push(finding::color(first.class)(&title));
+        if let Some(step) = first.step.and_then(|index| self.plan.steps.get(index)) {
+            self.push_row("step", &format!("{}: {}", step.index + 1, label(self.plan, step)), 1);
+        }
+        for (label, text) in finding::message_rows(first) {
             let max_lines = match label {
-                "expected" => 3 + header_lines,
-                "observed" => 4 + extra_lines,
-                "error" => 7 + extra_lines,
-                _ => 2,
+                "expected" => 5,
+                "observed" => 9,
+                "error" => 14,
+                _ => 3,
             };
             self.push_row(label, &text, max_lines);
         }
-        if let Some(step) = self.report.steps.iter().find(|step| Some(step.index) == finding.step) {
-            self.push_row("step", &format!("{}: {}", step.index + 1, step.title), 1);
+        let faults = prefixed(
+            ", during ",
+            (!first.faults.is_empty()).then(|| finding::fault_names(report, &first.faults)),
+        );
+        self.push_row("since", &(from_ready(first.since_ms) + &faults), 2);
+        if report.verdict == Verdict::Inconclusive && self.layout.lines.is_none() {
+            self.push_reasons("unchecked", ObligationState::Unchecked);
+        }
+        self.push_other_findings();
+
+        let limit = self
+            .layout
+            .lines
+            .map_or(usize::MAX, |lines| lines.saturating_sub(reserved));
+        let logs = &logs[..logs.len().min(LOG_FILES)];
+        let required = self.lines.len();
+        self.push_list(
+            "state",
+            first.diagnosis.iter().take(finding::MAX_DIAGNOSIS_LINES).cloned(),
+        );
+        self.lines.truncate(limit.saturating_sub(logs.len()).max(required));
+        // After a crash the log ends in a stack trace, and the finding has the cause.
+        let has_cause = first.observed.contains(CAUSE_LABEL) || first.observed.contains(FATAL_LINE_LABEL);
+        let room = limit.saturating_sub(self.lines.len() + logs.len());
+        let tail_lines = if has_cause {
+            0
+        } else {
+            room.min(TAIL_LINES) / logs.len().max(1)
+        };
+        for log in logs {
+            self.push_unwrapped("log", run_dir.join(&log.file).display());
+            for line in &log.lines[log.lines.len().saturating_sub(tail_lines)..] {
+                let line = format!("  {:LABEL$}  | {}", "", ellipsize(line, self.text_width() - 2));
+                self.lines.push(paint::dim(&line));
+            }
         }
     }
 
@@ -343,11 +450,11 @@ impl Summary<'_> {
             .map(|(number, (_, code))| format!("{number} × {code}"))
             .join(", ");
         if !text.is_empty() {
-            self.push_row("also found", &text, 2);
+            self.push_row("also", &text, 2);
         }
     }
 
-    /// Adds each upgrade's result, the periods with mixed versions, and the migration times.
+    /// Adds each upgrade's result, and the periods with mixed versions.
     fn push_upgrades(&mut self) {
         let (report, plan) = (self.report, self.plan);
         // A key move is a validator change, which its step already reports.
@@ -364,14 +471,6 @@ impl Summary<'_> {
         if !mixed.is_empty() {
             self.push_row("", &format!("mixed versions: {}", mixed.join(", ")), 2);
         }
-        self.push_list(
-            "migration",
-            report
-                .upgrades
-                .iter()
-                .filter_map(format_migrations)
-                .take(MAX_LIST_LINES),
-        );
     }
 
     fn push_steps(&mut self) {
@@ -390,10 +489,18 @@ impl Summary<'_> {
                 StepEnd::Inconclusive | StepEnd::NotReached => paint::warn,
             };
             let time = elapsed(step.began_ms, step.ended_ms).map(|time| format!("  ({})", format_seconds(time)));
-            let title = ellipsize(&format!("{:>2}. {}", step.index + 1, step.title), TEXT - 12);
+            let planned = self.plan.steps.get(step.index);
+            let overlap = planned.zip(step.overlap.as_ref());
+            let overlap = prefixed("; ", overlap.map(|(step, overlap)| describe_overlap(step, overlap)));
+            let title = planned.map_or_else(|| step.title.clone(), |step| label(self.plan, step));
+            let title = ellipsize(
+                &format!("{:>2}. {title}{overlap}", step.index + 1),
+                self.text_width() - 14,
+            );
             // Pad before coloring, because escape sequences would count toward the width.
-            let label = color(&format!("{:<LABEL$}", step_result(step)));
-            self.push_unwrapped(&label, title + &time.unwrap_or_default());
+            let result = color(&format!("{:<12}", step_result(step)));
+            self.lines
+                .push(format!("  {result} {title}{}", time.unwrap_or_default()));
         }
         if !rest.is_empty() {
             let none_ran = rest.iter().all(|step| step.state == StepEnd::NotReached);
@@ -525,19 +632,30 @@ mod tests {
     use super::*;
     use crate::sample::{self, load_plan};
 
-    fn shown(report: &Report, logs: &[Excerpt]) -> String {
-        let run_dir = Path::new(".trialnet/runs/kill-one-20261121T060000Z-a1b2c3");
+    const BRIEF: Layout = Layout {
+        width: 80,
+        lines: Some(SCREEN_LINES),
+    };
+
+    /// Returns the summary of `report`, with `logs` in its run directory.
+    fn shown(report: &Report, logs: &[Excerpt], layout: Layout) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("logs")).unwrap();
+        for log in logs {
+            std::fs::write(dir.path().join(&log.file), log.lines.join("\n")).unwrap();
+        }
         let file = Path::new("scenarios/devnode/kill-one.toml");
-        let text = render(report, &sample::plan(), file, run_dir, logs);
-        anstream::adapter::strip_str(&text).to_string()
+        let text = summary(report, &sample::plan().into(), file, dir.path(), layout);
+        let text = anstream::adapter::strip_str(&text).to_string();
+        text.replace(dir.path().to_str().unwrap(), ".trialnet/latest")
     }
 
-    fn assert_fits_screen(text: &str) {
+    fn assert_fits(text: &str, lines: usize, columns: usize) {
         let number = text.lines().count();
-        assert!(number <= 40, "{number} lines:\n{text}");
+        assert!(number <= lines, "{number} lines:\n{text}");
         for line in text.lines() {
             let width = line.chars().count();
-            assert!(width <= WIDTH, "{width} columns: {line}");
+            assert!(width <= columns, "{width} columns: {line}");
             assert!(!line.ends_with(' '), "trailing space: {line:?}");
         }
     }
@@ -563,58 +681,44 @@ mod tests {
     #[test]
     fn every_verdict_fits_on_one_screen() {
         for report in sample::every_verdict() {
-            let text = shown(&report, &sample::logs());
-            assert_fits_screen(&text);
+            let text = shown(&report, &sample::logs(), BRIEF);
+            assert_fits(&text, SCREEN_LINES, 80);
             insta::assert_snapshot!(report.verdict.to_string().replace(' ', "-"), text);
         }
     }
 
     #[test]
-    fn headline_lists_disabled_invariants() {
-        let mut report = sample::passed();
-        report.disabled_invariants = vec![trialnet_model::Invariant::Fork, trialnet_model::Invariant::MaxLag];
-        let text = shown(&report, &[]);
-        assert_eq!(
-            text.lines().next(),
-            Some("PASSED  kill-one  (not checked: fork, max-lag)")
-        );
+    fn a_full_summary_also_has_the_steps_checks_and_faults() {
+        insta::assert_snapshot!(shown(&sample::passed(), &[], Layout::FULL));
     }
 
     #[test]
-    fn a_failed_revert_is_the_first_line() {
-        let text = shown(&sample::revert_failed(), &[]);
-        assert_fits_screen(&text);
+    fn a_failed_revert_precedes_the_verdict() {
+        let text = shown(&sample::revert_failed(), &[], BRIEF);
+        assert_fits(&text, SCREEN_LINES, 80);
         insta::assert_snapshot!(text);
     }
 
     #[test]
-    fn an_exhausted_resource_is_in_the_first_line() {
-        let full = Finding {
+    fn an_exhausted_resource_precedes_a_worse_verdict() {
+        let mut report = sample::violated();
+        report.findings.push(Finding {
             code: InfraCode::DiskFull.into(),
             class: Verdict::Infrastructure,
-            node: None,
-            height: None,
             observed: "the file system /data is full; free some space".to_owned(),
             ..sample::fork()
-        };
-        let mut report = sample::violated();
-        report.findings.push(full.clone());
-        let expected = "RESOURCE EXHAUSTED  the file system /data is full\nSAFETY VIOLATED";
-        assert!(shown(&report, &[]).starts_with(expected));
-        (report.verdict, report.findings) = (full.class, vec![full]);
-        let text = shown(&report, &[]);
-        let first = text.lines().next().unwrap();
-        assert!(
-            first.ends_with(": infra/disk-full: the file system /data is full"),
-            "{text}"
-        );
+        });
+        let text = shown(&report, &[], BRIEF);
+        let expected = "RESOURCE EXHAUSTED  the file system /data is full\n\nSAFETY VIOLATED";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]
-    fn oversized_report_fits_on_one_screen() {
-        let text = shown(&sample::oversized(), &sample::logs());
-        assert_fits_screen(&text);
+    fn the_size_of_a_summary_is_bounded() {
+        let text = shown(&sample::oversized(), &sample::logs(), BRIEF);
+        assert_fits(&text, 30, 80);
         insta::assert_snapshot!(text);
+        assert_fits(&shown(&sample::oversized(), &sample::logs(), Layout::FULL), 80, 100);
     }
 
     #[test]
@@ -622,17 +726,14 @@ mod tests {
         let halts = |after_kill: &str| {
             let text = format!(
                 "format = 2\nname = 'two'\n[network]\nchain = 'devnode'\ngroups.v = {{ role = 'validator', count = 4 }}\n\
-                 [[steps]]\nwait = '1s'\n[[steps]]\nid = 'two'\nkill = {{ nodes = ['v-0', 'v-1'], down = '30s' }}\n\
+                 [[steps]]\nwait = '1s'\n[[steps]]\nid = 'two'\nkill = {{ nodes = ['v-0', 'v-1'], for = '30s' }}\n\
                  [[steps]]\n{after_kill}\n"
             );
-            let text = render(
-                &sample::passed(),
-                &load_plan(&text),
-                Path::new("a"),
-                Path::new("b"),
-                &[],
-            );
-            text.contains("halted        the chain halted at step 2, as the quorum analysis predicted")
+            let paths = (Path::new("a"), Path::new("b"));
+            let lines = render(&sample::passed(), &load_plan(&text), paths, &[], BRIEF);
+            lines
+                .concat()
+                .contains("halted     the chain halted at step 2, as the quorum analysis predicted")
         };
         assert!(halts("wait = '40s'"));
         assert!(!halts("expect.halt = { of = 'two', for = '5s' }"));
@@ -645,18 +746,6 @@ mod tests {
         assert_eq!(
             anstream::adapter::strip_str(&text).to_string(),
             "LEFT BEHIND 1 resource could not be removed; run `trialnet gc` to retry:\n  process 12 (validator-0)"
-        );
-    }
-
-    #[test]
-    fn summarizes_several_runs() {
-        let shown = |runs: &[(PathBuf, Report)]| anstream::adapter::strip_str(&summarize_runs(runs)).to_string();
-        let passed = (PathBuf::from("out/a"), sample::passed());
-        assert_eq!(shown(&[passed.clone(), passed.clone()]), "2 runs, all passed");
-        let violated = (PathBuf::from("out/b"), sample::violated());
-        assert_eq!(
-            shown(&[passed.clone(), violated, passed]),
-            "3 runs, 2 passed\n  SAFETY VIOLATED  kill-one  safety/fork on validator-2 at height 13  out/b"
         );
     }
 

@@ -1,6 +1,6 @@
-//! Terminal output: one line per event, a live status below them, and the summary at the end.
+//! Terminal output: one line per step or per event, a live status below them, and the summary at the end.
 //!
-//! In CI or without a terminal there is no live status; the heights are printed every ten seconds instead.
+//! In CI or without a terminal there is no live status; a line with the state of the nodes is printed periodically.
 
 use std::path::{Path, PathBuf};
 
@@ -8,26 +8,42 @@ use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
 use trialnet_model::upgrade::KeyMove;
-use trialnet_model::verdict::{Class, Report};
+use trialnet_model::verdict::{Class, Report, StepEnd};
 use trialnet_model::{Ms, Plan, ScenarioPlan};
 
 use crate::describe::{
-    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed,
+    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed, wrap,
 };
+use crate::finding;
 use crate::run_dir::{is_network_path, relative_path};
+use crate::step_lines::{StepLines, heading};
+use crate::summary::{Layout, summary};
 use crate::timings::Timings;
 use crate::ui::{LiveStatus, Ui, paint};
 use crate::view::{View, phase_name};
-use crate::{finding, summary};
 
-/// Interval at which the nodes' heights are printed if status lines cannot be redrawn in place, as in CI.
+/// Interval at which the state of the nodes is printed if status lines cannot be redrawn in place, as in CI. It applies
+/// while the network starts, and to verbose output.
 const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
+/// The same interval for other output. CI services end a job that prints nothing for some minutes.
+const QUIET_HEARTBEAT_INTERVAL: Ms = Ms::secs(60);
 /// Minimum interval between redraws of the live status.
 const REDRAW: Ms = Ms(100);
 /// Maximum length of the detail text (an error or node output) in a progress line, in characters.
 const DETAIL_WIDTH: usize = 160;
 /// Maximum length of each part of a finding's message, in characters.
 const FINDING_WIDTH: usize = 2 * DETAIL_WIDTH;
+/// The most lines of a heading or a notice.
+const NOTICE_LINES: usize = 3;
+
+/// How much a [`Terminal`] prints about a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Verbosity {
+    /// Whether to print every event and the timings, instead of one line per step.
+    pub is_verbose: bool,
+    /// Whether the run is one of several. Its lines then start with its name, and its steps have no lines.
+    pub is_in_suite: bool,
+}
 
 /// Prints the progress and the final summary of one run to the terminal.
 pub struct Terminal {
@@ -35,6 +51,7 @@ pub struct Terminal {
     /// The scenario file, for the command that reproduces the run.
     file: PathBuf,
     plan: ScenarioPlan,
+    verbosity: Verbosity,
     networks: Vec<NetworkReporter>,
 }
 
@@ -43,43 +60,37 @@ struct NetworkReporter {
     ui: Ui,
     /// The names of the scenario and the network, printed before each line if they are needed to tell lines apart.
     prefix: String,
+    /// The width of a line after its prefix, in columns.
+    width: usize,
+    verbosity: Verbosity,
     view: View,
     live: Option<LiveStatus>,
-    /// The time of the next status update: a redraw of the status lines or, as in CI, a line with the nodes' heights.
-    next_status: Ms,
-    /// The stages of the run; `None` unless they are to be printed.
-    timings: Option<Timings>,
+    /// The time of the last status update: a redraw of the status lines or, as in CI, a line about the nodes.
+    last_status: Ms,
+    /// The lines of the steps; `None` if they are not printed.
+    steps: Option<StepLines>,
+    has_heading: bool,
+    timings: Timings,
 }
 
 impl Terminal {
-    /// Creates the reporter for a run of the scenario `file`. `prefix_lines` starts each line with the scenario's name,
-    /// to tell concurrent runs apart.
+    /// Creates the reporter for a run of the scenario `file`.
     #[must_use]
-    pub fn new(ui: &Ui, plan: &ScenarioPlan, file: &Path, prefix_lines: bool) -> Self {
-        let prefix = prefix_lines.then(|| paint::dim(&format!("[{}]", plan.name())) + " ");
-        let prefix = prefix.unwrap_or_default();
+    pub fn new(ui: &Ui, plan: &ScenarioPlan, file: &Path, verbosity: Verbosity) -> Self {
+        let run = verbosity.is_in_suite.then(|| format!("[{}] ", plan.name()));
         let names = plan.networks().iter().filter_map(Plan::network_name);
         let width = names.map(str::len).max().unwrap_or_default();
-        let mut networks = Vec::new();
-        for network in plan.networks() {
-            let prefix = match network.network_name() {
-                Some(name) => format!("{prefix}{} ", paint::dim(&format!("{name:<width$}"))),
-                None => prefix.clone(),
-            };
-            networks.push(NetworkReporter::new(ui, network, prefix));
-        }
+        let reporter = |network: &Plan| {
+            let name = network.network_name().map(|name| format!("{name:<width$} "));
+            let prefix = run.clone().unwrap_or_default() + &name.unwrap_or_default();
+            NetworkReporter::new(ui, network, &prefix, verbosity)
+        };
         Self {
             ui: ui.clone(),
             file: file.to_owned(),
             plan: plan.clone(),
-            networks,
-        }
-    }
-
-    /// Makes the reporter print the duration of each stage of the run, before the summary.
-    pub fn show_timings(&mut self) {
-        for network in &mut self.networks {
-            network.timings = Some(Timings::new(&network.view.plan));
+            verbosity,
+            networks: plan.networks().iter().map(reporter).collect(),
         }
     }
 
@@ -88,65 +99,104 @@ impl Terminal {
         let is_source = |network: &&mut NetworkReporter| is_network_path(run_dir, &network.view.plan);
         if let Some(network) = self.networks.iter_mut().find(is_source) {
             network.event(event);
-            // The report of the whole run follows those of its networks.
-            if self.plan.is_combined() {
-                return;
-            }
-        }
-        if let Event::Done(report) = event {
-            self.print_summary(report, run_dir);
         }
     }
 
-    fn print_summary(&mut self, report: &Report, run_dir: &Path) {
-        // The views also have the steps that were sent during the run.
-        for (plan, network) in self.plan.networks_mut().iter_mut().zip(&self.networks) {
+    /// Returns the plan of the run that has `report`, with the steps that were sent during it.
+    #[must_use]
+    pub fn final_plan(&self, report: &Report) -> ScenarioPlan {
+        let mut plan = self.plan.clone();
+        for (plan, network) in plan.networks_mut().iter_mut().zip(&self.networks) {
             plan.clone_from(&network.view.plan);
         }
         // The displayed name may have a repetition number, which the command that reproduces the run must not have.
-        self.plan.rename(&report.scenario);
+        plan.rename(&report.scenario);
+        plan
+    }
+
+    /// Prints the summary, which ends with the verdict and the path of the report.
+    pub fn print_summary(&self, report: &Report, run_dir: &Path) {
+        let layout = match self.verbosity.is_verbose {
+            true => Layout::full(&self.ui),
+            false => Layout::brief(&self.ui),
+        };
+        let plan = self.final_plan(report);
         self.ui.err("");
-        let summary = summary::summary(report, &self.plan, &self.file, &relative_path(run_dir));
-        self.ui.out(&summary);
+        self.ui
+            .out(&summary(report, &plan, &self.file, &relative_path(run_dir), layout));
     }
 }
 
 impl NetworkReporter {
-    fn new(ui: &Ui, plan: &Plan, prefix: String) -> Self {
-        let live = ui.live_status();
+    fn new(ui: &Ui, plan: &Plan, prefix: &str, verbosity: Verbosity) -> Self {
+        let width = ui.width().saturating_sub(prefix.len()).max(ui.width() / 2);
         Self {
             ui: ui.clone(),
-            prefix,
+            prefix: if prefix.is_empty() {
+                String::new()
+            } else {
+                paint::dim(prefix)
+            },
+            width,
+            verbosity,
             view: View::new(plan),
-            next_status: if live.is_some() { Ms(0) } else { HEARTBEAT_INTERVAL },
-            live,
-            timings: None,
+            live: ui.live_status(),
+            last_status: Ms(0),
+            steps: (verbosity == Verbosity::default()).then(|| StepLines::new(plan, width)),
+            has_heading: false,
+            timings: Timings::new(plan),
         }
     }
 
     fn event(&mut self, event: &Event) {
-        for line in apply_event(&mut self.view, event).unwrap_or_default().lines() {
-            self.print(line);
+        let text = apply_event(&mut self.view, event).unwrap_or_default();
+        if self.verbosity.is_verbose {
+            text.lines().for_each(|line| self.print_with_time(line));
         }
         match event {
             Event::Record(timed) => {
-                self.timings.iter_mut().for_each(|timings| timings.apply(timed));
-                self.show_status();
+                self.timings.apply(timed);
+                match timed.record {
+                    Record::Ready => self.print_heading(Some(timed.at)),
+                    Record::Held | Record::Stopped { .. } | Record::Observer { connected: false, .. }
+                        if !self.verbosity.is_verbose =>
+                    {
+                        self.print_notice(&text);
+                    }
+                    _ => {}
+                }
+                // No record may follow these for a while.
+                let is_urgent = matches!(
+                    timed.record,
+                    Record::Phase(_) | Record::Milestone(_) | Record::Cluster { .. } | Record::PodWaiting { .. }
+                );
+                self.show_status(is_urgent);
             }
-            Event::Finding(_) => {}
+            // A step that ends undecided gets its line when the run is over.
+            Event::Step(result) if result.state != StepEnd::NotReached => {
+                if let Some(line) = self
+                    .steps
+                    .as_mut()
+                    .and_then(|steps| steps.step(&self.view.plan, result))
+                {
+                    self.print(&line);
+                }
+            }
+            Event::Step(_) | Event::Finding(_) => {}
             Event::Done(report) => self.finish(report),
         }
     }
 
-    /// Clears the live status, and prints the tables that precede the summary.
+    /// Clears the live status, and prints the lines and the tables that precede the summary.
     fn finish(&mut self, report: &Report) {
         self.live = None;
-        for table in self
-            .timings
-            .iter()
-            .map(Timings::table)
-            .chain(crate::load::tables(&report.load))
-        {
+        self.print_heading(None);
+        let lines = self.steps.as_mut().map(|steps| steps.finish(&self.view.plan, report));
+        lines.iter().flatten().for_each(|line| self.print(line));
+        if !self.verbosity.is_verbose {
+            return;
+        }
+        for table in std::iter::once(self.timings.table()).chain(crate::load::tables(&report.load)) {
             self.ui.err("");
             table
                 .lines()
@@ -154,31 +204,68 @@ impl NetworkReporter {
         }
     }
 
-    fn print(&self, line: &str) {
-        let time = self.view.phase.map(|_| self.view.clock());
-        let time = paint::dim(&format!("{:>8}", time.unwrap_or_default()));
-        self.ui.err(&format!("{}{time}  {line}", self.prefix));
+    fn print_heading(&mut self, ready: Option<Ms>) {
+        if self.steps.is_some() && !std::mem::replace(&mut self.has_heading, true) {
+            let text = heading(&self.view.plan, self.view.provider, ready);
+            for line in wrap(&text, self.width, NOTICE_LINES) {
+                self.print(&paint::bold(&line));
+            }
+        }
     }
 
-    fn show_status(&mut self) {
-        let now = self.view.now;
-        if now < self.next_status {
+    fn print_notice(&self, text: &str) {
+        for line in wrap(text, self.width - 4, NOTICE_LINES) {
+            self.print(&paint::dim(&format!("    {line}")));
+        }
+    }
+
+    fn print(&self, line: &str) {
+        self.ui.err(&format!("{}{line}", self.prefix));
+    }
+
+    fn print_with_time(&self, line: &str) {
+        let time = self.view.phase.map(|_| self.view.clock());
+        self.print(&format!(
+            "{}  {line}",
+            paint::dim(&format!("{:>8}", time.unwrap_or_default()))
+        ));
+    }
+
+    fn show_status(&mut self, is_urgent: bool) {
+        let (view, is_verbose) = (&self.view, self.verbosity.is_verbose);
+        let interval = match &self.live {
+            Some(_) if is_urgent => Ms(0),
+            Some(_) => REDRAW,
+            None if is_verbose || view.is_starting() && self.steps.is_some() => HEARTBEAT_INTERVAL,
+            None => QUIET_HEARTBEAT_INTERVAL,
+        };
+        if view.now < self.last_status + interval {
             return;
         }
-        if let Some(live) = &self.live {
-            live.show(self.view.frame());
-            self.next_status = now + REDRAW;
-        } else if matches!(
-            self.view.phase,
-            Some(Phase::Running | Phase::Settling | Phase::Auditing)
-        ) {
-            self.print(&self.view.heights());
-            self.next_status = now + HEARTBEAT_INTERVAL;
+        self.last_status = view.now;
+        if let Some(live) = &mut self.live {
+            let mut lines = view.frame();
+            // Concurrent runs share the screen.
+            if self.verbosity.is_in_suite {
+                lines.truncate(if view.is_starting() { 2 } else { 1 });
+            }
+            return live.show(lines);
+        }
+        let lines = match view.phase {
+            Some(Phase::TearingDown) => Vec::new(),
+            _ if view.is_starting() => view.waits(),
+            _ => vec![view.heights()],
+        };
+        for line in lines {
+            match is_verbose {
+                true => self.print_with_time(&line),
+                false => self.print_notice(&format!("{}: {line}", view.clock())),
+            }
         }
     }
 }
 
-/// Turns the events of one network into the lines that a [`Terminal`] prints for them.
+/// Turns the events of one network into the lines that a verbose [`Terminal`] prints for them.
 pub struct ProgressLines(View);
 
 impl ProgressLines {
@@ -209,7 +296,7 @@ fn apply_event(view: &mut View, event: &Event) -> Option<String> {
             let class = finding::colored_headline(found.class);
             Some(format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)))
         }
-        Event::Done(_) => None,
+        Event::Step(_) | Event::Done(_) => None,
     }
 }
 
@@ -440,20 +527,33 @@ mod tests {
     use super::super::sample;
     use super::*;
 
-    fn shown(several: bool) -> (String, String) {
+    const VERBOSE: Verbosity = Verbosity {
+        is_verbose: true,
+        is_in_suite: false,
+    };
+
+    /// Returns stdout and stderr of the sample run, which has a fork.
+    fn shown(verbosity: Verbosity) -> (String, String) {
         let (ui, captured) = Ui::memory();
-        let plan = sample::plan();
-        let mut terminal = Terminal::new(&ui, &plan.into(), Path::new("scenarios/devnode/kill-one.toml"), several);
+        let file = Path::new("scenarios/devnode/kill-one.toml");
+        let mut terminal = Terminal::new(&ui, &sample::plan().into(), file, verbosity);
         for event in sample::events() {
             terminal.event(Path::new("run"), &event);
         }
+        terminal.print_summary(&sample::violated(), Path::new("run"));
         (captured.out(), captured.err())
     }
 
     #[test]
+    fn prints_one_line_per_step_by_default() {
+        let (out, err) = shown(Verbosity::default());
+        insta::assert_snapshot!(err + &out);
+    }
+
+    #[test]
     fn prints_plain_lines() {
-        let (out, err) = shown(false);
-        assert!(out.starts_with("SAFETY VIOLATED  kill-one"), "{out}");
+        let (out, err) = shown(VERBOSE);
+        assert!(out.ends_with("\nreport  run/report.html\n"), "{out}");
         insta::assert_snapshot!(err);
     }
 
@@ -484,14 +584,18 @@ mod tests {
             observed: "cannot create /data".into(),
             ..sample::fork()
         };
-        Terminal::new(&ui, &sample::plan().into(), Path::new("a"), false).event(Path::new("b"), &Event::Finding(error));
+        Terminal::new(&ui, &sample::plan().into(), Path::new("a"), VERBOSE)
+            .event(Path::new("b"), &Event::Finding(error));
         let line = captured.err();
         assert!(line.ends_with("at height 13: error: cannot create /data\n"), "{line}");
     }
 
     #[test]
     fn concurrent_runs_prefix_each_line() {
-        let (_, err) = shown(true);
+        let (_, err) = shown(Verbosity {
+            is_in_suite: true,
+            ..VERBOSE
+        });
         assert!(err.lines().count() > 20);
         for line in err.lines().filter(|line| !line.is_empty()) {
             assert!(line.starts_with("[kill-one] "), "{line}");

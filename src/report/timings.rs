@@ -1,4 +1,4 @@
-//! The table of `trialnet run --timings`: where the time of a run went.
+//! The table of `trialnet run --verbose`: where the time of a run went.
 
 use std::collections::BTreeSet;
 

@@ -22,6 +22,10 @@ use crate::describe::prefixed;
 
 /// Maximum redraws of the live status per second.
 const REDRAW_HZ: u8 = 10;
+/// The width of text that does not go to a terminal, and the greatest width on one, in columns.
+pub(crate) const MAX_WIDTH: usize = 100;
+/// The least width that text is wrapped to, in columns.
+const MIN_WIDTH: usize = 40;
 
 /// When to use color.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -45,6 +49,7 @@ pub struct Ui {
     err: Stream,
     /// Draws the status lines of all runs in place; `None` in CI, or if stderr is not a terminal that can redraw lines.
     bars: Option<MultiProgress>,
+    width: usize,
 }
 
 /// A function that writes one line to stdout or stderr and appends the newline.
@@ -64,6 +69,23 @@ impl Ui {
             out: Arc::new(move |line| drop(writeln!(AutoStream::new(stdout().lock(), out), "{line}"))),
             err: Arc::new(move |line| drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"))),
             bars: is_live.then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ))),
+            width: terminal_size::terminal_size_of(stderr())
+                .map_or(MAX_WIDTH, |(width, _)| usize::from(width.0).clamp(MIN_WIDTH, MAX_WIDTH)),
+        }
+    }
+
+    /// Returns the number of columns that text should be wrapped to: the terminal's width, between 40 and 100.
+    #[must_use]
+    pub const fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Returns a printer that writes results to stderr too, which leaves stdout to JSON.
+    #[must_use]
+    pub fn without_stdout(&self) -> Self {
+        Self {
+            out: Arc::clone(&self.err),
+            ..self.clone()
         }
     }
 
@@ -85,9 +107,7 @@ impl Ui {
 
     /// Adds a run's status lines below all other output; `None` if lines cannot be redrawn in place, as in CI.
     pub(crate) fn live_status(&self) -> Option<LiveStatus> {
-        let all = self.bars.clone()?;
-        let style = ProgressStyle::with_template("{wide_msg}").expect("the template is well formed");
-        let bars = std::array::from_fn(|_| all.add(ProgressBar::new_spinner().with_style(style.clone())));
+        let (bars, all) = (Vec::new(), self.bars.clone()?);
         Some(LiveStatus { bars, all })
     }
 
@@ -100,27 +120,40 @@ impl Ui {
     }
 }
 
-/// A run's three status lines (phase, nodes, faults), which are redrawn in place and cleared on drop.
+/// A run's status lines, which are redrawn in place and cleared on drop.
 pub(crate) struct LiveStatus {
-    bars: [ProgressBar; 3],
+    bars: Vec<ProgressBar>,
     all: MultiProgress,
 }
 
 impl LiveStatus {
     /// Replaces the lines, truncating each to the terminal width.
-    pub(crate) fn show(&self, lines: [String; 3]) {
+    pub(crate) fn show(&mut self, lines: Vec<String>) {
+        self.truncate(lines.len());
+        while self.bars.len() < lines.len() {
+            let style = ProgressStyle::with_template("{wide_msg}").expect("the template is well formed");
+            let bar = ProgressBar::hidden().with_style(style);
+            self.bars.push(match self.bars.last() {
+                Some(last) => self.all.insert_after(last, bar),
+                None => self.all.add(bar),
+            });
+        }
         for (bar, line) in self.bars.iter().zip(lines) {
             bar.set_message(line);
+        }
+    }
+
+    fn truncate(&mut self, lines: usize) {
+        for bar in self.bars.drain(lines.min(self.bars.len())..) {
+            bar.finish_and_clear();
+            self.all.remove(&bar);
         }
     }
 }
 
 impl Drop for LiveStatus {
     fn drop(&mut self) {
-        for bar in &self.bars {
-            bar.finish_and_clear();
-            self.all.remove(bar);
-        }
+        self.truncate(0);
     }
 }
 

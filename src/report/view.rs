@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use indexmap::IndexMap;
 use itertools::Itertools;
 use trialnet_model::record::{
-    FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
+    FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Node, NodeName, Plan, Start, Step};
+use trialnet_model::{Ms, Node, NodeName, Plan, Provider, Start, Step};
 
-use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, title};
+use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
 
 /// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;
 /// Maximum number of distinct heights that the status line lists with their nodes. Nodes further behind are counted.
 const MAX_HEIGHTS: usize = 3;
+/// Maximum number of lines about what the nodes are waiting for.
+const MAX_WAITS: usize = 6;
 
 /// The state of a run as the terminal shows it: phase, node heights, running steps and active faults.
 pub(crate) struct View {
@@ -25,6 +27,10 @@ pub(crate) struct View {
     /// The time of the latest record, measured from the start of the run.
     pub(crate) now: Ms,
     ready: Option<Ms>,
+    /// The type of the cluster; `None` until the backend has connected to one.
+    pub(crate) provider: Option<Provider>,
+    /// Whether the backend is building and loading the images.
+    is_loading_images: bool,
     nodes: IndexMap<NodeName, NodeView>,
     /// The faults that are active or whose revert is not verified, in the order of their injection.
     faults: IndexMap<String, FaultView>,
@@ -46,6 +52,8 @@ struct NodeView {
     version: Option<String>,
     /// When the node's process last started or exited, or its data was wiped. Responses to earlier requests are stale.
     changed: Ms,
+    /// What the node's first pod is waiting for.
+    pod_wait: Option<String>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +92,8 @@ impl View {
             phase: None,
             now: Ms(0),
             ready: None,
+            provider: None,
+            is_loading_images: false,
             nodes: plan.network.nodes.iter().map(node_view).collect(),
             faults: IndexMap::new(),
             steps: BTreeMap::new(),
@@ -110,6 +120,11 @@ impl View {
         match record {
             Record::Phase(phase) => self.phase = Some(*phase),
             Record::Ready => self.ready = Some(*at),
+            Record::Cluster { provider } => {
+                self.provider.get_or_insert(*provider);
+                self.is_loading_images = *provider != Provider::Existing && self.plan.network.attach.is_none();
+            }
+            Record::Milestone(Milestone::ImagesLoaded | Milestone::ObjectsApplied) => self.is_loading_images = false,
             Record::StepSent(sent) => _ = self.plan.add_step(sent),
             Record::DoubleSign { validator, .. } => _ = self.double_signers.insert(validator.clone()),
             Record::Step {
@@ -125,6 +140,7 @@ impl View {
             Record::Sample(Sample { node, .. })
             | Record::Node { node, .. }
             | Record::RpcFailure { node, .. }
+            | Record::PodWaiting { node, .. }
             | Record::Upgrade { node, .. } => {
                 if let Some(view) = self.nodes.get_mut(node) {
                     view.apply(*at, record);
@@ -203,21 +219,50 @@ impl View {
         self.nodes.values().filter(|node| node.state == NodeState::Up).count()
     }
 
-    /// Returns the three status lines that the terminal redraws: the run's phase, the nodes and the active faults.
-    pub(crate) fn frame(&self) -> [String; 3] {
+    /// Returns whether the network is still being started.
+    pub(crate) const fn is_starting(&self) -> bool {
+        matches!(self.phase, None | Some(Phase::Preparing | Phase::Starting))
+    }
+
+    /// Returns the status lines that the terminal redraws: the run's phase, and then either what the nodes are waiting
+    /// for, or their heights and the active faults.
+    pub(crate) fn frame(&self) -> Vec<String> {
         let phase = phase_name(self.phase.unwrap_or(Phase::Preparing));
         let step = |(step, began): (&usize, &Ms)| format!("  {} ({})", self.step_name(*step), self.format_age(*began));
         let (clock, steps) = (self.clock(), self.steps.iter().map(step).join(""));
+        let mut lines = vec![format!("{}  {phase}  {clock}{steps}", self.plan.title())];
+        if self.is_starting() {
+            lines.extend(self.waits().iter().map(|wait| format!("  {wait}")));
+            return lines;
+        }
         let faults = if self.faults.is_empty() {
             "none".to_owned()
         } else {
             self.active_faults().join("; ")
         };
-        [
-            format!("{}  {phase}  {clock}{steps}", self.plan.title()),
-            format!("  nodes   {}", self.heights()),
-            format!("  faults  {faults}"),
-        ]
+        lines.extend([format!("  nodes   {}", self.heights()), format!("  faults  {faults}")]);
+        lines
+    }
+
+    /// Describes what the starting nodes are waiting for, in one line for each reason.
+    pub(crate) fn waits(&self) -> Vec<String> {
+        if self.is_loading_images {
+            return vec!["building the images and loading them into the cluster".to_owned()];
+        }
+        let mut by_reason: IndexMap<&str, Vec<&str>> = IndexMap::new();
+        for (name, node) in self.nodes.iter().filter(|_| self.phase == Some(Phase::Starting)) {
+            let reason = match (node.state, &node.pod_wait) {
+                (NodeState::NotStarted, _) => continue,
+                (NodeState::Up, _) => "waiting for the first block",
+                (_, Some(reason)) => reason,
+                (NodeState::Down, None) => "exited",
+                (NodeState::Starting | NodeState::Unreachable, None) => "waiting for an RPC response",
+            };
+            by_reason.entry(reason).or_default().push(name);
+        }
+        let describe =
+            |(reason, nodes): (&&str, &Vec<&str>)| format!("{}: {}", format_node_names(nodes), strip_controls(reason));
+        by_reason.iter().take(MAX_WAITS).map(describe).collect()
     }
 
     /// Formats each node's height; in large networks, groups the nodes by height.
@@ -268,6 +313,7 @@ impl NodeView {
             Record::RpcFailure { sent, .. } if self.state == NodeState::Up && *sent >= self.changed => {
                 self.state = NodeState::Unreachable;
             }
+            Record::PodWaiting { reason, .. } => self.pod_wait.clone_from(reason),
             Record::Upgrade { to, state, .. } if *state == UpgradeState::Replaced => self.version = Some(to.clone()),
             Record::Node { event, .. } => match event {
                 NodeEvent::Started { .. } => (self.state, self.changed) = (NodeState::Starting, at),
@@ -335,6 +381,30 @@ mod tests {
                 "kill-one  running  +4.0s  step 2/6: one validator dies (0.5s)",
                 "  nodes   validator-0 7, validator-1 6, validator-2 down, validator-3 starting, full-0 not started",
                 "  faults  victim (kill on validator-2, 3.0s, not verified yet)",
+            ]
+        );
+    }
+
+    #[test]
+    fn each_starting_node_is_shown_with_what_it_waits_for() {
+        let waiting = |node: &str, reason: Option<&str>| {
+            let (node, reason) = (node.to_owned(), reason.map(str::to_owned));
+            sample::at(10, Record::PodWaiting { node, reason })
+        };
+        let records = [
+            sample::at(0, Record::Phase(Phase::Starting)),
+            waiting("validator-0", Some("waiting for a cluster node")),
+            waiting("validator-1", Some("waiting for a cluster node")),
+            waiting("validator-2", Some("waiting for a cluster node")),
+            waiting("validator-2", None),
+            sample::at(20, sample::status("validator-3", 20, 0)),
+        ];
+        assert_eq!(
+            view(&sample::plan(), records).frame()[1..],
+            [
+                "  validator-0,1: waiting for a cluster node",
+                "  validator-2: waiting for an RPC response",
+                "  validator-3: waiting for the first block",
             ]
         );
     }

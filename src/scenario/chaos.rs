@@ -102,7 +102,7 @@ impl Drawn {
             _ => {}
         }
         if !kind.transient && !kubelet_restarts {
-            draft = draft.with(kind.duration_key, write_duration(duration));
+            draft = draft.with("for", write_duration(duration));
         }
         Self {
             draft,

@@ -10,12 +10,16 @@ mod substitute;
 #[cfg(test)]
 mod tests;
 
-use toml::de::DeTable;
+use std::path::Path;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use self::params::Assignments;
 use crate::diag::Problem;
 use crate::raw::{self, Case};
 use crate::source::Source;
+use crate::validate::values::{MAX_SCENARIO_NAME, suggest_name};
 
 /// Parses a scenario and its base files, and gives the parameters their values from `assignments` and the environment.
 /// Returns `None` after an error.
@@ -27,12 +31,43 @@ pub(crate) fn read_document<'a>(
     out: &mut Vec<Problem>,
 ) -> Option<DeTable<'a>> {
     let mut root = bases::read_scenario(name, source, paths, out)?;
+    if !root.contains_key("name") {
+        let default = DeValue::String(default_name(Path::new(name)).into());
+        root.insert(Spanned::new(0..0, "name".into()), Spanned::new(0..0, default));
+    }
     params::assign(&mut root, assignments, out);
     out.is_empty().then_some(root)
 }
 
-/// Inserts the parameters of one run into its document, and selects its outcome.
+/// Returns the name of a scenario that sets none: that of its file, without the characters that a name cannot have.
+#[must_use]
+pub fn default_name(file: &Path) -> String {
+    let name = suggest_name(
+        &file.file_stem().unwrap_or_default().to_string_lossy(),
+        MAX_SCENARIO_NAME,
+    );
+    if name.is_empty() { "scenario".to_owned() } else { name }
+}
+
+/// Returns the `text` of the scenario `file` with its default name written out, so that a copy keeps that name.
+pub(crate) fn with_name(file: &str, text: &str) -> String {
+    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+    if root.contains_key("name") || root.contains_key("extends") {
+        return text.to_owned();
+    }
+    // Editors look for the schema in the first line, and a byte order mark must stay first.
+    let text = text.trim_start_matches('\u{FEFF}');
+    let header = text
+        .split_inclusive('\n')
+        .next()
+        .filter(|line| line.starts_with("#:schema"));
+    let (header, rest) = text.split_at(header.map_or(0, str::len));
+    format!("{header}name = \"{}\"\n{rest}", default_name(Path::new(file)))
+}
+
+/// Inserts the parameters and the default roles of one run into its document, and selects its outcome.
 pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
+    raw::add_default_roles(&mut case.root);
     let mut problems = Vec::new();
     let values = params::read_values(&case.root, &mut problems);
     if problems.is_empty() {

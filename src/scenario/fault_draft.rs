@@ -19,7 +19,7 @@ impl FaultDraft {
             let Ok(Value::Table(mut keys)) = format!("{{ {text} }}").parse() else {
                 unreachable!("the unit tests parse all examples and variants");
             };
-            keys.retain(|key, _| !["nodes", kind.sets_key, kind.duration_key].contains(&key));
+            keys.retain(|key, _| !["nodes", "for", kind.sets_key].contains(&key));
             Self { kind, keys }
         };
         kind.examples.iter().chain(kind.variants).map(parse).collect()

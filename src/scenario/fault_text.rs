@@ -73,7 +73,7 @@ pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
         keys.push((key, toml::Value::try_from(value).ok()?));
     }
     if let FaultDuration::For(time) = fault.duration {
-        keys.push((kind.duration_key, write_duration(time).into()));
+        keys.push(("for", write_duration(time).into()));
     }
     let keys: Vec<String> = keys.iter().map(|(key, value)| format!("{key} = {value}")).collect();
     Some(format!("{} = {{ {} }}", fault.keyword, keys.join(", ")))

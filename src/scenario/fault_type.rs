@@ -9,7 +9,7 @@ use trialnet_model::{Disruption, Fault, FaultDuration, Ms, OnRestart, Targets};
 use crate::diag::{Problem, Span};
 use crate::raw::read::{At, Input};
 use crate::raw::table::{Definitions, Field, Fields, Table, define_table, keywords, read_table, tables};
-use crate::raw::value::{Selectors, to_json};
+use crate::raw::value::{NodeCount, Selectors, to_json};
 use crate::validate::checked::CheckedNetwork;
 use crate::validate::context::StepContext;
 use crate::validate::reporter::Reporter;
@@ -52,8 +52,6 @@ pub(crate) struct FaultType {
     /// Whether the fault is already over when its step finishes, like `restart`. Such a fault can run in the
     /// background, but cannot be healed.
     pub(crate) transient: bool,
-    /// The TOML key that sets the fault's duration, such as `for` or `down`.
-    pub(crate) duration_key: &'static str,
     /// The TOML key that lists the sets of nodes whose links the fault affects, such as `between` or `sides`.
     /// `trialnet shrink` uses it to write the fault back as TOML.
     pub(crate) sets_key: &'static str,
@@ -82,7 +80,6 @@ impl FaultType {
             variants: &[],
             in_schedules: true,
             transient: false,
-            duration_key: "for",
             sets_key: "between",
             syntax: Syntax {
                 doc: T::DOC,
@@ -126,14 +123,15 @@ tables! {
     SharedKeys "a fault" {
         /// Target nodes. Default: all started nodes without an active fault.
         nodes: Selectors,
-        /// Picks a random subset of `nodes`, using the seed: a count such as "1", "half" (of the nodes), "f" (as many
+        /// Picks a random subset of `nodes`, using the seed: a count such as 1, "half" (of the nodes), "f" (as many
         /// as can fail without halting the chain), "f+1" (just enough to halt it) or "minority" (less than half of the
         /// voting power). Faults on processes, disk I/O, clocks and DNS, `isolate` and `misbehave` also accept "leader"
         /// (the current block proposer).
-        pick: String,
+        pick: NodeCount,
         /// Two lists of nodes, in place of `nodes`. Only the links between the two lists are affected.
         between: Vec<At<Selectors>>,
-        /// Duration of the fault. Default: until a `heal` step or the end of the run.
+        /// Duration of the fault. Default: until a `heal` step, a `start` step for nodes that are down, or the
+        /// end of the run.
         r#for: Ms,
         /// Deletes the targets' data. Required with `persistence = "ephemeral"`, and with `persistence = "memory"` if
         /// the fault removes the pod. Keeps the signing state; see `unsafe_double_sign`.
@@ -224,7 +222,7 @@ fn read_fault<T: FaultTable + Table + Fields + 'static>(
     out: &mut Vec<Problem>,
 ) -> Option<ParsedFault> {
     let (mut table, mut shared, mut settings) = (T::default(), SharedKeys::default(), BTreeMap::new());
-    let not_settings = ["nodes", "pick", "every", "times", kind.sets_key, kind.duration_key];
+    let not_settings = ["nodes", "pick", "every", "times", "for", kind.sets_key];
     let present = read_table(from, T::TITLE, &kind.fields::<T>(), out, |entry, out| {
         if !not_settings.contains(&entry.name) {
             settings.insert(entry.name.to_owned(), to_json(entry.value));

@@ -26,6 +26,7 @@ mod validate;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+pub use compose::default_name;
 pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 
@@ -45,7 +46,7 @@ use crate::source::{Source, read_source};
 pub struct LoadedScenario {
     /// The validated scenario, with its defaults and node selectors resolved.
     pub plan: ScenarioPlan,
-    /// The scenario text that the plan was compiled from, with relative paths made absolute.
+    /// The scenario text that the plan was compiled from, with its name, and with relative paths made absolute.
     pub text: String,
     /// The warnings about the scenario file. Each run of a `[matrix]` carries the warnings of all runs.
     pub warnings: Diagnostics,
@@ -195,7 +196,7 @@ fn compile(
     }
     let run = |plan| LoadedScenario {
         plan,
-        text: text.to_owned(),
+        text: compose::with_name(name, text),
         warnings: diagnostics.clone(),
     };
     Ok(plans.into_iter().map(run).collect())
@@ -265,9 +266,10 @@ pub fn is_definition(file: &Path, text: &str) -> bool {
         && !bases.iter().any(|(_, text)| is_scenario(text))
 }
 
-/// Returns the files that the scenario in `file` or its services extend, and that have no `name`. They cannot run.
+/// Returns the files that the scenario in `file` or its services extend, and that are not meant to run: they have no
+/// `name`, and lack either a chain or anything to do.
 #[must_use]
-pub fn unnamed_bases(file: &Path) -> Vec<PathBuf> {
+pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
     let read = |file: &Path| read_source(file).ok()?.parse::<toml::Table>().ok();
     let root = read(file).unwrap_or_default();
     let services = root.get("services").and_then(toml::Value::as_table);
@@ -277,9 +279,13 @@ pub fn unnamed_bases(file: &Path) -> Vec<PathBuf> {
         .filter_map(|service| service.get("extends"));
     let names = of_services.chain(root.get("extends"));
     let paths = names.filter_map(|name| file.with_file_name(name.as_str()?).canonicalize().ok());
-    paths
-        .filter(|base| read(base).is_some_and(|keys| !keys.contains_key("name")))
-        .collect()
+    let can_run = |keys: toml::Table| {
+        let has = |key: &str| keys.contains_key(key);
+        let has_chain =
+            has("extends") || has("networks") || keys.get("network").is_some_and(|own| own.get("chain").is_some());
+        has("name") || has_chain && (has("steps") || has("chaos"))
+    };
+    paths.filter(|base| !read(base).is_none_or(can_run)).collect()
 }
 
 /// Returns the names of the runs of `file`, whose content is `text`, if it has a readable `[matrix]`. Does no other
@@ -301,12 +307,16 @@ pub fn run_names(file: &Path, text: &str) -> Vec<String> {
 }
 
 /// Returns the text of a standalone scenario file, without comments, for the `[matrix]` combination that `run` was
-/// built from. Returns `None` if `text` has neither a matrix nor parameters, or no such combination.
+/// built from. Its groups are in their long form. Returns `None` if `text` already is such a text, or has no such
+/// combination.
 #[must_use]
 pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let mut problems = Vec::new();
-    let root = raw::parse_document(text, &mut problems)
-        .filter(|root| root.contains_key("matrix") || root.contains_key("params"))?;
+    let mut root = raw::parse_document(text, &mut problems)?;
+    let has_short_groups = raw::expand_validators(&mut root) || raw::add_default_roles(&mut root.clone());
+    if !(has_short_groups || root.contains_key("matrix") || root.contains_key("params")) {
+        return None;
+    }
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
     let cases = raw::cases(root, seed, &mut problems);
     let mut case = cases.into_iter().find(|case| case.values == run.matrix)?;

@@ -9,6 +9,7 @@
 
 mod allow;
 mod expect;
+mod fault_length;
 mod finality;
 mod halt;
 mod outages;
@@ -76,6 +77,7 @@ pub fn analyze_plan(plan: &Plan, consensus: ConsensusModel) -> PlanAnalysis {
         for step in 0..plan.steps.len() {
             check.check_step(step);
         }
+        check.check_fault_lengths();
     }
     let mut analysis = PlanAnalysis {
         steps: quorum,

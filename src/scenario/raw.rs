@@ -8,6 +8,7 @@
 mod definition;
 mod expect;
 mod explore;
+mod groups;
 mod matrix;
 mod network;
 mod networks;
@@ -18,6 +19,7 @@ mod query;
 pub(crate) mod read;
 mod run;
 mod service;
+mod spelling;
 mod steps;
 pub(crate) mod table;
 pub(crate) mod value;
@@ -28,6 +30,7 @@ use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, ObserveFrom, PatchKin
 pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
 pub(crate) use self::explore::*;
+pub(crate) use self::groups::{add_default_roles, expand_validators};
 pub(crate) use self::matrix::{Case, Matrix, cases};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
@@ -45,16 +48,16 @@ pub(crate) use self::value::*;
 tables! {
     /// A trialnet scenario: a network, the steps to run against it, and the expected results.
     Scenario "the scenario" {
-        /// Version of the scenario format. Must be 2.
-        format: u64 = required,
-        /// Name of the scenario: up to 40 lower-case letters, digits and dashes.
-        name: String = required,
         /// The network to start: its chain, nodes and configuration. A scenario with `networks` does not have it.
         network: Network = required,
         /// Several networks by name, instead of `network`. Each is judged separately.
         networks: Named<NamedNetwork>,
-        /// The steps, run in order.
-        steps: Vec<At<Step>> = required,
+        /// The steps, run in order. Without any, the run checks that the network starts and makes blocks.
+        steps: Vec<At<Step>>,
+        /// Name of the scenario: up to 40 lower-case letters, digits and dashes. Default: the name of the file.
+        name: String,
+        /// Version of the scenario format. Default: 2, which is the only one.
+        format: u64,
         /// One-sentence description of the scenario.
         description: String,
         /// Path of a base scenario. Tables are merged key by key, and any other value, including `steps`, replaces the
@@ -73,8 +76,8 @@ tables! {
         /// Settings for the checks that run throughout every run, such as those for forks and stalls. All have
         /// defaults.
         invariants: Invariants,
-        /// The result that this scenario must have when it runs as a Rust test, for a scenario that is meant to fail.
-        /// `trialnet run` ignores this table and reports the actual verdict.
+        /// The result that a scenario must have if it is meant to fail. With that result, `trialnet run` exits with 0.
+        /// With a pass, it exits with 100.
         outcome: Outcome,
         /// Background transaction load, from the time the network is ready until the steps finish.
         load: SteadyLoad,
@@ -86,7 +89,7 @@ tables! {
         /// Settings for the `run` steps on the host.
         commands: Commands,
         /// Resources for steps that are sent during the run, with `trialnet inject` or the control API. With this
-        /// table, `steps` may be empty, and need not start the manual nodes.
+        /// table, `steps` need not start the manual nodes.
         prepare: Prepare,
         /// Settings for a specific backend, such as Kubernetes. Each backend ignores the settings of the others.
         backend: Backend,
@@ -96,7 +99,7 @@ tables! {
         observe: Observe,
         /// Runs the scenario once for each combination of values. Takes lists for `seed`, for `params.NAME` and for
         /// dotted keys of `network`, for example
-        /// version = ["0.38.17", "0.38.26"] and "groups.validator.count" = [4, 7].
+        /// version = ["0.38.17", "0.38.26"] and validators = [4, 7].
         matrix: Matrix,
     }
 
@@ -218,7 +221,7 @@ tables! {
         r#continue: bool,
     }
 
-    /// The result that a test runner expects from a scenario that is meant to fail.
+    /// The expected result of a scenario that is meant to fail.
     Outcome "`outcome`" {
         /// The verdict with which the run must end.
         verdict: Verdict = required,

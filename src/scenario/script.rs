@@ -30,11 +30,11 @@ const DELAY_PRECISION: Ms = Ms(100);
 /// The largest valid `timeouts.run`.
 const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
 
-/// Like [`load_with_params`], but also accepts a file that has no steps, or nodes that no step starts.
+/// Like [`load_with_params`], but also accepts a file with nodes that no step starts.
 ///
 /// # Errors
 /// All problems in the file, if it has any others.
-pub fn load_without_steps(
+pub fn load_for_session(
     path: &Path,
     assignments: &crate::Assignments,
     options: &Options,

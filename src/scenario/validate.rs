@@ -56,10 +56,12 @@ mod trigger;
 pub(crate) mod twins;
 mod upgrade;
 mod vacuous;
-mod values;
+pub(crate) mod values;
 mod versions;
 mod window;
 
+#[cfg(test)]
+mod short_form_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -168,7 +168,7 @@ const CASES: &[Case] = &[
         row("liar-0", false, "wrong-chain=mainnet@8", on_node("infra/other-chain", INFRASTRUCTURE, "liar-0", 0..=0, 15)),
     ] },
     Case { name: "claims", honest: 4, settings: "", steps: &[
-        "continue = true\nexpect.version = { nodes = [\"version-0\"], is = \"0.1.0\", within = \"1s\" }",
+        "continue = true\nexpect.version = { nodes = [\"version-0\"], equals = \"0.1.0\", within = \"1s\" }",
         "continue = true\nexpect.peers = { nodes = [\"peers-0\"], at_least = 5, at_most = 5, within = \"2s\" }",
     ], rows: &[
         row("version-0", false, "wrong-version=9.9.9", on_node("expect/version", Class::ExpectationFailed, "version-0", 0..=99, 0)),
@@ -265,8 +265,8 @@ const CASES: &[Case] = &[
     Case { name: "stale", honest: 4, settings: "[timeouts]\nsettle = \"6s\"\n[invariants]\ncontinue = true", steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "tx = { node = \"honest-0\", power = { validator = \"refuses-0\", to = 1 } }",
-        "expect.validators = { nodes = [\"group:honest\"], count = 5, within = \"60s\" }",
-        "continue = true\nexpect.validators = { nodes = [\"stale-0\"], count = 5, within = \"10s\" }",
+        "expect.validators = { nodes = [\"group:honest\"], equals = 5, within = \"60s\" }",
+        "continue = true\nexpect.validators = { nodes = [\"stale-0\"], equals = 5, within = \"10s\" }",
         "expect.progress = { blocks = 5, within = \"60s\" }",
         "tx = { node = \"refuses-0\", power = { validator = \"refuses-0\", to = 0 } }",
     ], rows: &[
@@ -282,7 +282,7 @@ const CASES: &[Case] = &[
     ] },
     Case { name: "deadlock", honest: 2, settings: "[timeouts]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &[
         "expect.height = { at_least = 3, within = \"60s\" }",
-        "kill = { nodes = [\"honest-0\", \"honest-1\"], down = \"1s\" }",
+        "kill = { nodes = [\"honest-0\", \"honest-1\"], for = \"1s\" }",
         "wait = \"7s\"",
     ], rows: &[
         row("liar-0", true, "deadlock=0+1", Some(ExpectedFinding {

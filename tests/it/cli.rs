@@ -1,11 +1,12 @@
 //! Runs the binary and checks its exit code, stdout and stderr.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Output;
 
 use trialnet_model::verdict::Verdict;
 
-use crate::support::{assert_verdict, trialnet};
+use crate::support::{assert_verdict, trialnet, with_hang_guards};
 
 fn call(dir: &Path, arguments: &[&str]) -> Output {
     let state = tempfile::tempdir().unwrap();
@@ -121,10 +122,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
             output_text.contains(&format!("{name}  2 of 2 passed (100 %)")),
             "{output_text}"
         );
-        assert!(
-            output_text.contains(&format!("trialnet run again.toml --only {name} --seed 3")),
-            "{output_text}"
-        );
+        assert!(output_text.contains(&format!("/4 {name} #2\n")), "{output_text}");
         for run_dir in [name.to_owned(), format!("{name}-2")] {
             let junit = std::fs::read_to_string(dir.path().join("runs").join(run_dir).join("junit.xml")).unwrap();
             assert!(junit.contains(&format!("<testsuite name=\"{name}\"")), "{junit}");
@@ -145,7 +143,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
     ] {
         assert!(output_text.contains(row), "{row}: {output_text}");
     }
-    let arguments = ["report", "runs/again-v-1", "runs/again-v-1-2", "--out", "both.html"];
+    let arguments = ["report", "runs/again-v-1", "runs/again-v-1-2", "--output", "both.html"];
     let output = call(dir.path(), &arguments);
     assert_eq!(output.status.code(), Some(0), "{}", transcript(&output));
     let page = std::fs::read_to_string(dir.path().join("both.html")).unwrap();
@@ -157,7 +155,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
 fn until_fail_stops_at_the_first_failure() {
     let dir = tempfile::tempdir().unwrap();
     let text = "format = 2\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
-                \"validator\"\n[[steps]]\nexpect.height = { at_least = 1_000_000 }\n";
+                \"validator\"\n[[steps]]\nexpect.height = { equals = 1_000_000 }\n";
     std::fs::write(dir.path().join("fails.toml"), text).unwrap();
     let output = call(dir.path(), &["run", "fails.toml", "--until-fail", "--run-dir", "runs"]);
     let output_text = transcript(&output);
@@ -313,6 +311,9 @@ const FILTERS: &[(&str, &str)] = &[
     ),
     (r"(start|run|settle|teardown) \d+(\.\d+)?s", "$1 TIME"),
     (r"pid \d+", "pid PID"),
+    (r"(PASSED|FAILED) in \d+s", "$1 in TIME"),
+    // The order of the stages varies.
+    (r"(?m)^  stage .*\n(?:.* \d+\.\d\ds\n)+", "  the table of the stages\n"),
     (r"\d+ blocks? committed, ", "N blocks committed, "),
     (r"observed(:? +)validator-1 \d+", "observed${1}validator-1 N"),
     (r"\d+ of \d+ heights \(\d+ %\)", "N of N heights (N %)"),
@@ -331,7 +332,7 @@ fn run(name: &str, expected: Verdict, steps: &str) -> String {
          [timeouts]\nsettle = \"2m\"\n[invariants]\nmax_stall = \"2m\"\n{steps}"
     );
     std::fs::write(dir.path().join("shown.toml"), text).unwrap();
-    let arguments = ["run", "shown.toml", "--seed", "7", "--run-dir", "evidence"];
+    let arguments = ["run", "shown.toml", "--seed", "7", "--dir", "evidence", "--verbose"];
     let output = transcript(&call(dir.path(), &arguments));
     let report = std::fs::read(dir.path().join("evidence/verdict.json"));
     let report = report.unwrap_or_else(|_| panic!("no verdict:\n{output}"));
@@ -341,7 +342,7 @@ fn run(name: &str, expected: Verdict, steps: &str) -> String {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_passing_run_prints_progress_and_a_summary() {
+fn a_verbose_run_prints_every_event_and_check() {
     let text = run(
         "passes",
         Verdict::Passed,
@@ -354,16 +355,85 @@ fn a_passing_run_prints_progress_and_a_summary() {
     insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("passes", text) });
 }
 
+/// Writes a suite with a pass, an expected failure, a service that fails at its first start, and a real failure.
+fn write_mixed_suite(dir: &Path) {
+    let network = "[network]\nchain = 'devnode'\nvalidators = 1\n";
+    let failure = "[[steps]]\nexpect.height = { equals = 1_000_000 }\n";
+    let outcome = "[outcome]\nverdict = 'expectation-failed'\n";
+    let service = "[services.faucet]\nbinary = './once.sh'\nready = { log = 'ready' }\n";
+    for (name, rest) in [
+        ("a-passes", String::new()),
+        ("b-expected", format!("{failure}{outcome}")),
+        ("c-flaky", service.to_owned()),
+        ("d-fails", failure.to_owned()),
+    ] {
+        let text = with_hang_guards(&format!("{network}{rest}"));
+        std::fs::write(dir.join(format!("{name}.toml")), text).unwrap();
+    }
+    let script = "#!/bin/sh\n[ -e \"$0.failed\" ] && echo ready && exec sleep 600\ntouch \"$0.failed\"\nexit 1\n";
+    std::fs::write(dir.join("once.sh"), script).unwrap();
+    std::fs::set_permissions(dir.join("once.sh"), PermissionsExt::from_mode(0o755)).unwrap();
+}
+
 #[test]
 #[ignore = "starts node processes"]
-fn a_failing_run_prints_progress_and_the_finding() {
-    let text = run(
-        "fails",
-        Verdict::ExpectationFailed,
-        "[[steps]]\nexpect.height = { nodes = [\"validator-1\"], at_most = 2, for = \"2m\" }\n\
-         [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n",
+fn a_suite_retries_errors_honors_outcomes_and_merges_its_reports() {
+    let dir = tempfile::tempdir().unwrap();
+    write_mixed_suite(dir.path());
+    let output = call(
+        dir.path(),
+        &["run", ".", "--retries", "1", "--json", "--markdown", "table.md"],
     );
-    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("fails", text) });
+    let text = transcript(&output);
+    assert_eq!(output.status.code(), Some(100), "{text}");
+    let results: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let runs = results["runs"].as_array().unwrap().iter();
+    let statuses: Vec<_> = runs.map(|run| run["status"].as_str().unwrap()).collect();
+    assert_eq!(statuses, ["passed", "expected-failure", "flaky", "failed"], "{text}");
+    let screen = String::from_utf8_lossy(&output.stderr);
+    assert!(screen.lines().count() < 24, "{screen}");
+    assert!(screen.ends_with("report  .trialnet/latest/index.html\n"), "{screen}");
+
+    let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
+    let junit = read(".trialnet/latest/junit.xml");
+    assert_eq!(
+        (junit.matches("<testsuite ").count(), junit.matches("<failure ").count()),
+        (4, 1)
+    );
+    for shown in [
+        &*screen,
+        &junit,
+        &read("table.md"),
+        &read(".trialnet/latest/index.html").replace("&#x2f;", "/"),
+    ] {
+        assert!(shown.contains("passed on attempt 2 (infra/service-exited)"), "{shown}");
+    }
+    let has_run = |name: &str| {
+        dir.path()
+            .join(".trialnet/latest")
+            .join(name)
+            .join("report.html")
+            .is_file()
+    };
+    assert!(has_run("c-flaky") && has_run("c-flaky-2") && !has_run("d-fails-2"));
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn an_unexpected_pass_fails_and_becomes_the_latest_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "[network]\nchain = 'devnode'\nvalidators = 1\n[outcome]\nverdict = 'safety-violated'\n";
+    std::fs::write(dir.path().join("fixed.toml"), with_hang_guards(text)).unwrap();
+    for (arguments, code, expected) in [
+        (&["run", "fixed.toml"][..], 100, "UNEXPECTED PASS"),
+        (&["report"], 0, ".trialnet/latest/report.html"),
+        (&["logs", "validator-0"], 0, "height"),
+        (&["logs", "validator-1"], 2, "validator-0.devnode"),
+    ] {
+        let output = call(dir.path(), arguments);
+        let text = transcript(&output);
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{text}");
+    }
 }
 
 #[test]

@@ -582,7 +582,7 @@ groups.validator = {{ role = "validator", count = 1 }}
 groups.full = {{ role = "full" }}
 [[steps]]
 id = "app"
-kill = {{ nodes = ["full-0"], component = "app", down = "1s" }}
+kill = {{ nodes = ["full-0"], component = "app", for = "1s" }}
 [[steps]]
 expect.recovery = {{ of = "app", within = "60s" }}
 "#,

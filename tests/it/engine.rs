@@ -62,6 +62,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         id: (!id.is_empty()).then(|| id.to_owned()),
         name: None,
         when: None,
+        during: None,
         change: None,
         continue_on_failure: false,
         background: false,

@@ -109,7 +109,7 @@ fn the_signing_state_of_tmkms_survives_a_kill() {
         load.rate = 20
         steps = [
           { expect.progress = { blocks = 3, within = "1m" } },
-          { id = "outage", kill = { nodes = ["signer"], down = "1s" } },
+          { id = "outage", kill = { nodes = ["signer"], for = "1s" } },
           { expect.recovery = { of = "outage", within = "1m" } },
           { expect.log = { nodes = ["signer"], matches = 'found .*"height":"[1-9]', within = "10s" } },
         ]

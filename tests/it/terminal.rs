@@ -1,4 +1,4 @@
-//! A run on a terminal: the live status area updates during the run and is cleared before the verdict.
+//! Runs on a terminal of 80 × 24: the live status updates and is cleared, and the whole result fits on the screen.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,23 +6,17 @@ use std::num::NonZero;
 use std::process::Stdio;
 
 use nix::pty::{Winsize, openpty};
+use trialnet_model::verdict::Verdict;
 
 use crate::support;
 
 /// Rows and columns.
-const SIZE: (u16, u16) = (40, 100);
+const SIZE: (u16, u16) = (24, 80);
 
 const SCENARIO: &str = r#"
-format = 2
-name = "drawn"
-description = "A pause that is seen on the terminal while it is on."
-
 [network]
 chain = "devnode"
-
-[network.groups.validator]
-role = "validator"
-count = 4
+validators = 4
 
 [[steps]]
 expect.height = { at_least = 2, within = "30s" }
@@ -35,11 +29,20 @@ pause = { nodes = ["validator-2"], for = "3s" }
 expect.recovery = { of = "halted", within = "30s" }
 "#;
 
-#[test]
-#[ignore = "starts node processes; depends on the wall clock"]
-fn the_status_area_shows_heights_and_faults_until_the_verdict() {
+/// Replaces what differs between runs.
+const FILTERS: &[(&str, &str)] = &[
+    (r"(?m) +\d+\.\ds$", "  TIME"),
+    (r"(in|since +) \d+(\.\d)?s", "$1 TIME"),
+    (r"heights 1-\d+", "heights 1-N"),
+    (r"(at height|observed +validator-1) \d+", "$1 N"),
+    (r"(?m)^( *\| ).*\n(?: *\| .*\n)*", "${1}the last lines of the log\n"),
+];
+
+/// Runs the scenario `text`, checks its verdict, and returns the screen after each update.
+fn run_on_terminal(name: &str, text: &str, expected: Verdict) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("drawn.toml"), SCENARIO).unwrap();
+    let file = format!("{name}.toml");
+    std::fs::write(dir.path().join(&file), support::with_hang_guards(text)).unwrap();
     let size = Winsize {
         ws_row: SIZE.0,
         ws_col: SIZE.1,
@@ -50,7 +53,7 @@ fn the_status_area_shows_heights_and_faults_until_the_verdict() {
     let slave_stdio = || Stdio::from(terminal.slave.try_clone().unwrap());
     let mut command = support::trialnet(dir.path());
     command
-        .args(["run", "drawn.toml"])
+        .args(["run", &file, "--seed", "7"])
         .env("TERM", "xterm-256color")
         .env_remove("CI")
         .env_remove("NO_COLOR")
@@ -69,8 +72,44 @@ fn the_status_area_shows_heights_and_faults_until_the_verdict() {
         emulator.process(&bytes[..count]);
         screens.push(emulator.screen().contents());
     }
-    assert_eq!(child.wait().unwrap().code(), Some(0), "{}", screens.last().unwrap());
+    child.wait().unwrap();
+    let last = screens.last().unwrap();
+    let report = std::fs::read(dir.path().join(".trialnet/latest/verdict.json"));
+    let report = report.unwrap_or_else(|_| panic!("no verdict:\n{last}"));
+    support::assert_verdict(&serde_json::from_slice(&report).unwrap(), expected, last);
+    // The emulator joins the parts of a line that the terminal has broken.
+    assert!(
+        last.lines().all(|line| line.chars().count() <= usize::from(SIZE.1)),
+        "{last}"
+    );
+    screens
+}
 
+#[test]
+#[ignore = "starts node processes"]
+fn the_quick_start_fits_on_the_screen() {
+    let screens = run_on_terminal(
+        "quickstart",
+        include_str!("../../scenarios/quickstart.toml"),
+        Verdict::Passed,
+    );
+    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_failed_run_ends_with_its_cause_the_verdict_and_the_report() {
+    let text = "[network]\nchain = 'devnode'\nvalidators = 4\n\
+                [[steps]]\nexpect.height = { nodes = 'validator-1', at_most = 2, for = '2m' }\n\
+                [[steps]]\nexpect.progress = { blocks = 2 }\n";
+    let screens = run_on_terminal("fails", text, Verdict::ExpectationFailed);
+    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
+}
+
+#[test]
+#[ignore = "starts node processes; depends on the wall clock"]
+fn the_status_area_shows_heights_and_faults_until_the_verdict() {
+    let screens = run_on_terminal("drawn", SCENARIO, Verdict::Passed);
     let status_area = |screen: &String| screen.lines().rev().take(3).collect::<Vec<_>>().join("\n");
     let shown = |text: &str| screens.iter().any(|screen| status_area(screen).contains(text));
     println!("{}", screens[screens.len() / 2]);

@@ -396,7 +396,7 @@ async fn run_disturbed(
 /// Returns the plan, scenario text and records of a short run with one fault.
 pub(crate) fn example() -> (Plan, String, Vec<TimedRecord>) {
     let text = "format = 2\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
-         \"validator\"\ncount = 4\n[[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], down = \"1s\" }\n\
+         \"validator\"\ncount = 4\n[[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], for = \"1s\" }\n\
          [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
     let plan = trialnet_scenario::load_text("example.toml", text, &options(7, false)).unwrap();
     let (_, records) = runtime().block_on(run_trial(plan.clone(), Defect::Nothing, Ms(0)));

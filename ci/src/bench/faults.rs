@@ -112,7 +112,7 @@ const CASES: &[Case] = &[
     self_ending(
         "killed three times, one every 3 s",
         "every",
-        r#"kill = { nodes = ["validator-3"], down = "500ms", every = "3s", times = 3 }"#,
+        r#"kill = { nodes = ["validator-3"], for = "500ms", every = "3s", times = 3 }"#,
     ),
     healed("pause", "pause", r#"pause = { nodes = ["validator-3"] }"#).with_target(30, 150),
     healed("stop", "stop =", r#"stop = { nodes = ["validator-3"] }"#),

@@ -11,7 +11,7 @@ use crate::command::{run, target_dir};
 /// Uses validators only, which gives the largest genesis and the most links.
 pub(super) fn bench_render(_repeats: usize, results: &mut Results) -> Result<(), String> {
     let file = tempfile::NamedTempFile::with_suffix(".toml").map_err(|error| error.to_string())?;
-    let kill = "[[steps]]\nkill = { nodes = [\"validator-3\"], down = \"5s\" }\n";
+    let kill = "[[steps]]\nkill = { nodes = [\"validator-3\"], for = \"5s\" }\n";
     let text = COMET_SCENARIO.replace("count = 4", "count = 1000") + kill;
     std::fs::write(&file, text).map_err(|error| error.to_string())?;
     for command in [

@@ -138,7 +138,7 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
 fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
     let scenario = args
         .load
-        .load_without_steps(&args.base, args.backend.into(), None, context.ui)?;
+        .load_for_session(&args.base, args.backend.into(), None, context.ui)?;
     let has_device = || std::fs::File::options().write(true).open("/dev/fuse").is_ok();
     let has_fuse = args.backend == Backend::Kubernetes || args.pods.is_none() && has_device();
     Generator::new(&scenario, has_fuse).map_err(|reason| {

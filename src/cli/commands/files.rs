@@ -9,7 +9,7 @@ use itertools::Itertools;
 /// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
 /// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
 /// directories are skipped, like chain definitions and cluster files, unless given explicitly. A base file
-/// without a `name` is skipped if another of the files extends it.
+/// that is not meant to run is skipped if another of the files extends it.
 ///
 /// # Errors
 /// If a path does not exist or cannot be read.
@@ -28,7 +28,7 @@ pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
     // A pipe can be read only once.
     let regular = files.iter().filter(|file| file.is_file());
     let bases = regular
-        .flat_map(|file| trialnet_scenario::unnamed_bases(file))
+        .flat_map(|file| trialnet_scenario::incomplete_bases(file))
         .collect_vec();
     files.retain(|file| !file.canonicalize().is_ok_and(|real| bases.contains(&real)));
     Ok(files.into_iter().unique().collect())

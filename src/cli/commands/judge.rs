@@ -6,7 +6,7 @@ use clap::{Args, ValueHint};
 use trialnet_model::verdict::Report;
 use trialnet_report::run_dir::{SCENARIO, VERDICT};
 use trialnet_report::stored_run::StoredRun;
-use trialnet_report::summary::summary;
+use trialnet_report::summary::{Layout, summary};
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;
@@ -31,7 +31,13 @@ pub(super) fn run(JudgeArgs { run_dir, json }: &JudgeArgs, ui: &Ui) -> Result {
     let (report, stored) = (run.judge()?, run.stored_report()?);
     match json {
         true => print_json(ui, &report),
-        false => ui.out(&summary(&report, &run.plan, &run_dir.join(SCENARIO), run_dir)),
+        false => ui.out(&summary(
+            &report,
+            &run.plan,
+            &run_dir.join(SCENARIO),
+            run_dir,
+            Layout::full(ui),
+        )),
     }
     if let Some(note) = mismatch_note(&report, stored.as_ref()) {
         ui.err(&format!("{} {note}", paint::warn("note:")));

@@ -57,12 +57,11 @@ fn describe_file(file: &Path, text: &str) -> Option<String> {
         None if table.contains_key("extends") && !trialnet_scenario::is_definition(file, text) => {
             Vec::from_iter(table.get("network"))
         }
-        _ if !table.contains_key("format") && !table.contains_key("extends") => return None,
         Some(networks) => networks.values().collect(),
-        None => vec![table.get("network")?],
+        None => vec![table.get("network").filter(|network| network.get("chain").is_some())?],
     };
     let string = |key| table.get(key).and_then(toml::Value::as_str);
-    let name = string("name").map_or_else(|| paint::warn("(unnamed)"), paint::bold);
+    let name = paint::bold(&string("name").map_or_else(|| trialnet_scenario::default_name(file), str::to_owned));
     let chains = networks
         .into_iter()
         .filter_map(|network| network.get("chain")?.as_str());
@@ -90,7 +89,7 @@ mod tests {
             ),
             ("Cargo.toml", "[package]\nname = \"x\"\n"),
             ("broken.toml", "format = \n[network]\n"),
-            ("nameless.toml", "format = 2\n[network]\n"),
+            ("nameless.toml", "[network]\nchain = \"devnode\"\n"),
             ("other.toml", "= invalid"),
         ];
         for (name, text) in files {

@@ -151,7 +151,7 @@ impl LoadArgs {
 
     /// Loads exactly one run for a session. Its steps do not run, so they may be missing, and their warnings are not
     /// shown.
-    pub(super) fn load_without_steps(
+    pub(super) fn load_for_session(
         &self,
         file: &Path,
         backend: BackendKind,
@@ -162,7 +162,7 @@ impl LoadArgs {
             self.load_file(file, backend, seed, ui)?;
         }
         let runs = self.load_with(
-            |file, options| trialnet_scenario::script::load_without_steps(file, &self.params.assignments(), options),
+            |file, options| trialnet_scenario::script::load_for_session(file, &self.params.assignments(), options),
             file,
             &run::options(backend, seed),
             ui,
@@ -211,6 +211,7 @@ pub(super) fn no_scenario_found() -> CommandError {
 pub(crate) fn print_diagnostics(diagnostics: &Diagnostics, ui: &Ui) {
     let style = RenderStyle {
         color: true,
+        width: ui.width(),
         ..RenderStyle::PLAIN
     };
     ui.err(&diagnostics.render(style));

@@ -5,27 +5,41 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_report::compare::{self, RunMetrics};
-use trialnet_report::page;
+use trialnet_report::run_dir::LATEST;
 use trialnet_report::ui::Ui;
+use trialnet_report::{page, suite};
 
-use crate::error::{Result, UsageContext};
+use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
     /// Run directories. For one directory, write the run's HTML report, even if the run is incomplete. For several,
     /// print a Markdown table that compares each run with the first.
-    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath, required = true)]
+    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath, default_value = LATEST)]
     run_dirs: Vec<PathBuf>,
 
     /// The file to write [default for one run: RUN_DIR/report.html]. A comparison of several runs is written as HTML if
     /// FILE ends in .html.
-    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    out: Option<PathBuf>,
+    #[arg(long, short, alias = "out", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    output: Option<PathBuf>,
 }
 
-/// Writes the report or comparison to a file and prints the path. Without `--out`, a comparison goes to stdout.
-pub(super) fn run(ReportArgs { run_dirs, out }: &ReportArgs, ui: &Ui) -> Result {
+/// Writes the report or comparison to a file and prints the path. Without `--output`, a comparison goes to stdout.
+pub(super) fn run(ReportArgs { run_dirs, output: out }: &ReportArgs, ui: &Ui) -> Result {
+    if let [dir] = run_dirs.as_slice()
+        && dir.join(suite::INDEX).is_file()
+    {
+        if out.is_some() {
+            let error = CommandError::usage(format!(
+                "{} is a suite, whose index links to several reports",
+                dir.display()
+            ));
+            return Err(error.with_help("name one of the run directories in it, or several to compare them"));
+        }
+        ui.out(&dir.join(suite::INDEX).to_string_lossy());
+        return Ok(exit::PASSED);
+    }
     let (text, file) = if let [run_dir] = run_dirs.as_slice() {
         let file = out.clone().unwrap_or_else(|| run_dir.join(page::FILE));
         (page::page(run_dir)?, Some(file))
@@ -42,7 +56,7 @@ pub(super) fn run(ReportArgs { run_dirs, out }: &ReportArgs, ui: &Ui) -> Result 
     };
     match file {
         Some(file) => {
-            fs_err::write(&file, text).usage_error("choose another file with --out")?;
+            fs_err::write(&file, text).usage_error("choose another file with --output")?;
             ui.out(&file.to_string_lossy());
         }
         None => ui.out(&text),

@@ -4,23 +4,26 @@ use std::collections::VecDeque;
 use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
+use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
-use trialnet_model::env;
+use tokio::time::Instant;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Verdict;
+use trialnet_model::{ScenarioPlan, env};
 use trialnet_report::compare::RunMetrics;
 use trialnet_report::describe::count;
-use trialnet_report::markdown;
-use trialnet_report::repeated;
-use trialnet_report::run_dir::{RunDirAllocator, relative_path};
-use trialnet_report::summary::{format_leftovers, summarize_runs};
-use trialnet_report::terminal::Terminal;
+use trialnet_report::run_dir::{self, RunDirAllocator, relative_path};
+use trialnet_report::suite::{Attempt, RunResult, Suite};
+use trialnet_report::summary::{Layout, format_leftovers};
+use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
+use trialnet_report::{markdown, repeated};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-use super::context::Context;
+use super::context::{Context, print_json};
 use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
 use super::shard::Shard;
@@ -58,6 +61,11 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     until_fail: bool,
 
+    /// Run a scenario again, up to N times, after an infrastructure error or an inconclusive result (exit codes 96 and
+    /// 102). A run that then succeeds is reported as flaky. A failure of the chain is never retried.
+    #[arg(long, value_name = "N", default_value = "0")]
+    retries: usize,
+
     /// Where the networks run.
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
@@ -67,10 +75,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
-    /// The run directory, which must be new or empty; with several runs, their parent directory [default: under
-    /// .trialnet/runs].
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    run_dir: Option<PathBuf>,
+    /// The run directory, which must be new or empty. With several runs or --retries, the directory that gets their
+    /// directories, index.html and junit.xml [default: under .trialnet/runs].
+    #[arg(long, alias = "run-dir", value_name = "DIR", value_hint = ValueHint::DirPath)]
+    dir: Option<PathBuf>,
 
     /// When to keep node data in the run directory after the run (local backend only). Logs are always kept. To keep a
     /// whole network, on any backend, use --hold.
@@ -93,9 +101,15 @@ pub(crate) struct RunArgs {
     /// Append a Markdown table of the verdicts to this file, such as the summary of a CI job.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     markdown: Option<PathBuf>,
-    /// Print how long each stage of the run took, such as loading images and starting containers.
+
+    /// Print every event, every check and the time of each stage, instead of one line per step.
+    #[arg(long, short, alias = "timings")]
+    verbose: bool,
+
+    /// Print the results as JSON to stdout, and everything else to stderr.
     #[arg(long)]
-    timings: bool,
+    json: bool,
+
     /// Exit only when the namespace and its volumes are gone, instead of when its pods are deleted.
     #[arg(long, help_heading = "Cluster")]
     wait: bool,
@@ -132,10 +146,18 @@ enum Hold {
 
 /// Runs scenarios and returns the worst exit code.
 pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
-    let Context { ui, cancel, .. } = context;
+    let json_ui = context.ui;
+    let ui = &if args.json {
+        json_ui.without_stdout()
+    } else {
+        json_ui.clone()
+    };
+    let context = Context { ui, ..context };
     let mut options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
     let mut runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
+    // Every shard gets the layout of a suite, even if it has only one run.
+    let is_suite = runs.len() > 1 || args.repetitions() > 1 || args.retries > 0;
     if let Some(shard) = args.shard {
         let total = count(runs.len(), "run");
         runs = shard.select(runs);
@@ -143,20 +165,79 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     }
     Box::pin(ensure_named_cluster(args, &mut options, &runs, context)).await?;
     append_markdown(args, markdown::HEADER)?;
-    let default_times = if args.until_fail { usize::MAX } else { 1 };
-    let mut times = args.repeat.map_or(default_times, NonZeroUsize::get);
-    let is_repeated = times > 1;
-    let prefix_lines = runs.len() > 1 || (is_repeated && args.jobs.get() > 1);
-    let mut run_dirs = (args.run_dir.as_ref()).map(|dir| RunDirAllocator::new(dir, runs.len() > 1 || is_repeated));
-    let mut waiting = VecDeque::from(runs.clone());
-    let (mut repetition, mut worst) = (1, exit::PASSED);
-    let (mut running, mut reports, mut metrics) = (JoinSet::new(), Vec::new(), Vec::new());
+    let (exit_code, results) = match runs.first() {
+        None => (exit::PASSED, Vec::new()),
+        Some(_) if is_suite => Box::pin(run_suite(args, &runs, &options, ui)).await?,
+        Some(only) => {
+            options.run_dir.clone_from(&args.dir);
+            let result = Box::pin(run_once(
+                QueuedRun::new(only.clone(), None),
+                options,
+                args.clone(),
+                false,
+                ui.clone(),
+            ))
+            .await?;
+            append_row(args, &result, ui);
+            (exit::for_result(&result), vec![result])
+        }
+    };
+    if args.json {
+        let runs: Vec<_> = results.iter().map(RunResult::to_json).collect();
+        print_json(json_ui, &json!({ "exit_code": exit_code, "runs": runs }));
+    }
+    Ok(exit_code)
+}
+
+impl RunArgs {
+    /// Returns how often each scenario runs at most; `usize::MAX` for no limit.
+    fn repetitions(&self) -> usize {
+        let default = if self.until_fail { usize::MAX } else { 1 };
+        self.repeat.map_or(default, NonZeroUsize::get)
+    }
+}
+
+/// A run that waits for its next attempt.
+#[derive(Clone)]
+struct QueuedRun {
+    /// The scenario's name, with the number of the repetition if there are several.
+    name: String,
+    file: PathBuf,
+    loaded: LoadedScenario,
+    retried: Vec<Attempt>,
+}
+
+impl QueuedRun {
+    fn new((file, loaded): FileRun, repetition: Option<usize>) -> Self {
+        let number = repetition.map(|number| format!(" #{number}"));
+        Self {
+            name: loaded.plan.name().to_owned() + &number.unwrap_or_default(),
+            file,
+            loaded,
+            retried: Vec::new(),
+        }
+    }
+}
+
+/// Runs `runs` with their repetitions and retries, and prints a line for each. Returns the worst exit code.
+async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &Ui) -> Result<(u8, Vec<RunResult>)> {
+    let (started, mut times) = (Instant::now(), args.repetitions());
+    let mut suite = create_suite(args)?;
+    let mut run_dirs = RunDirAllocator::new(&suite.dir);
+    let total = runs.len().checked_mul(times).filter(|_| times < usize::MAX);
+    let number = (times > 1).then_some(1);
+    let mut waiting: VecDeque<_> = runs.iter().map(|run| QueuedRun::new(run.clone(), number)).collect();
+    let (mut repetition, mut worst, mut running) = (1, exit::PASSED, JoinSet::new());
+    let is_cancelled = || options.cancel.stop.is_cancelled();
     loop {
-        let stop = cancel.stop.is_cancelled() || ((args.fail_fast || args.until_fail) && worst != exit::PASSED);
-        while running.len() < args.jobs.get() && !stop {
-            if waiting.is_empty() && repetition < times {
+        let stop = is_cancelled() || ((args.fail_fast || args.until_fail) && worst != exit::PASSED);
+        while running.len() < args.jobs.get() {
+            if waiting.is_empty() && repetition < times && !stop {
                 repetition += 1;
-                match runs.iter().map(|run| reload(run, args)).collect() {
+                let reloaded = runs
+                    .iter()
+                    .map(|run| Ok(QueuedRun::new(reload(run, args)?, Some(repetition))));
+                match reloaded.collect() {
                     Ok(reloaded) => waiting = reloaded,
                     Err(diagnostics) => {
                         print_diagnostics(&diagnostics, ui);
@@ -164,66 +245,126 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
                     }
                 }
             }
-            let Some((file, loaded)) = waiting.pop_front() else {
+            // A run that has been promised a retry gets it.
+            let Some(queued) = waiting.pop_front_if(|queued| !stop || !queued.retried.is_empty()) else {
                 break;
             };
-            let mut shown_plan = loaded.plan.clone();
-            for network in shown_plan.networks_mut() {
-                network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
-            }
-            if is_repeated {
-                shown_plan.rename(&format!("{} #{repetition}", loaded.plan.name()));
-            }
-            let mut terminal = Terminal::new(ui, &shown_plan, &file, prefix_lines);
-            if args.timings {
-                terminal.show_timings();
-            }
-            let run_dir = run_dirs.as_mut().map(|dirs| dirs.allocate(loaded.plan.name()));
+            let run_dir = Some(run_dirs.allocate(queued.loaded.plan.name()));
             let options = RunOptions {
                 run_dir,
                 ..options.clone()
             };
-            running.spawn(Box::pin(run_one(
-                loaded,
-                options,
-                terminal,
-                args.hold,
-                args.serve,
-                ui.clone(),
-            )));
+            let attempt = Box::pin(run_once(queued.clone(), options, args.clone(), true, ui.clone()));
+            running.spawn(async move { (attempt.await, queued) });
         }
         let exit_code = match running.join_next().await {
             None => break,
             Some(Err(_panic)) => exit::INTERNAL_ERROR,
-            Some(Ok(Err(error))) => error.print(ui),
-            Some(Ok(Ok(outcome))) => {
-                if let Err(error) = append_markdown(args, &markdown::row(&outcome.report)) {
-                    error.print(ui);
+            Some(Ok((Err(error), queued))) => {
+                suite.not_run.push(queued.name);
+                error.print(ui)
+            }
+            Some(Ok((Ok(result), mut queued))) => {
+                let (exit_code, position) = (exit::for_result(&result), format_position(&suite, total));
+                if exit::is_retryable(exit_code) && result.retried.len() < args.retries && !is_cancelled() {
+                    ui.out(&result.format_retry_line(&position, ui.width()));
+                    queued.retried.push(result.last);
+                    waiting.push_front(queued);
+                    continue;
                 }
-                let (exit_code, run_dir) = (exit::for_report(&outcome.report), relative_path(&outcome.run_dir));
-                match is_repeated {
-                    // Reading the records must not delay the concurrent runs.
-                    true => metrics.extend(spawn_blocking(move || RunMetrics::read(&run_dir)).await),
-                    false => reports.push((run_dir, outcome.report)),
-                }
+                ui.out(&result.format_line(&position, ui.width()));
+                append_row(args, &result, ui);
+                suite.results.push(result);
                 exit_code
             }
         };
         worst = exit::worst([worst, exit_code]);
     }
-    if !waiting.is_empty() {
-        ui.err(&format!("{} not started", count(waiting.len(), "scenario")));
-    }
-    if cancel.stop.is_cancelled() && (!waiting.is_empty() || repetition < times) {
+    if is_cancelled() && (!waiting.is_empty() || repetition < times) {
         worst = exit::worst([worst, exit::INTERRUPTED]);
     }
-    if is_repeated {
-        let metrics: Vec<_> = metrics.into_iter().flatten().flatten().collect();
-        ui.out(&format!("\n{}", repeated::summary(&metrics)));
-    } else if reports.len() > 1 {
-        ui.out(&format!("\n{}", summarize_runs(&reports)));
+    suite.not_run.extend(waiting.into_iter().map(|queued| queued.name));
+    if let Err(error) = suite.write_reports() {
+        worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
-    Ok(worst)
+    print_suite(args, &suite, ui).await;
+    ui.out(&format!("\n{}", suite.format_totals(started.elapsed(), ui.width())));
+    Ok((worst, suite.results))
+}
+
+/// Creates the directory of a suite, and makes it the latest.
+fn create_suite(args: &RunArgs) -> Result<Suite> {
+    let default = || run_dir::default_path(Path::new(""), "suite", SystemTime::now(), &run::run_id());
+    let dir = args
+        .dir
+        .clone()
+        .map_or_else(default, Ok)
+        .map_err(CommandError::during_run)?;
+    fs_err::create_dir_all(&dir).map_err(|error| CommandError::during_run(error.into()))?;
+    link_latest(&dir);
+    Ok(Suite {
+        dir,
+        results: Vec::new(),
+        not_run: Vec::new(),
+    })
+}
+
+/// Formats the counter of the next result, such as ` 3/12`. `total` is `None` if the runs repeat until one fails.
+fn format_position(suite: &Suite, total: Option<usize>) -> String {
+    let number = suite.results.len() + suite.not_run.len() + 1;
+    match total.map(|total| total.to_string()) {
+        Some(total) => format!("{number:>width$}/{total}", width = total.len()),
+        None => number.to_string(),
+    }
+}
+
+/// Prints the failures of a suite in full and, for repeated runs, their statistics.
+async fn print_suite(args: &RunArgs, suite: &Suite, ui: &Ui) {
+    let layout = if args.verbose {
+        Layout::full(ui)
+    } else {
+        Layout::brief(ui)
+    };
+    for failure in suite.format_failures(layout) {
+        ui.out(&format!("\n{failure}"));
+    }
+    if args.repetitions() > 1 {
+        let dirs: Vec<_> = suite.results.iter().map(|result| result.last.dir.clone()).collect();
+        let read_all = move || dirs.iter().flat_map(|dir| RunMetrics::read(dir)).flatten().collect();
+        let metrics: Vec<_> = spawn_blocking(read_all).await.unwrap_or_default();
+        ui.out(&format!("\n{}", repeated::summary(&metrics)));
+    }
+}
+
+/// Makes `dir` the latest run. The link is a convenience, so an error does not affect the run.
+fn link_latest(dir: &Path) {
+    if let Err(error) = run_dir::link_latest(Path::new(""), dir) {
+        tracing::warn!("cannot update {}: {error}", run_dir::LATEST);
+    }
+}
+
+/// Returns a function that is given the directory of each event of a run of `plan`. At the first event, it calls
+/// `on_start` with the directory of the whole run.
+fn at_first_event<F: FnOnce(&Path)>(plan: &ScenarioPlan, on_start: F) -> impl FnMut(&Path) + use<F> {
+    // The events of several networks come with the paths `RUN_DIR/networks/NAME`.
+    let depth = if plan.is_combined() { 2 } else { 0 };
+    let mut on_start = Some(on_start);
+    move |event_dir| {
+        if let Some((on_start, run_dir)) = on_start.take().zip(event_dir.ancestors().nth(depth)) {
+            on_start(run_dir);
+        }
+    }
+}
+
+/// Returns a function that is given the directory of each event of a run of `plan`, and makes that run the latest.
+pub(super) fn link_latest_at_start(plan: &ScenarioPlan) -> impl FnMut(&Path) + use<> {
+    at_first_event(plan, link_latest)
+}
+
+fn append_row(args: &RunArgs, result: &RunResult, ui: &Ui) {
+    if let Err(error) = append_markdown(args, &markdown::row(result)) {
+        error.print(ui);
+    }
 }
 
 /// With `--create --cluster NAME`, creates that kind cluster unless it exists, and makes `options` use it.
@@ -284,23 +425,46 @@ fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileR
     Ok((file.clone(), same.unwrap_or_else(|| loaded.clone())))
 }
 
-/// Runs a scenario and shows its progress in the terminal and, with a `port`, as a live report.
-async fn run_one(
-    loaded: LoadedScenario,
+/// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report.
+async fn run_once(
+    queued: QueuedRun,
     options: RunOptions,
-    mut terminal: Terminal,
-    hold: Hold,
-    port: Option<u16>,
+    args: RunArgs,
+    is_in_suite: bool,
     ui: Ui,
-) -> Result<RunOutcome> {
+) -> Result<RunResult> {
+    let QueuedRun {
+        name,
+        file,
+        loaded,
+        retried,
+    } = queued;
+    let mut shown_plan = loaded.plan.clone();
+    for network in shown_plan.networks_mut() {
+        network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
+    }
+    shown_plan.rename(&name);
+    let is_verbose = args.verbose;
+    let mut terminal = Terminal::new(
+        &ui,
+        &shown_plan,
+        &file,
+        Verbosity {
+            is_verbose,
+            is_in_suite,
+        },
+    );
     let mut server = None;
     let keeps_data = options.keep != trialnet_engine::Keep::Never;
-    // The events of several networks come with the paths `RUN_DIR/networks/NAME`.
-    let depth = if loaded.plan.is_combined() { 2 } else { 0 };
-    let show = |run_dir: &Path, event: &Event| {
-        if let Some((port, run_dir)) = port.zip(run_dir.ancestors().nth(depth)) {
-            server.get_or_insert_with(|| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone())));
+    let mut note_event = at_first_event(&loaded.plan, |run_dir| {
+        if !is_in_suite {
+            link_latest(run_dir);
         }
+        let serve = |port| tokio::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone()));
+        server = args.serve.map(serve);
+    });
+    let show = |run_dir: &Path, event: &Event| {
+        note_event(run_dir);
         terminal.event(run_dir, event);
     };
     let archives = Vec::from_iter(
@@ -310,12 +474,13 @@ async fn run_one(
             .iter()
             .filter_map(|plan| plan.network.data.save.clone()),
     );
-    let outcome = match hold {
+    let outcome = match args.hold {
         Hold::Never => Box::pin(run::run(loaded, options, show))
             .await
             .map_err(CommandError::during_run),
         Hold::OnFailure => Box::pin(run_and_hold(loaded, options, show, &ui)).await,
     };
+    drop(note_event);
     if let Some(server) = server
         && let Err(panic) = server.await
     {
@@ -338,7 +503,18 @@ async fn run_one(
         ));
     }
     print_leftovers(&outcome.leftovers, &ui);
-    Ok(outcome)
+    let RunOutcome { report, run_dir, .. } = outcome;
+    if !is_in_suite {
+        terminal.print_summary(&report, &run_dir);
+    }
+    let dir = relative_path(&run_dir);
+    Ok(RunResult {
+        name,
+        file,
+        plan: terminal.final_plan(&report),
+        retried,
+        last: Attempt { dir, report },
+    })
 }
 
 /// Runs a scenario in a detached process. If it fails, prints how to reach its network.
@@ -391,6 +567,6 @@ mod tests {
         };
         assert_eq!(args.files, ["a.toml", "scenarios"].map(PathBuf::from));
         assert_eq!((args.jobs.get(), args.seed, args.keep), (4, Some(7), Keep::OnFailure));
-        assert!(args.fail_fast && args.run_dir.is_none());
+        assert!(args.fail_fast && args.dir.is_none());
     }
 }

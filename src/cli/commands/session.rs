@@ -10,14 +10,14 @@ use trialnet_model::error::BoxError;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
 use trialnet_report::describe::{format_node_names, keyword};
-use trialnet_report::terminal::Terminal;
+use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
 
 use super::context::{Context, print_json};
 use super::load::{LoadArgs, reject_scenario};
 use super::options::{Backend, ClusterArgs};
-use super::run::print_leftovers;
+use super::run::{link_latest_at_start, print_leftovers};
 use super::status::{Output, render_with_commands};
 use crate::control::RunHandle;
 use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};
@@ -158,7 +158,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
     let loaded = args
         .load
-        .load_without_steps(&args.file, args.backend.into(), args.seed, ui)?;
+        .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     let options = context.run_options(args.run_dir.clone(), args.cluster.flags());
@@ -167,9 +167,20 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         lifetime: args.lifetime,
         owner: args.owner,
     };
-    let mut terminal = Terminal::new(ui, &session.plan, &args.file, false);
-    let show = move |run_dir: &Path, event: &Event| terminal.event(run_dir, event);
-    match Box::pin(detached::start(session, options, detachment, show)).await? {
+    let mut terminal = Terminal::new(ui, &session.plan, &args.file, Verbosity::default());
+    let mut note_event = link_latest_at_start(&session.plan);
+    let show = |run_dir: &Path, event: &Event| {
+        note_event(run_dir);
+        terminal.event(run_dir, event);
+    };
+    let detached = Box::pin(detached::start(session, options, detachment, show)).await?;
+    if let Detached::Held(_, outcome) | Detached::Ended(outcome) = &detached {
+        print_leftovers(&outcome.leftovers, ui);
+        terminal.print_summary(&outcome.report, &outcome.run_dir);
+    }
+    // This clears the status lines.
+    drop(terminal);
+    match detached {
         Detached::Ready(run) | Detached::Held(run, _) => {
             let status = run.status().await?;
             match args.output {
@@ -178,10 +189,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
             }
             Ok(exit::PASSED)
         }
-        Detached::Ended(outcome) => {
-            print_leftovers(&outcome.leftovers, ui);
-            Ok(exit::for_report(&outcome.report))
-        }
+        Detached::Ended(outcome) => Ok(exit::for_report(&outcome.report)),
     }
 }
 

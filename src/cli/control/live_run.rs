@@ -294,7 +294,7 @@ impl LiveRun {
         let mut plan = self.loaded.plan.clone();
         plan.networks_mut().clone_from_slice(self.script().plans());
         let run_dir = self.info.run_dir.clone();
-        let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir);
+        let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir, summary::Layout::FULL);
         FinishResult {
             verdict: report.verdict,
             exit_code: exit::for_report(&report),

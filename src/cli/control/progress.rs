@@ -81,7 +81,7 @@ impl Progress {
                 });
                 finding = self.findings.last();
             }
-            Event::Done(_) => return,
+            Event::Step(_) | Event::Done(_) => return,
         }
         self.last_event += 1;
         if self.events.receiver_count() > 0 {

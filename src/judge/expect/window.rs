@@ -281,7 +281,10 @@ impl<S: Source> Evaluator<S> {
             "\"{id}\" ended before the expectation was met; {}",
             self.source.describe(view)
         );
-        let help = "keep the fault active until a `heal` step, or wait for its `expect.recovery` first";
+        let help = match view.faults.repetitions(id).any(|tracked| tracked.auto_restarts) {
+            true => "Kubernetes decides when this fault ends, so expect less, or remove `during`",
+            false => "keep the fault active until a `heal` step, or wait for its `expect.recovery` first",
+        };
         let expected = format!("{condition} {when}; {help}");
         Decision::Other(Box::new(DraftFinding::new(
             FindingCode::EvidenceFaultEnded,

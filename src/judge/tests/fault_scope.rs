@@ -1,5 +1,7 @@
 //! Expectations that start under a fault.
 
+use trialnet_model::verdict::StepEnd;
+
 use super::*;
 
 const WITHIN: Window = Window::Within(Ms(30_000));
@@ -143,21 +145,67 @@ fn an_expectation_that_starts_after_the_fault_is_not_limited() {
     assert!(matches!(sim.expect(1, 1000), StepOutcome::Met(_)));
 }
 
-#[test]
-fn a_fault_left_to_kubernetes_ends_when_its_target_is_restarted() {
+/// Returns a network in which Kubernetes will restart the killed validator-3. Step 1 expects ten blocks.
+fn left_to_kubernetes(during: Option<&str>) -> Sim {
     let mut plan = plan(4);
     plan.backend = BackendKind::Kubernetes;
     let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilKubeletRestart);
-    let progress = plan.with_expect(Condition::Progress { blocks: 3 }, None, WITHIN);
+    let progress = plan.with_expect(Condition::Progress { blocks: 10 }, None, WITHIN);
+    plan.steps[progress].during = during.map(str::to_owned);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
+    sim
+}
+
+#[test]
+fn an_expectation_counts_across_a_fault_that_kubernetes_ends() {
+    for (is_live, blocks) in [(true, 3), (false, 0)] {
+        let mut sim = left_to_kubernetes(None);
+        sim.live = is_live;
+        sim.began(1);
+        sim.run(600);
+        sim.started(3, 2);
+        sim.live = true;
+        sim.run(3000);
+        let step = sim.judge.step_report(&sim.plan.steps[1]);
+        assert_eq!(step.state, StepEnd::Ok, "{step:?}");
+        let overlap = step.overlap.unwrap();
+        assert_eq!(
+            (overlap.nodes, overlap.blocks),
+            (vec!["validator-3".to_owned()], blocks)
+        );
+    }
+}
+
+#[test]
+fn a_chain_that_stays_halted_after_a_fault_that_kubernetes_ends_fails() {
+    let mut sim = left_to_kubernetes(None);
     sim.live = false;
-    sim.began(progress);
-    sim.run(1000);
+    sim.began(1);
+    sim.run(600);
     sim.started(3, 2);
-    sim.live = true;
-    sim.run(2000);
-    assert!(matches!(sim.judge.step_outcome(progress), StepOutcome::Inconclusive(_)));
+    sim.run(31_000);
+    assert_eq!(sim.finish().verdict, Class::LivenessFailed);
+}
+
+#[test]
+fn during_limits_an_expectation_to_a_fault_that_kubernetes_ends() {
+    let mut sim = left_to_kubernetes(Some("victim"));
+    assert!(matches!(sim.expect(1, 3000), StepOutcome::Met(_)));
+
+    for has_begun in [true, false] {
+        let mut sim = left_to_kubernetes(Some("victim"));
+        if has_begun {
+            sim.began(1);
+        }
+        sim.run(600);
+        sim.started(3, 2);
+        if !has_begun {
+            sim.began(1);
+        }
+        sim.run(3000);
+        assert!(matches!(sim.judge.step_outcome(1), StepOutcome::Inconclusive(_)));
+    }
 }
 
 /// Returns a four-node network under the first of two one-second pauses of validator-3. Step 1, the expectation, has

@@ -1,12 +1,13 @@
 //! Expectations that start while a fault is active.
 //!
-//! Such an expectation must be met before the fault ends. Otherwise a chain that does not tolerate the fault could pass
-//! by recovering after the revert.
+//! If the scenario chooses when the fault ends, the expectation must be met before then. Otherwise a chain that does not
+//! tolerate the fault could pass by recovering after the revert. The scenario cannot choose how long a restart or the
+//! replacement of a pod takes, so an expectation counts across those, unless its step names the fault in `during`.
 
 use std::collections::BTreeMap;
 
 use trialnet_model::quorum::NetworkModel;
-use trialnet_model::{Action, Condition, FaultDuration, Window};
+use trialnet_model::{Action, Condition, FaultDuration, Step, Window};
 
 use crate::effects::in_flight_blocks;
 use crate::view::chain::Chain;
@@ -30,10 +31,22 @@ pub(crate) struct FaultScope {
     pub(crate) blocks: u64,
 }
 
+/// The faults that an expectation counts across, and how much of it fell inside them.
+#[derive(Clone, Debug)]
+pub(crate) struct Overlap {
+    /// The IDs of the faults.
+    pub(crate) ids: Vec<String>,
+    /// The quorum height at the last update of `blocks`.
+    cursor: u64,
+    /// The number of blocks committed while any of the faults kept its targets down.
+    pub(crate) blocks: u64,
+}
+
 /// The scope of each expectation that began during a fault.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultScopes {
     by_step: BTreeMap<usize, FaultScope>,
+    overlaps: BTreeMap<usize, Overlap>,
 }
 
 impl FaultScopes {
@@ -47,9 +60,9 @@ impl FaultScopes {
         faults: &Faults,
         step: usize,
     ) {
-        let action = &run.plan.steps[step].action;
+        let Step { action, during, .. } = &run.plan.steps[step];
         let (window, named) = match action {
-            Action::Expect(expect) if is_restored_by_revert(&expect.condition) => {
+            Action::Expect(expect) if is_restored_by_revert(&expect.condition) || during.is_some() => {
                 (expect.window, expect.nodes.as_deref())
             }
             Action::Run(command) => (command.window, None),
@@ -68,20 +81,33 @@ impl FaultScopes {
             let is_taken_out = |i: &usize| tracked.targets.contains(i) && faults.is_taken_out(quorum, *i);
             !tracked.impact.only_degrades() && named.iter().any(is_taken_out)
         };
-        // Chaos faults and upgrade batches overlap a step by chance, and a restart is over when its step ends.
+        // Chaos faults and upgrade batches overlap a step by chance.
         let from_steps = faults.iter().filter(|tracked| {
-            tracked.step.is_some()
-                && tracked.repeat_of.is_none()
-                && tracked.fault.duration != FaultDuration::Immediate
-                && !tracked.is_upgrading()
+            let is_demanded = during.as_ref() == Some(&tracked.fault.id);
+            tracked.step.is_some() && tracked.repeat_of.is_none() && !tracked.impact.upgrades && !is_demanded
         });
-        let ids: Vec<String> = from_steps
-            .filter(|tracked| tracked.verified.is_some() && !awaits_target(tracked))
-            // Kubernetes may restart a target before the step starts. Losing that race must not turn into a pass.
-            .filter(|tracked| {
-                tracked.auto_restarts && tracked.is_declared() || !faults.has_ended(run, &tracked.fault.id, accumulates)
-            })
+        let (open_ended, chosen): (Vec<_>, Vec<_>) =
+            from_steps.partition(|tracked| tracked.auto_restarts || tracked.fault.duration == FaultDuration::Immediate);
+        let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault.id, accumulates);
+
+        let overlapping = open_ended
+            .iter()
+            .filter(|tracked| tracked.is_declared() || tracked.verified.is_some() && is_active(tracked));
+        let overlap = Overlap {
+            ids: overlapping.map(|tracked| tracked.fault.id.clone()).collect(),
+            cursor: chain.heights.quorum,
+            blocks: 0,
+        };
+        if !overlap.ids.is_empty() {
+            self.overlaps.insert(step, overlap);
+        }
+
+        // The fault of `during` counts even if it has ended already. Losing that race must not turn into a pass.
+        let ids: Vec<String> = chosen
+            .iter()
+            .filter(|tracked| tracked.verified.is_some() && !awaits_target(tracked) && is_active(tracked))
             .map(|tracked| tracked.fault.id.clone())
+            .chain(during.clone())
             .collect();
         if ids.is_empty() {
             return;
@@ -98,6 +124,17 @@ impl FaultScopes {
     /// Updates the number of blocks committed during the faults of each pending expectation.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults, steps: &Steps) {
         let q = chain.heights.quorum;
+        // A restart is verified only once its targets are back.
+        let is_down = |tracked: &FaultTrack| match tracked.fault.duration {
+            FaultDuration::Immediate => tracked.is_declared() && tracked.verified.is_none(),
+            _ => tracked.is_active(run.now),
+        };
+        for (_, overlap) in self.overlaps.iter_mut().filter(|(step, _)| steps[**step].is_running()) {
+            if overlap.ids.iter().flat_map(|id| faults.repetitions(id)).any(is_down) {
+                overlap.blocks = overlap.blocks.saturating_add(q.saturating_sub(overlap.cursor));
+            }
+            overlap.cursor = overlap.cursor.max(q);
+        }
         for step in 0..steps.len() {
             if !steps[step].is_running() {
                 continue;
@@ -132,6 +169,11 @@ impl FaultScopes {
     /// Returns the scope of the step with this index; `None` if its expectation is not bound to any fault.
     pub(crate) fn get(&self, step: usize) -> Option<&FaultScope> {
         self.by_step.get(&step)
+    }
+
+    /// Returns the faults that the expectation of this step counts across; `None` if there are none.
+    pub(crate) fn overlap(&self, step: usize) -> Option<&Overlap> {
+        self.overlaps.get(&step)
     }
 
     /// Whether every fault that was active when the `expect` step started is still active. `true` if none was.

@@ -12,6 +12,12 @@ use crate::view::recovery::GateStatus;
 use crate::view::upgrade_halts::HaltStatus;
 
 impl View {
+    /// Returns the step with this index, which may have been sent during the run.
+    #[must_use]
+    pub fn step(&self, index: usize) -> Option<&trialnet_model::Step> {
+        self.run.plan.steps.get(index)
+    }
+
     /// Returns whether the branch of `node` is known up to `height`, as far as the observer records it.
     #[must_use]
     pub fn knows_branch(&self, node: &str, height: u64) -> bool {

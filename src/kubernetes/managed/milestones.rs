@@ -1,5 +1,6 @@
 //! Records how far the cluster has got in starting the nodes' pods.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,20 +9,74 @@ use tokio::time::{Instant, sleep};
 use trialnet_model::NodeName;
 use trialnet_model::record::{Milestone, Record};
 
-use crate::api::watch::Pod;
+use crate::api::watch::{Container, Pod, State};
 use crate::run::RunPods;
 
 /// The shortest interval between two listings of the claims, which trialnet has no permission to watch.
 const CLAIM_POLL: Duration = Duration::from_millis(200);
+/// The shortest interval between two checks of what the pods are waiting for.
+const WAIT_POLL: Duration = Duration::from_millis(100);
+
+/// Records the progress of the pods of `nodes`, until their containers run.
+pub(super) async fn record(pods: Arc<RunPods>, nodes: Vec<NodeName>) {
+    tokio::join!(record_milestones(&pods, &nodes), record_waits(&pods, &nodes));
+}
+
+/// Records what each pod is waiting for, whenever that changes.
+async fn record_waits(pods: &RunPods, nodes: &[NodeName]) {
+    let mut watcher = pods.watcher.clone();
+    let mut waiting: BTreeMap<&NodeName, String> = nodes.iter().map(|node| (node, String::new())).collect();
+    while !waiting.is_empty() {
+        waiting.retain(|node, recorded| {
+            let reason = watcher.with_view(|view| describe_wait(view.pod_of(node)));
+            if reason.as_ref() != Some(recorded) {
+                let (node, reason) = ((*node).clone(), reason.clone());
+                pods.record(Record::PodWaiting { node, reason });
+            }
+            reason.map(|reason| *recorded = reason).is_some()
+        });
+        if !waiting.is_empty() {
+            watcher.changed().await;
+            // A large network changes too often to look at every pod each time.
+            sleep(WAIT_POLL).await;
+        }
+    }
+}
+
+/// Returns what a pod is waiting for; `None` if its containers run.
+fn describe_wait(pod: Option<&Pod>) -> Option<String> {
+    let Some(pod) = pod else {
+        return Some("waiting for the pod to be created".to_owned());
+    };
+    if pod.is_running() {
+        return None;
+    }
+    let is_pending = |container: &&Container| match &container.state {
+        State::Running => container.init,
+        State::Waiting { .. } => true,
+        State::Terminated(ended) => !container.init || ended.code != 0,
+    };
+    Some(
+        match (&pod.unschedulable, &pod.host, pod.containers.iter().find(is_pending)) {
+            (Some((_, message)), None, _) => format!("cannot be scheduled yet: {message}"),
+            (None, None, _) if pod.has_persistent_volume => "waiting for a volume and a cluster node".to_owned(),
+            (None, None, _) => "waiting for a cluster node".to_owned(),
+            (_, Some(_), Some(Container { name, init, state, .. })) => {
+                format!("{} {name} {state}", if *init { "init container" } else { "container" })
+            }
+            (_, Some(_), None) => "waiting for the kubelet".to_owned(),
+        },
+    )
+}
 
 /// Records when the pods of `nodes` exist, have their volumes, and are scheduled.
-pub(super) async fn record(pods: Arc<RunPods>, nodes: Vec<NodeName>) {
-    wait_for_pods(&pods, &nodes, |_| true).await;
+async fn record_milestones(pods: &RunPods, nodes: &[NodeName]) {
+    wait_for_pods(pods, nodes, |_| true).await;
     pods.record(Record::Milestone(Milestone::PodsCreated));
-    let scheduled = || wait_for_pods(&pods, &nodes, |pod| pod.host.is_some());
+    let scheduled = || wait_for_pods(pods, nodes, |pod| pod.host.is_some());
     // The scheduler binds a pod only after its volumes.
     tokio::select! {
-        () = wait_for_claims(&pods) => {}
+        () = wait_for_claims(pods) => {}
         () = scheduled() => {}
     }
     pods.record(Record::Milestone(Milestone::VolumesBound));
@@ -45,5 +100,41 @@ async fn wait_for_claims(pods: &RunPods) {
         .is_ok_and(|claims| claims.iter().all(is_bound))
     {
         sleep(CLAIM_POLL.max(begun.elapsed() / 10)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_is_described_by_the_first_thing_that_it_waits_for() {
+        let container = |name: &str, init| Container {
+            name: name.to_owned(),
+            init,
+            image: String::new(),
+            id: String::new(),
+            restarts: 0,
+            state: State::Waiting {
+                reason: "PodInitializing".to_owned(),
+                message: String::new(),
+            },
+            last: None,
+            initial_restarts: 0,
+        };
+        let mut pod = Pod {
+            containers: vec![container("setup", true), container("node", false)],
+            ..Pod::default()
+        };
+        let describe = |pod: &Pod| describe_wait(Some(pod)).unwrap_or_default();
+        assert_eq!(describe(&pod), "waiting for a cluster node");
+        pod.unschedulable = Some((Instant::now(), "Insufficient cpu".to_owned()));
+        assert_eq!(describe(&pod), "cannot be scheduled yet: Insufficient cpu");
+        (pod.host, pod.containers[0].state) = (Some("worker".to_owned()), State::Running);
+        assert_eq!(describe(&pod), "init container setup is running");
+        pod.containers[0].state = State::Terminated(Default::default());
+        assert_eq!(describe(&pod), "container node is waiting (PodInitializing)");
+        pod.containers[1].state = State::Running;
+        assert_eq!(describe_wait(Some(&pod)), None);
     }
 }

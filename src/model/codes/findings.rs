@@ -368,9 +368,10 @@ finding_codes! {
     EvidenceFaultEnded = "evidence/fault-ended",
         "a fault ended before the expectation that started under it was met",
         "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
-         it must be met before that fault ends. Meeting it later would say nothing about the chain under the fault. To \
-         test the chain under the fault, leave out `down` or `for`, and end the fault with a `heal` step after the \
-         expectation. To test the chain after the fault, put `expect.recovery` before the expectation. An expected \
+         it must be met before the scenario ends that fault. Meeting it later would say nothing about the chain under \
+         the fault. A deleted pod counts only if the step names it in `during`. To test the chain under the fault, \
+         leave out `for`, and end the fault with a `heal` step after the expectation. To test the chain after the \
+         fault, put `expect.recovery` before the expectation. An expected \
          halt gets this finding if the remaining faults left a quorum online throughout. A `throughput` \
          or `latency` expectation needs the fault to last for its whole window.";
     EvidenceCoverage = "evidence/coverage",

@@ -21,9 +21,8 @@ codes! {
          comma in an inline table, and a duplicate key. Only syntax errors are reported, because the rest of the file \
          cannot be parsed reliably. See https://toml.io.";
     FORMAT = "scenario/format", "unsupported version of the scenario language",
-        "`format` is the version of the scenario language that the file uses. This version of trialnet reads format \
-         2. A newer format requires a newer trialnet. For a format 1 file, each renamed key gets an error with its new \
-         name; CHANGELOG.md lists them all.";
+        "`format` is the version of the scenario language that the file uses. It is optional in a scenario. This \
+         version of trialnet reads format 2, and a newer format requires a newer trialnet.";
     UNKNOWN_KEY = "scenario/unknown-key", "a table has an unknown key",
         "Unknown keys are errors so that typos are not silently ignored. The message lists the table's valid keys and \
          suggests the closest one. The chain's own configuration keys belong under `[network.config]` or a group's \
@@ -32,14 +31,13 @@ codes! {
         "The marked table omits a key that has no default. Add the key. `trialnet schema` prints the required and \
          optional keys of each table as a JSON Schema, which editors can use.";
     WRONG_TYPE = "scenario/wrong-type", "a value has the wrong type",
-        "The key requires a different type, for example a list instead of a string. `nodes` is always a list, even \
-         for one node; `pick` is always a string; durations are strings with a unit; numbers are not quoted.";
+        "The key requires a different type, for example a table instead of a string. Durations are strings with a \
+         unit, and numbers are not quoted. A single string or number stands for a list of one.";
     UNKNOWN_VALUE = "scenario/unknown-value", "a value is not one of the allowed keywords",
         "Some keys accept only a fixed set of keywords, or the name of a component. The message lists them and \
          suggests the closest one.";
-    NOT_IMPLEMENTED = "scenario/not-implemented", "a keyword that this version of trialnet does not support",
-        "The keyword is reserved in the scenario language, but this version of trialnet does not implement it, so it \
-         is rejected instead of ignored. Use the alternative that the message names, or another version of trialnet.";
+    RENAMED_KEY = "scenario/renamed-key", "a key has an old name",
+        "The key works as before, but has a new name, which the message gives. This is a warning.";
     BAD_DURATION = "scenario/bad-duration", "a duration is invalid or has no unit",
         "Durations are strings with a unit: \"500ms\", \"5s\", \"1m30s\", \"2h\". A bare number is rejected because \
          it could mean seconds or milliseconds. The smallest unit is the millisecond.";
@@ -51,7 +49,7 @@ codes! {
          must be short, contain only lower-case letters, digits and dashes, start with a letter, and not end with a \
          dash.";
     NO_NODES = "scenario/no-nodes", "the network has no node to start",
-        "The network needs at least one group, and at least one node with `start = \"auto\"`.";
+        "The network needs `validators` or at least one group, and at least one node with `start = \"auto\"`.";
     POWER = "scenario/power", "invalid voting power",
         "Validators have a voting power of at least 1; other nodes have none. A list of powers needs one number per \
          node in the group. At least one validator must have voting power, or no quorum is possible.";
@@ -89,9 +87,6 @@ codes! {
         "A scenario has either `[network]`, or one `[networks.NAME]` per network. With `[networks]`, each step names \
          its network: `network = \"hub\"`. Only `wait`, `join` and a `run` on the host need not. A step can refer \
          only to faults of its own network, and no step may disrupt another network.";
-    NO_STEPS = "scenario/no-steps", "the scenario has no steps",
-        "A scenario needs at least one step. The smallest useful one is an expectation: \
-         `expect.progress = { blocks = 5, within = \"30s\" }`.";
     ONE_ACTION = "scenario/one-action", "a step has no action, or more than one",
         "A step has exactly one action (`kill`, `partition`, `expect`, `wait`, …) in addition to `id`, `name`, \
          `when`, `continue` and `background`, and an `expect` has exactly one condition. Write a separate `[[steps]]` \
@@ -163,7 +158,7 @@ codes! {
          example, local processes have no node agent, and the pods of `deploy` and `attach` have no supervisor. The \
          message gives the reason and an alternative. The book's compatibility reference lists all capabilities.";
     KILL = "scenario/kill", "a kill has incompatible options",
-        "`method = \"process\"` (the default) immediately kills all of a node's processes, or one `component`; `down` \
+        "`method = \"process\"` (the default) immediately kills all of a node's processes, or one `component`; `for` \
          sets how long they stay down. \"delete\" (with an optional `grace`), \"force-delete\" and \"evict\" remove \
          the whole pod, which Kubernetes then recreates. Of these, only an eviction can set `expect_blocked`.";
     KUBE_NODES = "scenario/kube-nodes", "a cluster node fault is invalid",
@@ -181,7 +176,7 @@ codes! {
         "`every` and `times` repeat a kill, stop, pause, partition, isolate, delay, packet_loss, bandwidth, stress, \
          disk_fill or disk_read_only fault. The first occurrence is injected immediately, and the others at multiples \
          of `every` after the first is verified. A repeated `partition` or `isolate` is a flapping link; a repeated \
-         `kill` is a crash loop. Each occurrence must end on its own (through `for`, `down`, or a restart by \
+         `kill` is a crash loop. Each occurrence must end on its own (through `for`, or a restart by \
          Kubernetes), and `every` must be at least one second longer than an occurrence. The step completes when the \
          first occurrence is verified; the others run concurrently with later steps under the ids `ID.2`, `ID.3`, and \
          so on. Healing `ID` ends all occurrences, `expect.recovery` is evaluated after the last one, and the run \
@@ -368,6 +363,11 @@ codes! {
          in addition to the faults that may be active. The message shows a quorum calculation in which it may not. \
          Lower the value, or omit it if a brief halt is acceptable; each batch is then analyzed like a `restart` of \
          its nodes.";
+    FAULT_TOO_SHORT = "scenario/fault-too-short", "a fault will end before the expectation under it is met",
+        "An expectation that starts while a fault is active must be met before the scenario ends that fault, or the \
+         run is inconclusive (`evidence/fault-ended`). At the network's block time, this fault is too short. This is a \
+         warning. To test the chain under the fault, lengthen the fault, or remove its `for` and `heal` it after the \
+         expectation. To test the chain after the fault, put `expect.recovery` before the expectation.";
     RECOVERY_IMPOSSIBLE = "quorum/recovery-impossible", "recovery is expected from a fault that is still active",
         "`expect.recovery` is measured from the time that the fault's revert is verified, but nothing ends the \
          fault. Add a `heal` or `start` step before it, or give the fault a `for`.";

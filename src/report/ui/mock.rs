@@ -12,12 +12,13 @@ pub struct Captured {
 }
 
 impl Ui {
-    /// Creates an in-memory printer, which has no live status.
+    /// Creates an in-memory printer, which has 80 columns and no live status.
     #[must_use]
     pub fn memory() -> (Self, Captured) {
         let captured = Captured::default();
         let (out, err) = (append_to(&captured.out), append_to(&captured.err));
-        (Self { out, err, bars: None }, captured)
+        let (bars, width) = (None, 80);
+        (Self { out, err, bars, width }, captured)
     }
 }
 

@@ -112,6 +112,7 @@ mod tests {
             out: Arc::new(|_| ()),
             err: Arc::new(move |line| printed.lock().unwrap().push(line.trim().to_owned())),
             bars: None,
+            width: 80,
         };
         let (long, mut known) = (Progress::start("reading export.json", 100 << 20), Vec::new());
         for _ in 0..60 {

@@ -39,7 +39,9 @@ pub(super) fn read_scenario<'a>(
 ) -> Option<DeTable<'a>> {
     let files = read_lineage(name, source, out)?;
     if files.len() == 1 && paths == Paths::AsWritten {
-        return raw::parse_document(source.text(), out);
+        let mut root = raw::parse_document(source.text(), out)?;
+        raw::expand_validators(&mut root);
+        return Some(root);
     }
     let mut merged = DeTable::new();
     // Tables are read in the order of their spans, so inherited groups and networks come first.
@@ -52,6 +54,8 @@ pub(super) fn read_scenario<'a>(
         if find_extends(&own).is_some() {
             own.remove("extends");
         }
+        // Either spelling replaces the other one in a base file.
+        raw::expand_validators(&mut own);
         merge(&mut merged, own, "");
     }
     Some(merged)

@@ -1,21 +1,14 @@
 //! The `kill` fault.
 
-use serde_json::{Value, json};
-use toml::de::DeValue;
-
 use super::prelude::*;
-use crate::diag::{Problem, Span};
-use crate::raw::{Definitions, Input, Read, unknown_value};
+use crate::diag::Span;
 use crate::validate::kubernetes::check_object_name;
 
 tables! {
     /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
     Kill "`kill`" {
-        /// How long the nodes stay down: a duration, or "until-start" (default), which keeps them down until a `start`
-        /// or `heal` step.
-        down: Down,
         /// Set to "kubelet" to let the kubelet restart the killed containers. The local backend has no kubelet, so
-        /// there the nodes stay down. Cannot be combined with `down`.
+        /// there the nodes stay down. Cannot be combined with `for`.
         restart: Restarter,
         /// How to kill each node: "process" (default) kills its process; "delete", "force-delete" and "evict" remove
         /// its pod.
@@ -31,6 +24,7 @@ inventory::submit!(FaultType {
     shared_keys: &[
         "nodes",
         "pick",
+        "for",
         "wipe",
         "unsafe_double_sign",
         "expect_blocked",
@@ -38,10 +32,9 @@ inventory::submit!(FaultType {
         "times"
     ],
     examples: &[
-        r#"nodes = ["validator-0"], down = "5s""#,
+        r#"nodes = ["validator-0"], for = "5s""#,
         r#"nodes = ["validator-0"], method = "delete""#
     ],
-    duration_key: "down",
     ..FaultType::new::<Kill>()
 });
 
@@ -79,16 +72,16 @@ impl Kill {
         let mut forbid =
             |key: Option<&Span>, message: &str, help: &str| key.and_then(|key| reject::<()>(key, message, help, out));
         if method == Method::Process {
-            let message = "`down` and `restart` exclude each other: the kubelet decides when the node restarts";
-            let both = self.restart.key_span().and(self.down.key_span());
+            let message = "`for` and `restart` exclude each other: the kubelet decides when the node restarts";
+            let both = self.restart.key_span().and(step.shared.r#for.key_span());
             forbid(both, message, "remove one of them");
             let message = "`grace` does not apply to a process kill, which is immediate";
             let help = "remove `grace`, or use `stop` or `method = \"delete\"`";
             forbid(self.grace.key_span(), message, help);
         } else {
             let message = "a removed pod cannot be kept down: Kubernetes recreates it immediately";
-            let help = "remove `down`; to keep a node down, kill its process (`method = \"process\"`)";
-            forbid(self.down.key_span(), message, help);
+            let help = "remove `for`; to keep a node down, kill its process (`method = \"process\"`)";
+            forbid(step.shared.r#for.key_span(), message, help);
             let message = "removing a pod terminates all of its components";
             let help = "remove `component`, or kill the process (`method = \"process\"`)";
             forbid(self.component.key_span(), message, help);
@@ -105,18 +98,13 @@ impl Kill {
     }
 
     fn kill_process(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
-        let duration = match self.down.value() {
-            Some(Down::For(time)) => FaultDuration::For(out.positive_duration(&self.down.as_ref()?.with(time))?),
-            None if self.restart.is_some() => FaultDuration::UntilKubeletRestart,
-            _ => FaultDuration::UntilHealed,
-        };
         let component = match &self.component {
             Some(name) if !is_whole_node(step, name, out)? => Some(name.value.clone()),
             _ => None,
         };
         let part = component.as_ref().map(|name| format!("{name} of ")).unwrap_or_default();
         Some(Lowered {
-            duration: Some(duration),
+            duration: self.restart.as_ref().map(|_| FaultDuration::UntilKubeletRestart),
             component,
             ..Lowered::new(
                 Disruption::Process(ProcessAction::Kill),
@@ -177,30 +165,5 @@ keywords! {
     pub(crate) enum Restarter {
         /// The kubelet restarts the container, with its usual back-off.
         Kubelet = "kubelet",
-    }
-}
-
-/// How long a killed node stays down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Down {
-    For(Ms),
-    UntilStart,
-}
-
-impl Read for Down {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from.value {
-            DeValue::String(text) if text == "until-start" => Some(Self::UntilStart),
-            DeValue::String(text) if !text.trim_start().starts_with(|first: char| first.is_ascii_digit()) => {
-                let known = ["until-start", "a duration such as 5s"];
-                out.push(unknown_value(from, text, &known));
-                None
-            }
-            _ => Ms::read(from, out).map(Self::For),
-        }
-    }
-
-    fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [{ "enum": ["until-start"] }, Ms::schema(definitions)] })
     }
 }

@@ -7,7 +7,7 @@ use crate::diag::{Problem, did_you_mean};
 use crate::raw;
 
 /// The codes that the quorum analysis reports.
-pub(super) const CODES: [&str; 10] = [
+pub(super) const CODES: [&str; 11] = [
     code::QUORUM_CHAOS,
     code::CONTRADICTION,
     code::MAX_UNAVAILABLE,
@@ -18,6 +18,7 @@ pub(super) const CODES: [&str; 10] = [
     code::ALREADY_DOWN,
     code::BOUNDS,
     code::VACUOUS_EXPECTATION,
+    code::FAULT_TOO_SHORT,
 ];
 
 /// Returns the codes that `step` allows. Adds an error to `problems` for each one that the analysis never reports.

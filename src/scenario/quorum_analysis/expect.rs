@@ -106,7 +106,7 @@ impl<'a> Analyzer<'a> {
 
     /// Returns whether blocks can be assumed to arrive every `block_time`. This requires a known consensus model, and
     /// nodes that trialnet configures itself (no attached pods).
-    fn has_known_block_time(&self) -> bool {
+    pub(super) fn has_known_block_time(&self) -> bool {
         self.model_known && self.plan.network.attach.is_none()
     }
 

@@ -133,6 +133,7 @@ impl PlanBuilder {
             id,
             name: None,
             when: None,
+            during: None,
             change: None,
             continue_on_failure: false,
             background: false,

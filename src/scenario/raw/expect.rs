@@ -56,7 +56,8 @@ tables! {
         evidence: Evidence,
     }
 
-    /// The keys that set when an expectation's condition must hold. Without any of them, it is checked once.
+    /// The keys that set when an expectation's condition must hold. Without any of them, it is checked once,
+    /// except that a minimum `height` is awaited.
     WindowKeys "this expectation" {
         /// The expectation's condition must become true within this time.
         within: Ms,
@@ -72,31 +73,35 @@ tables! {
         at_least: u64,
         /// Maximum height.
         at_most: u64,
+        /// Exact height.
+        equals: u64,
         /// Nodes whose heights are checked. If omitted, the height that a quorum has reached is checked.
         nodes: Selectors,
         ..window: WindowKeys,
     }
 
     /// Expects the quorum height (the height that a quorum has reached) to grow by a number of blocks from the start of
-    /// the step. If the step starts during a fault, only blocks committed while that fault is active count.
+    /// the step. If the step starts during a fault that the scenario ends, only blocks committed during it count.
     Progress "`progress`" {
         /// Number of new blocks that the chain must commit, at least 1.
         blocks: u64 = required,
-        /// Time within which the chain must commit the blocks.
-        within: Ms = required,
+        /// Time within which the chain must commit the blocks. Default: `timeouts.start`, plus two block times for
+        /// each block.
+        within: Ms,
         /// Nodes that must each gain the blocks, for example on both sides of a partition. If omitted, the height that
         /// a quorum has reached must grow.
         nodes: Selectors,
     }
 
     /// Checks whether nodes finalize blocks that are built after the step begins. Requires `consensus = "gasper"`, and
-    /// either `advances` with `within`, or `stalls` with `for`.
+    /// either `advances`, or `stalls` with `for`.
     ExpectFinality "`finality`" {
         /// Number of new blocks that each node must finalize; `true` means 1.
         advances: Advances,
         /// If true, no node may finalize a new block.
         stalls: bool,
-        /// Time within which finality must advance, at least three epochs.
+        /// Time within which finality must advance, at least three epochs. Default: as for `progress`, and at least
+        /// 12 epochs.
         within: Ms,
         /// How long finality must stall, at least three epochs.
         r#for: Ms,
@@ -106,18 +111,18 @@ tables! {
 
     /// Expects no new blocks, starting one block time after the fault's injection was verified.
     Halt "`halt`" {
-        /// ID of the fault or `validators` step that causes the halt.
-        of: String = required,
+        /// ID of the fault or `validators` step that causes the halt. Default: the latest one.
+        of: String,
         /// How long the chain must produce no blocks.
         r#for: Ms = required,
     }
 
     /// Expects all targets of a fault (for a partition, all nodes) to catch up.
     Recovery "`recovery`" {
-        /// ID of the fault whose targets must recover.
-        of: String = required,
-        /// Time within which the fault's targets must catch up with the chain.
-        within: Ms = required,
+        /// ID of the fault whose targets must recover. Default: the latest fault.
+        of: String,
+        /// Time within which the fault's targets must catch up with the chain. Default: `timeouts.start`.
+        within: Ms,
     }
 
     /// Checks that each node's lag, peer count or restart count is within bounds.
@@ -126,6 +131,8 @@ tables! {
         at_least: u64,
         /// Maximum lag in blocks, number of peers or number of restarts (inclusive).
         at_most: u64,
+        /// Exact lag in blocks, number of peers or number of restarts.
+        equals: u64,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
         ..window: WindowKeys,
@@ -134,7 +141,7 @@ tables! {
     /// Checks the version that nodes report.
     ExpectVersion "`version`" {
         /// The exact version string that the nodes must report.
-        is: String = required,
+        equals: String = required,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,
         ..window: WindowKeys,
@@ -143,7 +150,7 @@ tables! {
     /// Checks the validator set that nodes report.
     Validators "`validators`" {
         /// Expected number of validators.
-        count: u64,
+        equals: u64,
         /// Expected voting power by node name.
         powers: Named<u64>,
         /// Nodes to query. Default: all started nodes without an active fault.
@@ -161,7 +168,7 @@ tables! {
         nodes: Selectors,
         /// If true, one of the nodes is enough for `within`. By default, each of them must log the line.
         any: bool,
-        /// The line must appear within this time.
+        /// The line must appear within this time. Default: `timeouts.start`.
         within: Ms,
         /// If true, the line must not appear anywhere in the logs, including the shutdown of the nodes.
         never: bool,
@@ -227,10 +234,10 @@ tables! {
 
     /// Expects a transaction to be committed at the same height on every node.
     ExpectTx "`tx`" {
-        /// ID of the `tx` step.
-        of: String = required,
-        /// Time within which the transaction must be committed.
-        within: Ms = required,
+        /// ID of the `tx` step. Default: the latest one.
+        of: String,
+        /// Time within which the transaction must be committed. Default: `timeouts.start`.
+        within: Ms,
     }
 
     /// The load that an expectation measures, and for how long.
@@ -264,27 +271,28 @@ tables! {
     Evidence "`evidence`" {
         /// The validators that must each have evidence against them.
         against: Selectors = required,
-        /// Timeout for the evidence to be committed.
-        within: Ms = required,
+        /// Timeout for the evidence to be committed. Default: `timeouts.start`.
+        within: Ms,
     }
 
     /// Expects all balances at one block to add up to the total supply under the chain's rules, with the same total on
     /// every node.
     Balances "`balances`" {
-        /// Timeout for the nodes to report their balances. A wrong total fails immediately.
-        within: Ms = required,
+        /// Timeout for the nodes to report their balances. A wrong total fails immediately. Default:
+        /// `timeouts.start`.
+        within: Ms,
     }
 }
 
 tables! {
     /// Follows the packet of a transfer on both networks.
     ExpectPacket "`packet`" {
-        /// The ID of the `tx` step with the `transfer`.
-        of: String = required,
+        /// The ID of the `tx` step with the `transfer`. Default: the latest `tx` step.
+        of: String,
         /// The state that the packet must reach. Default: "acknowledged".
         state: PacketState,
-        /// The time limit.
-        within: Ms = required,
+        /// The time limit. Default: `timeouts.start`.
+        within: Ms,
     }
 }
 

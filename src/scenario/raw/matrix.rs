@@ -13,6 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
+use super::groups::VALIDATOR_COUNT;
 use super::read::{Input, Read};
 use super::table::Definitions;
 use super::value::to_json;
@@ -58,11 +59,12 @@ pub(crate) fn cases<'i>(mut root: DeTable<'i>, seed: Option<u64>, out: &mut Vec<
     let before = out.len();
     let entries = Input::entry(&key, &value).dotted_entries("`matrix`", out);
     for (key, entry) in entries.into_iter().flatten() {
-        let help = "write a list with one value per run";
-        if let Some(values) = entry.value.as_array().or_else(|| entry.wrong_type("a list", help, out)) {
-            let (at, values) = (entry.key, values.iter().cloned().collect());
-            axes.push(Axis { key, at, values });
-        }
+        let values = match entry.value {
+            DeValue::Array(values) => values.iter().cloned().collect(),
+            single => vec![Spanned::new(entry.at, single.clone())],
+        };
+        let at = entry.key;
+        axes.push(Axis { key, at, values });
     }
     check(&root, &key.span(), &axes, out);
     if out.len() > before {
@@ -108,7 +110,12 @@ impl<'i> Case<'i> {
             insert_dotted(&mut case.root, &format!("{}.default", axis.key), &axis.at, value);
         } else if let Some(DeValue::Table(network)) = table.and_then(|key| case.root.get_mut(key)).map(Spanned::get_mut)
         {
-            insert_dotted(network, &axis.key, &axis.at, value);
+            let key = match axis.key.split_once('.') {
+                None if axis.key == "validators" => VALIDATOR_COUNT.to_owned(),
+                Some((name, "validators")) if table == Some("networks") => format!("{name}.{VALIDATOR_COUNT}"),
+                _ => axis.key.clone(),
+            };
+            insert_dotted(network, &key, &axis.at, value);
         }
         case
     }
@@ -125,8 +132,7 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
                 .help(help),
         );
     };
-    let example =
-        "for example `version = [\"0.38.17\", \"0.38.26\"]`, `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`";
+    let example = "for example `version = [\"0.38.17\", \"0.38.26\"]`, `validators = [4, 7]`, `seed = [1, 2, 3]`";
     if is_empty {
         report(key, "this matrix has no values".into(), example);
     }
@@ -174,7 +180,7 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
 }
 
 /// Inserts a value at a dotted key, replacing any existing value.
-fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanned<DeValue<'i>>) {
+pub(super) fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanned<DeValue<'i>>) {
     let spanned = |key: &str| Spanned::new(at.clone(), Cow::Owned(key.to_owned()));
     match key.split_once('.') {
         Some((first, rest)) if !table.contains_key(key) => {

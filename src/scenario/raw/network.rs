@@ -15,9 +15,12 @@ tables! {
         /// The blockchain software that the nodes run: a built-in chain such as "cometbft", the path of a chain
         /// definition, or a table with the keys of a definition.
         chain: Chain = required,
+        /// Number of validators, which are called `validator-0`, `validator-1`, and so on. Short for
+        /// `groups.validator.count`.
+        validators: u64,
         /// Groups of identical nodes, by group name. The nodes of a group `NAME` are called `NAME-0`, `NAME-1`, and so
         /// on.
-        groups: Named<Group> = required,
+        groups: Named<Group>,
         /// The version that nodes run, unless their group overrides it.
         version: String,
         /// Target interval between blocks, from 50ms to 60s.
@@ -89,8 +92,9 @@ tables! {
 
     /// A group of identical nodes.
     Group "a group" {
-        /// The nodes' role in consensus.
-        role: Role = required,
+        /// The nodes' role in consensus. Default: "validator", but "full" for the group `full`, and for any group
+        /// without `power` beside the group `validator`.
+        role: Role,
         /// Number of nodes. Default: 1.
         count: u64,
         /// Voting power: one number for all validators in the group, or a list with one number per node. Default:

@@ -201,80 +201,6 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
     }
 }
 
-/// The keys and values that scenario format 2 renamed, as (old name, new name).
-const RENAMED: &[(&str, &str)] = &[
-    ("about", "description"),
-    ("limits", "timeouts"),
-    ("machine", "node_failure"),
-    ("fill", "disk_fill"),
-    ("read_only", "disk_read_only"),
-    ("loss", "packet_loss"),
-    ("corrupt", "corrupt_files"),
-    ("how", "method"),
-    ("how", "behavior"),
-    ("refused", "expect_blocked"),
-    ("grow", "blocks"),
-    ("off", "disabled"),
-    ("halts", "allow_halt"),
-    ("knock", "handshake"),
-    ("engine", "consensus"),
-    ("ask", "request"),
-    ("reports", "reported_version"),
-    ("own_image", "agent_image"),
-    ("says", "message_contains"),
-    ("also", "allowed_codes"),
-    ("here", "host"),
-    ("height-back", "height-regression"),
-];
-
-/// Returns the current name of an old key or value, if that name is one of `known`.
-fn renamed(name: &str, known: &[&str]) -> Option<&'static str> {
-    let found = RENAMED.iter().find(|(old, new)| *old == name && known.contains(new));
-    found.map(|(_, new)| *new)
-}
-
-pub(crate) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[&str]) -> Problem {
-    let name = entry.name;
-    if let Some(new) = renamed(name, known) {
-        let problem = Problem::new(
-            code::UNKNOWN_KEY,
-            &entry.key,
-            format!("`{name}` was renamed in format 2"),
-        );
-        return problem.label("old name").help(format!("write `{new}`"));
-    }
-    if let Some((_, reason)) = RESERVED_KEYS.iter().find(|(reserved, _)| *reserved == name) {
-        let message = format!("`{name}` is not supported yet: {reason}");
-        return Problem::new(code::NOT_IMPLEMENTED, &entry.key, message)
-            .label("not supported yet")
-            .help(format!("valid keys in {title}: {}", known.join(", ")));
-    }
-    let problem = Problem::new(
-        code::UNKNOWN_KEY,
-        &entry.key,
-        format!("unknown key `{name}` in {title}"),
-    );
-    problem.label("unknown key").help(match (name, title) {
-        ("for", "`log`") => "a line has no duration: use `within` if it must appear, or `never = true` if not".into(),
-        ("wipe", "a step") => {
-            "`wipe` is an option of `kill`, `stop` and `restart`: `stop = { nodes = [\"full-0\"], wipe = true }`".into()
-        }
-        _ => did_you_mean(name, known.iter().copied()),
-    })
-}
-
-/// The keys reserved for a future version of trialnet, each with the explanation that the error message gives.
-const RESERVED_KEYS: &[(&str, &str)] = &[
-    ("clock", "the key is reserved for shifting a node's clock"),
-    (
-        "disk",
-        "the key is reserved for slowing a node's disk; use `disk_fill` to fill one",
-    ),
-];
-
-/// The values reserved for a future version of trialnet, as (key, value).
-const RESERVED_VALUES: &[(&str, &str)] = &[("role", "seed"), ("role", "light")];
-
 pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
     Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))
         .label(format!("`{key}` is missing"))
@@ -282,21 +208,8 @@ pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &
 }
 
 pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str]) -> Problem {
-    let name = from.name;
-    let replacement = match (name, value) {
-        ("down", "platform") => Some("restart = \"kubelet\"".to_owned()),
-        _ => renamed(value, known).map(|new| format!("\"{new}\"")),
-    };
-    let problem = |code, message: String, label: &str| Problem::new(code, &from.at, message).label(label);
-    if let Some(new) = replacement {
-        let message = format!("\"{value}\" was renamed in format 2");
-        problem(code::UNKNOWN_VALUE, message, "old name").help(format!("write `{new}`"))
-    } else if RESERVED_VALUES.contains(&(name, value)) {
-        let message = format!("`{name} = \"{value}\"` is not supported yet");
-        let help = format!("supported values: {}", known.join(", "));
-        problem(code::NOT_IMPLEMENTED, message, "not supported yet").help(help)
-    } else {
-        let message = format!("invalid value \"{value}\" for `{name}`");
-        problem(code::UNKNOWN_VALUE, message, "unknown value").help(did_you_mean(value, known.iter().copied()))
-    }
+    let message = format!("invalid value \"{value}\" for `{}`", from.name);
+    Problem::new(code::UNKNOWN_VALUE, &from.at, message)
+        .label("unknown value")
+        .help(did_you_mean(value, known.iter().copied()))
 }

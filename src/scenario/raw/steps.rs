@@ -24,6 +24,9 @@ tables! {
         network: String,
         /// A condition that must be met before the step starts.
         when: When,
+        /// ID of a fault during which the expectation must be met, even if Kubernetes decides when it ends, as for a
+        /// deleted pod. Otherwise the run is inconclusive. Only for a step that waits with `within`.
+        during: String,
         /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`
         /// steps.
         r#continue: bool,
@@ -58,7 +61,7 @@ tables! {
         snapshot: Snapshot,
         /// Restores the data of nodes that are down from a `snapshot`.
         restore: Restore,
-        /// Reverts the faults with these IDs.
+        /// Reverts the faults with these IDs, or "all" that are active.
         heal: Vec<At<String>>,
         /// Waits for this duration.
         wait: Ms,
@@ -81,7 +84,7 @@ tables! {
     When "`when`" {
         /// Waits until a quorum of the validators has reached this block height.
         height: u64,
-        /// Maximum time to wait. Required, except with `after`.
+        /// Maximum time to wait. Default: `timeouts.start`, plus two block times for each block up to `height`.
         within: Ms,
         /// Delays the step by this duration.
         after: Ms,
@@ -233,8 +236,8 @@ tables! {
     /// Rolls back an upgrade. Its nodes return to their previous version and settings, in reverse batch order, and keep
     /// their current data. Each batch must pass the upgrade's health check (`gate`).
     Rollback "`rollback`" {
-        /// ID of the `upgrade` step.
-        of: String = required,
+        /// ID of the `upgrade` step. Default: the latest one.
+        of: String,
     }
 
     /// The health check after each upgrade batch. The upgraded nodes must get past the highest block that any node had
@@ -299,8 +302,9 @@ tables! {
     /// Restores nodes' data from a `snapshot`; the nodes must then catch up. A validator's signing state is kept if the
     /// chain stores it in a separate file (CometBFT, Cosmos SDK).
     Restore "`restore`" {
-        /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down.
-        of: String = required,
+        /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down. Default: the latest
+        /// snapshot.
+        of: String,
         /// Also restores the signing state, so that a validator may double-sign. Required to restore a validator on a
         /// chain that does not keep its signing state in separate files.
         unsafe_double_sign: bool,
@@ -386,8 +390,8 @@ tables! {
     Join "`join`" {
         /// ID of the background step.
         id: String = required,
-        /// Maximum time to wait for the background step.
-        within: Ms = required,
+        /// Maximum time to wait for the background step. Default: `timeouts.run`.
+        within: Ms,
     }
 }
 

@@ -1,8 +1,11 @@
 //! Defines tables and keyword choices, and derives their parsers and their JSON schema.
 
 use serde_json::{Map, Value, json};
+use trialnet_model::codes::scenario as code;
 
-use super::read::{Input, missing_key, unknown_key};
+use super::read::{Input, missing_key};
+use super::spelling::{apply_rename, unknown_key};
+use super::value::to_json;
 use crate::diag::{Problem, Span};
 
 /// The JSON schemas of all scenario tables by table name, which become the schema's `$defs`.
@@ -72,16 +75,43 @@ pub(crate) fn read_table(
     mut read_field: impl FnMut(&Input<'_, '_>, &mut Vec<Problem>) -> bool,
 ) -> Option<PresentKeys> {
     let known: Vec<&str> = fields.iter().map(|field| field.key).collect();
+    if !from.value.is_table() {
+        return from.wrong_type("a table", &suggest_table(from, fields), out);
+    }
     let mut present = PresentKeys::default();
+    let mut misspelled = Vec::new();
     for entry in from.table(title, out)? {
+        let Some(entry) = apply_rename(entry, title, &known, out) else {
+            continue;
+        };
+        if present.has(entry.name) {
+            let message = format!("`{}` is set twice, once under its old name", entry.name);
+            let problem = Problem::new(code::UNKNOWN_KEY, &entry.key, message).label("duplicate key");
+            out.push(problem.help("remove the key with the old name"));
+        }
         present.0.push((entry.name.to_owned(), entry.key.clone()));
         if !(known.contains(&entry.name) && read_field(&entry, out)) {
-            out.push(unknown_key(&entry, title, &known));
+            let (problem, meant) = unknown_key(&entry, title, &known);
+            out.push(problem);
+            misspelled.extend(meant);
         }
     }
-    let missing = fields.iter().filter(|field| field.required && !present.has(field.key));
+    let is_missing = |field: &&Field| field.required && !present.has(field.key) && !misspelled.contains(&field.key);
+    let missing = fields.iter().filter(is_missing);
     out.extend(missing.map(|field| missing_key(from, title, field.key, &known)));
     Some(present)
+}
+
+/// Returns advice for a value that stands in place of a table with `fields`. It quotes the value under the key that it
+/// most likely belongs to.
+fn suggest_table(from: &Input<'_, '_>, fields: &[Field]) -> String {
+    let named = |key: &str| fields.iter().find(|field| field.key == key);
+    let likely = fields.iter().find(|field| field.required);
+    let likely = likely.or_else(|| ["of", "equals", "nodes"].into_iter().find_map(named));
+    match likely.filter(|_| !from.value.is_bool()) {
+        Some(field) => format!("write `{} = {{ {} = {} }}`", from.name, field.key, to_json(from.value)),
+        None => format!("write `{} = {{ key = value, … }}`", from.name),
+    }
 }
 
 /// Adds the schema of a table to `definitions`, and returns a reference to it.

@@ -85,17 +85,20 @@ impl Read for f64 {
     }
 }
 
+/// A single value stands for a list of one, unless it is a table.
 impl<T: Read> Read for Vec<At<T>> {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let DeValue::Array(array) = from.value else {
-            let help = match from.value {
-                DeValue::String(text) => format!("wrap the value in a list: `{} = [\"{text}\"]`", from.name),
-                DeValue::Table(_) if from.name == "steps" => {
-                    "start each step with `[[steps]]`, in double brackets".into()
-                }
-                _ => "wrap the value in [ ], even if there is only one element".into(),
-            };
-            return from.wrong_type("a list", &help, out);
+        let array = match from.value {
+            DeValue::Array(array) => array,
+            _ if from.name == "steps" => {
+                return from.wrong_type("a list", "start each step with `[[steps]]`, in double brackets", out);
+            }
+            DeValue::Table(_) => return from.wrong_type("a list", "wrap the table in [ ]", out),
+            // It would become one argument with a space in it.
+            DeValue::String(text) if from.name == "args" && text.contains(' ') => {
+                return from.wrong_type("a list", "write a list with one string per argument", out);
+            }
+            _ => return Some(vec![At::new(&from.at, T::read(from, out)?)]),
         };
         let elements = array.iter().map(|element| Input {
             name: from.name,
@@ -113,7 +116,14 @@ impl<T: Read> Read for Vec<At<T>> {
     }
 
     fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "type": "array", "items": T::schema(definitions) })
+        let element = T::schema(definitions);
+        let list = json!({ "type": "array", "items": element });
+        let is_table = element.get("$ref").is_some();
+        if is_table {
+            list
+        } else {
+            json!({ "anyOf": [list, element] })
+        }
     }
 }
 
@@ -184,7 +194,31 @@ impl Read for Power {
     }
 
     fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [u64::schema(definitions), Vec::<At<u64>>::schema(definitions)] })
+        Vec::<At<u64>>::schema(definitions)
+    }
+}
+
+/// A number of nodes, or a keyword that stands for one, such as "half". A number is kept as its digits.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeCount(String);
+
+impl NodeCount {
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Read for NodeCount {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Integer(_) => Some(Self(u64::read(from, out)?.to_string())),
+            DeValue::String(text) => Some(Self(text.as_ref().to_owned())),
+            _ => from.wrong_type("an integer or a keyword", "", out),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [u64::schema(definitions), String::schema(definitions)] })
     }
 }
 
@@ -263,7 +297,7 @@ impl Read for CommandLine {
     }
 
     fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [String::schema(definitions), Vec::<At<String>>::schema(definitions)] })
+        Vec::<At<String>>::schema(definitions)
     }
 }
 

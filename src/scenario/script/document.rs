@@ -215,11 +215,7 @@ impl Settings {
         for StepText { added, body, .. } in steps {
             parts.push(format!("\n{STEP_HEADER}{added}{body}\n"));
         }
-        let mut document = self.0.clone();
-        if parts.is_empty() {
-            document["steps"] = value(Array::new());
-        }
-        format!("{}\n{}", document.to_string().trim_end(), parts.concat())
+        format!("{}\n{}", self.0.to_string().trim_end(), parts.concat())
     }
 
     /// Returns the directory in which commands run, and from which the paths in sent steps are resolved.
@@ -277,7 +273,11 @@ impl Settings {
     fn add_prepared(&mut self, plan: &Plan, resource: PreparedResource, selectors: impl IntoIterator<Item = String>) {
         let prepare = self.prepare_table(plan);
         for selector in selectors {
-            if let Some(list) = prepare[resource.as_str()].or_insert(value(Array::new())).as_array_mut()
+            let selected = prepare[resource.as_str()].or_insert(value(Array::new()));
+            if let Some(single) = selected.as_str() {
+                *selected = value(Array::from_iter([single]));
+            }
+            if let Some(list) = selected.as_array_mut()
                 && !list.iter().any(|known| known.as_str() == Some(&selector))
             {
                 list.push(selector);

@@ -168,7 +168,7 @@ fn a_step_goes_to_the_network_that_it_names() {
 #[test]
 fn a_fault_that_has_expired_no_longer_excludes_its_targets() {
     let mut script = start_session(&load("devnode", WAIT), &[]);
-    send(&mut script, "kill = { nodes = ['validator-0'], down = '1m' }").unwrap();
+    send(&mut script, "kill = { nodes = ['validator-0'], for = '1m' }").unwrap();
     let position = Position {
         ended_faults: ["kill-1".to_owned()].into(),
         idle: Ms::secs(1),

@@ -426,7 +426,7 @@ fn require_schedule_support(
         let message = "a scheduled fault cannot target the leader: its targets must be known before the run";
         reject_chaos(key, message, "pick a number of nodes, or list them in `nodes`", out)
     } else if !ends {
-        let help = format!("set a duration: `{} = \"2s\"`", parsed.kind.duration_key);
+        let help = "set a duration: `for = \"2s\"`";
         let message = "a scheduled fault needs a duration, because no step can heal it";
         reject_chaos(key, message, &help, out)
     } else {

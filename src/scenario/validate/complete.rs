@@ -14,7 +14,7 @@ use super::vacuous::{may_misbehave, possible_versions};
 use crate::diag::{Problem, Span, list};
 use crate::raw::{self, At, Named};
 
-/// Reports an empty list of steps, nodes that no step starts, and expectations on a version that no step installs.
+/// Reports nodes that no step starts, and expectations on a version that no step installs.
 /// `timeline` is the state after the last step.
 pub(super) fn check_complete(
     steps: &CheckedSteps<'_>,
@@ -22,12 +22,10 @@ pub(super) fn check_complete(
     raw: &raw::Scenario,
     out: &mut Reporter<'_>,
 ) {
-    let Some(tables) = &raw.steps else { return };
-    if tables.is_empty() && !out.errors().iter().any(|problem| problem.span.start >= tables.at.start) {
-        let message = "the scenario has no steps";
-        let help = "add [[steps]] with `expect.progress = { blocks = 5, within = \"30s\" }`";
-        out.report(code::NO_STEPS, &tables.at, message, "expected at least one step", help);
+    if raw.steps.is_none() && raw.present.has("steps") {
+        return;
     }
+    let tables = raw.steps.as_ref().map_or(&[][..], |tables| tables);
     if let Some(groups) = raw.network.as_ref().and_then(|network| network.groups.as_ref()) {
         check_never_started(&steps.net, timeline, groups, tables, out);
     }

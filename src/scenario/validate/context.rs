@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, Plan, Step};
+use trialnet_model::{Action, Ms, Plan, Step, Timeouts};
 
 use super::checked::{CheckedNetwork, CheckedSettings, NetworkSummary};
 use super::reporter::Reporter;
 use super::timeline::Timeline;
+use super::values::MAX_DURATION;
 use crate::diag::{Problem, Span};
 use crate::raw::read::At;
 
@@ -221,16 +222,38 @@ impl StepContext<'_> {
         Some(limit)
     }
 
-    /// Validates the timeout `time` and returns it. If it is absent, returns `timeouts.start`.
-    pub(crate) fn timeout_or_start(
+    /// Returns the default `within` of a step that waits for this many new `blocks`. It is generous, because it must not
+    /// fail a healthy chain, and the invariants end a stalled run sooner.
+    pub(crate) fn default_timeout(&self, blocks: u64) -> Ms {
+        let Timeouts { start, settle, .. } = self.plan.timeouts;
+        let for_blocks = self.plan.network.block_time * blocks * 2;
+        (start.max(settle) + for_blocks).min(MAX_DURATION)
+    }
+
+    /// Validates the timeout `time` and returns it. If it is absent, returns the default for this many new `blocks`.
+    pub(crate) fn timeout_or_default(
         &self,
         timeline: &Timeline,
         time: &Option<At<Ms>>,
+        blocks: u64,
         out: &mut Reporter<'_>,
     ) -> Option<Ms> {
-        time.as_ref().map_or(Some(self.plan.timeouts.start), |time| {
-            self.check_timeout(timeline, time, out)
-        })
+        if let Some(time) = time {
+            return self.check_timeout(timeline, time, out);
+        }
+        let needed = self.plan.network.block_time * blocks;
+        if needed > self.plan.timeouts.run {
+            let subject = format!("{blocks} blocks take {needed}");
+            let help = "wait for fewer blocks, or increase `run` under [timeouts]";
+            out.warn(self.run_timeout_problem(&self.key, &subject, help));
+        }
+        Some(self.default_timeout(blocks))
+    }
+
+    /// Returns the number of blocks from the chain's first block to `height`.
+    pub(crate) fn blocks_up_to(&self, height: u64) -> u64 {
+        let first = self.plan.network.initial_height;
+        first.map_or(0, |first| height.saturating_sub(first))
     }
 
     /// Returns the error for exceeding `timeouts.run`. `subject` starts the message, as in "the chaos schedule takes

@@ -5,7 +5,7 @@ use trialnet_model::{Action, Corrupt, NodeName, Snapshot};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::StepContext;
-use super::references::{RefKind, resolve_ref};
+use super::references::{RefKind, resolve_or_latest};
 use super::reporter::Reporter;
 use super::select::{Selectable, select_started};
 use super::timeline::Timeline;
@@ -69,8 +69,7 @@ pub(super) fn validate_restore(
     restore: &At<raw::Restore>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    let of = restore.of.as_ref()?;
-    resolve_ref(ctx, of, RefKind::Snapshot, out)?;
+    let of = resolve_or_latest(ctx, &restore.of, RefKind::Snapshot, out)?;
     let (step, snapshot) = ctx.plan.steps.iter().find_map(|step| match &step.action {
         Action::Snapshot(kept) if kept.id == of.value && !kept.restore => Some((step.index, kept.clone())),
         _ => None,

@@ -13,7 +13,7 @@ use super::finality::expect_finality;
 use super::load_goals::{expect_latency, expect_throughput};
 use super::objects::expect_resource;
 use super::readings::{check_regex, expect_metric, expect_rpc};
-use super::references::{RefKind, resolve_ref};
+use super::references::{RefKind, resolve_or_latest};
 use super::reporter::Reporter;
 use super::select::resolve_node;
 use super::step_keys::only_key;
@@ -87,7 +87,7 @@ fn validate_condition(
     match keyword {
         "height" => {
             let raw = expect.height.as_ref()?;
-            let bounds = validate_bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most, out);
+            let bounds = validate_bounds(&raw.key, &raw.present, [&raw.at_least, &raw.at_most, &raw.equals], out);
             expect_on_nodes(
                 ctx,
                 timeline,
@@ -103,7 +103,7 @@ fn validate_condition(
         "reorg" => expect_number(ctx, timeline, expect.reorg.as_ref()?, Condition::Reorg, out),
         "version" => {
             let raw = expect.version.as_ref()?;
-            let is = raw.is.as_ref().and_then(|is| non_empty_text(is, out));
+            let is = raw.equals.as_ref().and_then(|is| non_empty_text(is, out));
             expect_on_nodes(
                 ctx,
                 timeline,
@@ -120,11 +120,10 @@ fn validate_condition(
                 within: raw.within.clone(),
                 ..WindowKeys::default()
             };
-            let condition = blocks.filter(|_| raw.within.is_some());
             expect_on_nodes(
                 ctx,
                 timeline,
-                condition.map(|blocks| Condition::Progress { blocks }),
+                blocks.map(|blocks| Condition::Progress { blocks }),
                 &raw.nodes,
                 &window,
                 out,
@@ -133,7 +132,7 @@ fn validate_condition(
         "finality" => expect_finality(ctx, timeline, expect.finality.as_ref()?, out),
         "tx" => {
             let raw = expect.tx.as_ref()?;
-            let of = resolve_id(ctx, &raw.of, RefKind::Tx, out);
+            let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out).map(|of| of.value);
             expect_within(ctx, timeline, of.map(|of| Condition::Tx { of }), &raw.within, out)
         }
         "packet" => {
@@ -171,19 +170,13 @@ fn expect_within(
     within: &Option<At<Ms>>,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let window = Window::Within(ctx.check_timeout(timeline, within, out)?);
+    let window = Window::Within(ctx.timeout_or_default(timeline, within, 0, out)?);
     Some(Expect {
         condition: condition?,
         nodes: None,
         window,
         any_node: false,
     })
-}
-
-/// Returns `id` if it names an earlier step of the given kind. Otherwise reports a problem, unless `id` is absent.
-fn resolve_id(ctx: &StepContext<'_>, id: &Option<At<String>>, kind: RefKind, out: &mut Reporter<'_>) -> Option<String> {
-    let id = id.as_ref()?;
-    resolve_ref(ctx, id, kind, out).map(|_| id.value.clone())
 }
 
 fn expect_number(
@@ -193,7 +186,7 @@ fn expect_number(
     condition: fn(Bounds) -> Condition,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let bounds = validate_bounds(&raw.key, &raw.present, &raw.at_least, &raw.at_most, out);
+    let bounds = validate_bounds(&raw.key, &raw.present, [&raw.at_least, &raw.at_most, &raw.equals], out);
     expect_on_nodes(ctx, timeline, bounds.map(condition), &raw.nodes, &raw.window, out)
 }
 
@@ -215,7 +208,7 @@ fn expect_halt(
             out.report(code::BOUNDS, at, message, "less than two block times", help);
         }
     }
-    let of = resolve_id(ctx, &halt.of, RefKind::HaltCause, out)?;
+    let of = resolve_or_latest(ctx, &halt.of, RefKind::HaltCause, out)?.value;
     Some(Expect {
         condition: Condition::Halt { of },
         nodes: None,
@@ -230,7 +223,7 @@ fn expect_recovery(
     recovery: &raw::Recovery,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let of = resolve_id(ctx, &recovery.of, RefKind::Fault, out);
+    let of = resolve_or_latest(ctx, &recovery.of, RefKind::Fault, out).map(|of| of.value);
     if !ctx.background && !ctx.continue_on_failure {
         // The run only gets past this step once the fault's revert was verified.
         for tracked in &mut timeline.faults {
@@ -252,12 +245,12 @@ fn expect_validators(
     validators: &At<raw::Validators>,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let count = &validators.count;
+    let count = &validators.equals;
     let powers = &validators.powers;
-    if !validators.present.has_any(&["count", "powers"]) {
-        let message = "`validators` requires `count` or `powers`";
-        let help = "write `validators = { count = 4 }` or `validators = { powers = { validator-0 = 10 } }`";
-        let label = "missing `count` or `powers`";
+    if !validators.present.has_any(&["equals", "powers"]) {
+        let message = "`validators` requires `equals` or `powers`";
+        let help = "write `validators = { equals = 4 }` or `validators = { powers = { validator-0 = 10 } }`";
+        let label = "missing `equals` or `powers`";
         out.report(code::BOUNDS, &validators.key, message, label, help);
     }
     let max = match ctx.plan.network.definition {
@@ -266,7 +259,7 @@ fn expect_validators(
         None => ctx.plan.network.nodes.len().max(1) as u64,
     };
     let counted = match count {
-        Some(_) if ctx.net.nodes_known => out.number_in_range(count.as_ref(), "count", 1, max).map(Some),
+        Some(_) if ctx.net.nodes_known => out.number_in_range(count.as_ref(), "equals", 1, max).map(Some),
         _ => Some(None),
     };
     if let Some(powers) = powers {
@@ -274,7 +267,7 @@ fn expect_validators(
         require_known_keys(ctx.net, &powers.key, out)?;
         if powers.value.0.is_empty() && count.is_none() {
             let message = "this can never fail: `powers` is empty";
-            let help = "list validators, as in `powers = { validator-0 = 10 }`, or set `count`";
+            let help = "list validators, as in `powers = { validator-0 = 10 }`, or set `equals`";
             out.report(code::BOUNDS, &powers.key, message, "no validators listed", help);
         }
     }
@@ -305,12 +298,6 @@ fn expect_log(
     log: &At<raw::Log>,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    // `for` has already been reported as an unknown key.
-    if !log.present.has_any(&["within", "never", "for"]) {
-        let message = "`log` requires `within` or `never`";
-        let help = "add `within = \"10s\"`, or `never = true` if the line must not appear";
-        out.report(code::WINDOW, &log.key, message, "missing `within` or `never`", help);
-    }
     let window = WindowKeys {
         within: log.within.clone(),
         never: log.never.clone(),
@@ -368,17 +355,32 @@ fn non_empty_text(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
 fn validate_bounds(
     table: &Span,
     keys: &raw::PresentKeys,
-    at_least: &Option<At<u64>>,
-    at_most: &Option<At<u64>>,
+    [at_least, at_most, equals]: [&Option<At<u64>>; 3],
     out: &mut Reporter<'_>,
 ) -> Option<Bounds> {
+    if let Some(equals) = equals {
+        if keys.has_any(&["at_least", "at_most"]) {
+            let message = "`equals` cannot be combined with `at_least` or `at_most`";
+            return out.reject(
+                code::BOUNDS,
+                &equals.key,
+                message,
+                "conflicting key",
+                "remove `equals`, or the bounds",
+            );
+        }
+        return Some(Bounds {
+            at_least: Some(equals.value),
+            at_most: Some(equals.value),
+        });
+    }
     match (at_least, at_most) {
         // The parse error in the bound has already been reported.
-        (None, None) if keys.has_any(&["at_least", "at_most"]) => None,
+        (None, None) if keys.has_any(&["at_least", "at_most", "equals"]) => None,
         (None, None) => {
-            let message = "this expectation requires `at_least` or `at_most`";
+            let message = "this expectation requires `at_least`, `at_most` or `equals`";
             let help = "write `at_least = 5`, `at_most = 10`, or both";
-            out.reject(code::BOUNDS, table, message, "missing `at_least` or `at_most`", help)
+            out.reject(code::BOUNDS, table, message, "no bound", help)
         }
         (Some(min), Some(max)) if min.value > max.value => {
             let message = format!("`at_least` ({min}) is greater than `at_most` ({max})");

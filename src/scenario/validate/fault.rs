@@ -346,7 +346,7 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
     let (message, help) = match wipe {
         _ if kubelet_restarts && (ephemeral || wipe.is_some()) => (
             "cannot wipe data with `restart = \"kubelet\"`: trialnet does not control the restart".to_owned(),
-            "keep the node down (`down = \"5s\"`), delete the pod (`method = \"delete\"`), or use `persistence = \
+            "keep the node down (`for = \"5s\"`), delete the pod (`method = \"delete\"`), or use `persistence = \
              \"volume\"` without `wipe`",
         ),
         _ if fault.component.is_some() && (ephemeral || wipe.is_some()) => (

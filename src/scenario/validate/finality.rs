@@ -53,16 +53,17 @@ pub(super) fn expect_finality(
     require_epoch(ctx.net, &raw.key, out)?;
     let blocks = raw.advances.as_ref().map(|advances| advances.value.0);
     let (finality, time) = match (blocks, raw.stalls.value(), &raw.within, &raw.r#for) {
-        (Some(blocks @ 1..), None, Some(within), None) => (Finality::Advances(blocks), within),
-        (None, Some(true), None, Some(duration)) => (Finality::Stalls, duration),
+        (Some(blocks @ 1..), None, within, None) => (Finality::Advances(blocks), within.as_ref()),
+        (None, Some(true), None, Some(duration)) => (Finality::Stalls, Some(duration)),
         _ if ctx.has_parse_error => return None,
         _ => {
-            let message = "`finality` requires either `advances` with `within`, or `stalls = true` with `for`";
+            let message = "`finality` requires either `advances`, or `stalls = true` with `for`";
             let help = "write `{ advances = true, within = \"3m\" }` or `{ stalls = true, for = \"1m\" }`";
             return out.reject(code::WINDOW, &raw.key, message, "invalid combination of keys", help);
         }
     };
-    let condition = finality_duration(ctx.net, time, out).map(|_| Condition::Finality(finality));
+    let is_valid = time.is_none_or(|time| finality_duration(ctx.net, time, out).is_some());
+    let condition = is_valid.then_some(Condition::Finality(finality));
     let window = WindowKeys {
         within: raw.within.clone(),
         r#for: raw.r#for.clone(),

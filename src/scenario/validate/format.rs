@@ -11,7 +11,7 @@ pub(super) fn report_other_format(format: &At<u64>, out: &mut Reporter<'_>) {
     let help = if format.value > u64::from(FORMAT) {
         "this file requires a newer version of trialnet"
     } else {
-        "write `format = 2`, and replace the old names that the other errors point to"
+        "write `format = 2`"
     };
     let message = format!("unsupported scenario format: expected {FORMAT}, found {format}");
     out.report(code::FORMAT, &format.at, message, "unsupported format", help);

@@ -5,7 +5,7 @@ use trialnet_model::ibc::{PacketState, Transfer};
 use trialnet_model::{Condition, Ms, TxBody};
 
 use super::context::StepContext;
-use super::references::{RefKind, resolve_ref};
+use super::references::{RefKind, resolve_or_latest};
 use super::reporter::Reporter;
 use crate::raw::{self, At, OptionalKey as _};
 
@@ -63,8 +63,7 @@ pub(super) fn packet_condition(
     raw: &raw::ExpectPacket,
     out: &mut Reporter<'_>,
 ) -> Option<Condition> {
-    let of = raw.of.as_ref()?;
-    resolve_ref(ctx, of, RefKind::Tx, out)?;
+    let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out)?;
     if ctx.plan.transfers().all(|(id, _)| id != of.value) && !ctx.may_have_rejected(&["tx"]) {
         let help = "use `expect.tx`, or send the tokens with `tx.transfer`";
         return out.reject(

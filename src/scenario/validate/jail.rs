@@ -36,7 +36,7 @@ pub(super) fn validate_jail(
         let label = "jailing is not available";
         return out.reject(code::UNSUPPORTED, &selectors.key, message, label, help);
     }
-    let within = ctx.timeout_or_start(timeline, &membership.within, out);
+    let within = ctx.timeout_or_default(timeline, &membership.within, 0, out);
     let nodes = select(ctx, timeline, selectors, Selectable::NODES, out)?;
     let mut changes = Vec::new();
     for node in nodes {

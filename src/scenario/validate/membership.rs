@@ -64,7 +64,7 @@ pub(super) fn validate_membership(
         let message = "this step does not change any validator";
         return out.reject(code::VALIDATORS, &ctx.key, message, "no validators listed", help);
     }
-    let within = ctx.timeout_or_start(timeline, &membership.within, out);
+    let within = ctx.timeout_or_default(timeline, &membership.within, 0, out);
     let equal_weights = ctx.plan.network.has_equal_votes();
     let added_power = match power {
         Some(at) if add.is_none() => {

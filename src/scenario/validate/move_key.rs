@@ -29,7 +29,7 @@ pub(super) fn validate_move_key(
         let help = "use a separate step for each change";
         return out.reject(code::VALIDATORS, at, message, "conflicting key", help);
     }
-    let within = ctx.timeout_or_start(timeline, &membership.within, out);
+    let within = ctx.timeout_or_default(timeline, &membership.within, 0, out);
     require_movable_key(ctx.net, &key.key, out)?;
     let from = resolve_node(ctx.net, from_at, out)?;
     let to = resolve_node(ctx.net, to_at, out)?;

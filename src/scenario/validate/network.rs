@@ -21,7 +21,7 @@ use super::shared_keys::validate_shared_keys;
 use super::support::{check_configuration_keys, require_of_network};
 use super::topology::apply_topology;
 use super::twins::reads_evidence;
-use super::values::{DEFAULT_POWER, MAX_POWER};
+use super::values::{DEFAULT_POWER, MAX_POWER, MAX_SCENARIO_NAME};
 use super::versions::{
     add_default_version, add_version, check_combined_config, check_config, check_version, require_config_defaults,
     validate_config_overrides, validate_versions,
@@ -82,7 +82,7 @@ pub(super) fn validate_network(
 /// Returns a plan without nodes that has the scenario's name, its backend and the defaults of its chain.
 fn empty_plan(raw: &raw::Scenario, chain: Option<&CheckedChain>, seed: u64, out: &mut Reporter<'_>) -> Plan {
     if let Some(name) = &raw.name {
-        out.check_name("scenario name", name, 40);
+        out.check_name("scenario name", name, MAX_SCENARIO_NAME);
     }
     let mut plan = Plan {
         format: FORMAT,
@@ -158,6 +158,7 @@ fn apply_network_keys(
     if let Some(key_source) = &network.keys {
         net.plan.network.keys = validate_key_source(net, key_source, out).unwrap_or_default();
     }
+    check_node_keys(network, out);
     if let Some(groups) = &network.groups {
         net.nodes_known = true;
         add_groups(net, groups, config, out);
@@ -167,6 +168,23 @@ fn apply_network_keys(
         }
         net.plan.kubernetes.contexts = validate_group_contexts(net, groups, out);
         net.plan.network.signs_for = validate_shared_keys(net, groups, out);
+    }
+}
+
+/// Reports a network without nodes, and a `validators` that [`raw::expand_validators`] has left because of a conflict.
+fn check_node_keys(network: &At<raw::Network>, out: &mut Reporter<'_>) {
+    if let Some(at) = network.validators.key_span() {
+        let message = "`validators` and `groups.validator.count` both set the number of validators";
+        out.report(code::NO_EFFECT, at, message, "conflicting key", "remove one of them");
+    } else if !network.present.has_any(&["validators", "groups"]) {
+        let message = "the network has no nodes";
+        out.report(
+            code::NO_NODES,
+            &network.key,
+            message,
+            "no nodes",
+            "add `validators = 4`",
+        );
     }
 }
 
@@ -270,7 +288,7 @@ fn add_groups(
     let total = nodes.len() as u64;
     let at = &groups.key;
     if groups.0.is_empty() {
-        let help = "add `[network.groups.validator]` with `role = \"validator\"` and `count = 4`";
+        let help = "add `validators = 4` to `[network]`";
         out.report(code::NO_NODES, at, "the network has no node groups", "no groups", help);
     } else if total > MAX_LOCAL_NODES && net.plan.backend != BackendKind::Kubernetes {
         let message = format!("the local backend runs at most {MAX_LOCAL_NODES} nodes, found {total}");

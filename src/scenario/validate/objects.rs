@@ -39,7 +39,7 @@ pub(super) fn change_objects(
     let apply = step.apply.as_deref();
     let patch = step.patch.as_deref();
     let effect = apply.map(|apply| &apply.effect).or(patch.map(|patch| &patch.effect))?;
-    let within = ctx.timeout_or_start(timeline, &effect.within, out)?;
+    let within = ctx.timeout_or_default(timeline, &effect.within, 0, out)?;
     let group = concerned_group(ctx.net, effect.group.as_ref(), out)?;
     let mut state = group.as_ref().map(|group| current_state(ctx.net, group));
     let needs_group = patch.is_some_and(|patch| patch.values.is_some());

@@ -76,6 +76,7 @@ pub(super) fn plan_remote_step(
         id: step.id.value(),
         name: step.name.value(),
         when: None,
+        during: None,
         change: None,
         continue_on_failure: false,
         background: false,

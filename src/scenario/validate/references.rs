@@ -29,6 +29,44 @@ pub(crate) enum RefKind {
     Snapshot,
 }
 
+impl RefKind {
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Fault => "a fault",
+            Self::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
+            Self::Healable => "a fault that can be healed",
+            Self::Tx => "a `tx` step",
+            Self::Background => "a step with `background = true`",
+            Self::BackgroundUpgrade => "an `upgrade` with `background = true`",
+            Self::BackgroundLoad => "a `load` with `background = true`",
+            Self::AnyUpgrade => "an `upgrade`",
+            Self::Snapshot => "a `snapshot`",
+        }
+    }
+
+    /// Returns whether the step `known` is of this kind.
+    fn accepts(self, ctx: &StepContext<'_>, known: &NamedStep) -> bool {
+        let is_fault = |id: &str| ctx.plan.faults().any(|(_, fault)| fault.id == id);
+        let kind = FaultType::find(&known.action);
+        match self {
+            // `scale` is a fault only if it stops nodes.
+            Self::Fault | Self::Healable if known.action == "scale" => is_fault(&known.id),
+            // `apply` and `patch` are faults only if they replace or remove pods.
+            Self::Fault => kind.is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id),
+            // Moving a key does not change voting power.
+            Self::HaltCause if ctx.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
+            Self::HaltCause => kind.is_some() || known.action == "validators" || is_fault(&known.id),
+            Self::Healable => kind.is_some_and(|kind| !kind.transient),
+            Self::Tx => known.action == "tx",
+            Self::Background => known.background,
+            Self::BackgroundUpgrade => known.background && known.action == "upgrade",
+            Self::BackgroundLoad => known.background && known.action == "load",
+            Self::AnyUpgrade => known.action == "upgrade",
+            Self::Snapshot => known.action == "snapshot",
+        }
+    }
+}
+
 /// Collects all step IDs up front, to distinguish forward references from unknown IDs.
 pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Vec<NamedStep> {
     let mut ids = Vec::new();
@@ -76,6 +114,44 @@ pub(super) fn report_duplicate_id(at: &Span, message: String, first: Option<Span
         .extend(first.map(|first| (first, "first defined here".into())));
 }
 
+/// Returns `id` if it names an earlier step of the required kind. Without `id`, returns the ID of the latest such step
+/// of this network.
+pub(super) fn resolve_or_latest(
+    ctx: &StepContext<'_>,
+    id: &Option<At<String>>,
+    expected: RefKind,
+    out: &mut Reporter<'_>,
+) -> Option<At<String>> {
+    if let Some(id) = id {
+        return resolve_ref(ctx, id, expected, out).map(|_| id.clone());
+    }
+    if ctx.has_parse_error {
+        return None;
+    }
+    let is_remote = |index: usize| {
+        ctx.plan
+            .steps
+            .iter()
+            .any(|step| step.index == index && step.remote().is_some())
+    };
+    let fits = |known: &&NamedStep| known.index < ctx.index && !is_remote(known.index) && expected.accepts(ctx, known);
+    match ctx.steps.ids.iter().rfind(fits) {
+        Some(latest) => Some(At::new(&ctx.key, latest.id.clone())),
+        // The step with an unknown action may be the one.
+        None if ctx.may_have_rejected(&[]) => None,
+        None => {
+            let message = format!("no earlier step is {}", expected.describe());
+            out.reject(
+                code::UNKNOWN_ID,
+                &ctx.key,
+                message,
+                "refers to no step",
+                "add one before this step",
+            )
+        }
+    }
+}
+
 /// Resolves an ID to the index of an earlier step of the required kind.
 pub(super) fn resolve_ref(
     ctx: &StepContext<'_>,
@@ -84,35 +160,8 @@ pub(super) fn resolve_ref(
     out: &mut Reporter<'_>,
 ) -> Option<usize> {
     let current = ctx.index;
-    let what = match expected {
-        RefKind::Fault => "a fault",
-        RefKind::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
-        RefKind::Healable => "a fault that can be healed",
-        RefKind::Tx => "a `tx` step",
-        RefKind::Background => "a step with `background = true`",
-        RefKind::BackgroundUpgrade => "an `upgrade` with `background = true`",
-        RefKind::BackgroundLoad => "a `load` with `background = true`",
-        RefKind::AnyUpgrade => "an `upgrade`",
-        RefKind::Snapshot => "a `snapshot`",
-    };
-    let is_fault = |id: &str| ctx.plan.faults().any(|(_, fault)| fault.id == id);
-    let kind = |known: &NamedStep| FaultType::find(&known.action);
-    let fits = |known: &NamedStep| match expected {
-        // `scale` is a fault only if it stops nodes.
-        RefKind::Fault | RefKind::Healable if known.action == "scale" => is_fault(&known.id),
-        // `apply` and `patch` are faults only if they replace or remove pods.
-        RefKind::Fault => kind(known).is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id),
-        // Moving a key does not change voting power.
-        RefKind::HaltCause if ctx.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
-        RefKind::HaltCause => kind(known).is_some() || known.action == "validators" || is_fault(&known.id),
-        RefKind::Healable => kind(known).is_some_and(|kind| !kind.transient),
-        RefKind::Tx => known.action == "tx",
-        RefKind::Background => known.background,
-        RefKind::BackgroundUpgrade => known.background && known.action == "upgrade",
-        RefKind::BackgroundLoad => known.background && known.action == "load",
-        RefKind::AnyUpgrade => known.action == "upgrade",
-        RefKind::Snapshot => known.action == "snapshot",
-    };
+    let what = expected.describe();
+    let fits = |known: &NamedStep| expected.accepts(ctx, known);
     let earlier = ctx
         .steps
         .ids
@@ -147,7 +196,7 @@ pub(super) fn resolve_ref(
         "a"
     };
     let message = format!("step `{id}` is {article} `{action}`, but {what} is required");
-    let label = match (expected, kind(&known)) {
+    let label = match (expected, FaultType::find(&known.action)) {
         (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
         _ => "wrong kind of step".into(),
     };

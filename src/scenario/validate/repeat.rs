@@ -43,11 +43,8 @@ pub(super) fn check_repetition(step: &FaultStep<'_>, fault: &Fault, out: &mut Re
         FaultDuration::For(duration) => duration,
         _ if step.net.plan.auto_restarts(fault) => Ms(0),
         _ => {
-            let help = format!(
-                "set the duration of each injection: `{} = \"2s\"`",
-                step.kind.duration_key
-            );
-            return reject_repeat(&every.key, "a repeated fault must have a limited duration", &help, out);
+            let help = "set the duration of each injection: `for = \"2s\"`";
+            return reject_repeat(&every.key, "a repeated fault must have a limited duration", help, out);
         }
     };
     let least = duration + REPEAT_MARGIN;

@@ -40,11 +40,17 @@ impl<'a> Reporter<'a> {
         self.errors.push(problem);
     }
 
-    /// Records the errors of the parser, which leaves the keys with an invalid value empty.
-    pub(super) fn add_parse_errors(&mut self, errors: Vec<Problem>) {
-        self.parse_errors
-            .extend(errors.iter().map(|problem| problem.span.start));
-        self.errors.extend(errors);
+    /// Records the warnings and the errors of the parser, which leaves the keys with an invalid value empty.
+    pub(super) fn add_parse_errors(&mut self, problems: Vec<Problem>) {
+        for problem in problems {
+            match problem.severity {
+                Severity::Warning => self.warnings.push(problem),
+                Severity::Error => {
+                    self.parse_errors.push(problem.span.start);
+                    self.errors.push(problem);
+                }
+            }
+        }
     }
 
     /// Records an error at the span `at` of the scenario file. Returns the error, so that callers can add to it.

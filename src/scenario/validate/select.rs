@@ -237,7 +237,12 @@ pub(super) fn resolve_targets(
     out: &mut Reporter<'_>,
 ) -> Option<Targets> {
     let nodes = step.shared.nodes.as_ref();
-    let pick = step.shared.pick.as_ref();
+    let pick = step
+        .shared
+        .pick
+        .as_ref()
+        .map(|pick| pick.with(pick.as_str().to_owned()));
+    let pick = pick.as_ref();
     let mut healthy = step.timeline.healthy_nodes();
     healthy.retain(|node| {
         !impact.twins

@@ -17,7 +17,16 @@ pub(super) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 });
 
 /// Keys that are valid on every step.
-pub(crate) const COMMON_KEYS: [&str; 7] = ["id", "name", "network", "when", "continue", "background", "allow"];
+pub(crate) const COMMON_KEYS: [&str; 8] = [
+    "id",
+    "name",
+    "network",
+    "when",
+    "during",
+    "continue",
+    "background",
+    "allow",
+];
 
 /// Returns the key and span of a step's action, and checks that there is exactly one.
 pub(super) fn action_key<'s>(step: &'s At<raw::Step>, out: &mut Reporter<'_>) -> Option<(&'static str, &'s Span)> {

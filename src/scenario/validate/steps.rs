@@ -2,7 +2,7 @@
 
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, Condition, Ms, StartCondition, Step, Window};
 
 use super::checked::{CheckedNetwork, CheckedSettings};
 use super::context::{CheckedSteps, StepContext};
@@ -14,7 +14,7 @@ use super::membership::validate_membership;
 use super::objects::change_objects;
 use super::owner::{find_owner, plan_remote_step};
 use super::prepare::{prepare_for_step, prepare_for_upgrades};
-use super::references::{RefKind, collect_ids, resolve_ref};
+use super::references::{RefKind, collect_ids, id_span, resolve_ref};
 use super::reporter::Reporter;
 use super::run::validate_run;
 use super::scale::{validate_scale, validate_start};
@@ -24,6 +24,7 @@ use super::timeline::Timeline;
 use super::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
 use super::trigger;
 use super::upgrade::{validate_rollback, validate_upgrade};
+use crate::diag::Span;
 use crate::fault_type::FaultType;
 use crate::quorum_analysis::read_allowed_codes;
 use crate::raw::{self, At, OptionalKey as _};
@@ -121,6 +122,7 @@ fn validate_step(
         timeline.elapsed = elapsed_before;
     }
     let action = action?;
+    let during = (step.during.as_ref()).and_then(|id| validate_during(ctx, timeline, id, &action, out));
     let id = match &action {
         Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Upgrade(_) | Action::Membership(_) => {
             Some(ctx.id.clone())
@@ -132,6 +134,7 @@ fn validate_step(
         id,
         name: step.name.value(),
         when,
+        during,
         continue_on_failure: ctx.continue_on_failure,
         background: ctx.background,
         allow,
@@ -185,13 +188,14 @@ fn validate_when(
     let has = |key: &str| when.present.has(key);
     let on_upgrade = when.present.has_any(&["progress_of", "nodes_done"]);
     let message = match (has("height"), has("within"), has("after")) {
-        (false, true, false) if has("progress_of") && has("nodes_done") => {
+        (false, _, false) if has("progress_of") && has("nodes_done") => {
             return validate_when_upgraded(ctx, timeline, when, out);
         }
-        _ if on_upgrade => "`progress_of`, `nodes_done` and `within` must be used together, without other keys",
-        (true, true, false) => {
+        _ if on_upgrade => "`progress_of` and `nodes_done` must be used together, and allow only `within` beside them",
+        (true, _, false) => {
             let height = out.number_in_range(&when.height, "height", 1, u64::MAX / 2);
-            let within = ctx.check_timeout(timeline, &when.within, out);
+            let blocks = ctx.blocks_up_to(height.unwrap_or(0));
+            let within = ctx.timeout_or_default(timeline, &when.within, blocks, out);
             return Some(StartCondition::Height {
                 height: height?,
                 within: within?,
@@ -202,7 +206,6 @@ fn validate_when(
             timeline.elapsed = timeline.elapsed + after;
             return Some(StartCondition::After(after));
         }
-        (true, false, false) => "`when.height` requires a timeout in `within`",
         (false, true, _) => "`within` requires `height`, `progress_of` or an event such as `log`",
         (false, false, false) if when.present.0.is_empty() => "this `when` has no condition",
         (false, false, false) => return None,
@@ -220,7 +223,7 @@ fn validate_when_upgraded(
     out: &mut Reporter<'_>,
 ) -> Option<StartCondition> {
     let of = when.progress_of.as_ref()?;
-    let within = ctx.check_timeout(timeline, &when.within, out);
+    let within = ctx.timeout_or_default(timeline, &when.within, 0, out);
     resolve_ref(ctx, of, RefKind::BackgroundUpgrade, out)?;
     let (_, upgrade) = ctx.plan.upgrades().find(|(_, upgrade)| upgrade.id == of.value)?;
     let most = upgrade.nodes().count() as u64;
@@ -321,6 +324,12 @@ fn validate_heal(
     heal: &At<Vec<At<String>>>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
+    if let [all] = heal.as_slice()
+        && all.value == "all"
+        && id_span(&ctx.steps.ids, all).is_none()
+    {
+        return heal_all(ctx, timeline, &all.at, out);
+    }
     if heal.is_empty() {
         let message = "`heal` requires at least one fault ID";
         let help = format!("faults that may be active here: {}", timeline.list_active_faults());
@@ -338,13 +347,74 @@ fn validate_heal(
     })
 }
 
+/// Returns the action that reverts every fault that may be active and can be healed. `at` is the span of "all".
+fn heal_all(ctx: &StepContext<'_>, timeline: &mut Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<Action> {
+    let mut faults = Vec::new();
+    for tracked in &mut timeline.faults {
+        if !tracked.ended && FaultType::find(&tracked.fault.keyword).is_some_and(|kind| !kind.transient) {
+            tracked.ended = true;
+            faults.push(tracked.fault.id.clone());
+        }
+    }
+    if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
+        out.report(
+            code::NO_EFFECT,
+            at,
+            "no fault is active here",
+            "nothing to heal",
+            "remove this step",
+        );
+    }
+    (!faults.is_empty()).then_some(Action::Heal { faults })
+}
+
+/// Validates `during`, and returns the ID of the fault.
+fn validate_during(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    id: &At<String>,
+    action: &Action,
+    out: &mut Reporter<'_>,
+) -> Option<String> {
+    resolve_ref(ctx, id, RefKind::Healable, out)?;
+    let window = match action {
+        Action::Expect(expect) if !matches!(expect.condition, Condition::Recovery { .. }) => Some(expect.window),
+        Action::Run(run) => Some(run.window),
+        Action::Resource(check) => Some(check.window),
+        _ => None,
+    };
+    if !matches!(window, Some(Window::Within(_))) {
+        let message = "`during` applies only to a step that waits for its condition";
+        let help = match window {
+            Some(Window::Now) => "add `within` to the expectation",
+            _ => "remove `during`",
+        };
+        return out.reject(code::NO_EFFECT, &id.key, message, "no effect", help);
+    }
+    let is_active = timeline.active_faults().any(|tracked| tracked.fault.id == id.value);
+    if !is_active && ctx.steps.rejected_actions.is_empty() {
+        let help = "move this step before the end of the fault";
+        return out.reject(
+            code::BOUNDS,
+            &id.at,
+            format!("`{id}` has ended before this step"),
+            "not active",
+            help,
+        );
+    }
+    Some(id.value.clone())
+}
+
 fn validate_join(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     join: &At<raw::Join>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    let within = ctx.check_timeout(timeline, &join.within, out);
+    let within = match &join.within {
+        Some(within) => ctx.check_timeout(timeline, within, out),
+        None => Some(ctx.plan.timeouts.run),
+    };
     let id = join.id.as_ref()?;
     let index = resolve_ref(ctx, id, RefKind::Background, out)?;
     let is_never = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.window == Window::Never);

@@ -37,7 +37,7 @@ fn a_wipe_keeps_the_signing_state_unless_the_step_gives_it_up() {
 
 #[test]
 fn a_defined_chain_may_have_more_validators_than_nodes() {
-    let text = scenario("[[steps]]\nexpect.validators = { count = 64, within = \"1m\" }");
+    let text = scenario("[[steps]]\nexpect.validators = { equals = 64, within = \"1m\" }");
     assert!(load(&text).is_err());
     load(&text.replace("devnode", "ethereum")).unwrap();
 }
@@ -47,7 +47,7 @@ fn the_delay_of_a_background_step_does_not_end_earlier_faults() {
     let text = scenario(
         r#"
         [[steps]]
-        kill = { nodes = ["validator-0"], down = "20s" }
+        kill = { nodes = ["validator-0"], for = "20s" }
         [[steps]]
         wait = "1s"
         when = { after = "30s" }
@@ -68,7 +68,7 @@ fn a_background_step_selects_its_nodes_after_its_delay() {
     let text = scenario(
         r#"
         [[steps]]
-        kill = { nodes = ["validator-0"], down = "5s" }
+        kill = { nodes = ["validator-0"], for = "5s" }
         [[steps]]
         upgrade = { env = { LEVEL = "debug" } }
         when = { after = "30s" }

@@ -197,6 +197,7 @@ pub(super) fn plan_steady_load(
         id: Some(load.id.clone()),
         name: None,
         when: None,
+        during: None,
         change: None,
         continue_on_failure: false,
         background: true,

@@ -32,10 +32,7 @@ pub(super) fn validate_trigger(
     {
         return reject(when, &format!("`{keyword}` and `{other}` are mutually exclusive"), out);
     }
-    if !when.present.has("within") {
-        return reject(when, &format!("`when.{keyword}` requires a timeout in `within`"), out);
-    }
-    let within = ctx.check_timeout(timeline, &when.within, out)?;
+    let within = ctx.timeout_or_default(timeline, &when.within, 0, out)?;
     let selectable = Selectable {
         twins: false,
         services: matches!(keyword, "log" | "metric"),

@@ -13,7 +13,7 @@ use super::component::check_env;
 use super::context::StepContext;
 use super::data::require_single_component;
 use super::finality::finality_timeout;
-use super::references::{RefKind, resolve_ref};
+use super::references::{RefKind, resolve_or_latest};
 use super::repeat::{Repetition, plan_fault};
 use super::reporter::Reporter;
 use super::select::{Selectable, require_up, select_running};
@@ -267,8 +267,7 @@ pub(super) fn validate_rollback(
     rollback: &At<raw::Rollback>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    let of = rollback.of.as_ref()?;
-    resolve_ref(ctx, of, RefKind::AnyUpgrade, out)?;
+    let of = resolve_or_latest(ctx, &rollback.of, RefKind::AnyUpgrade, out)?;
     let (step, undone) = ctx.plan.upgrades().find(|(_, upgrade)| upgrade.id == of.value)?;
     let index = step.index;
     let undone = undone.clone();
@@ -609,7 +608,7 @@ fn validate_gate(
     let blocks = out.number_or(&gate.blocks, "blocks", 1..=MAX_COUNT, DEFAULT_GATE_BLOCKS);
     let within = match finality_timeout(ctx.net) {
         Some(timeout) if gate.within.is_none() => Some(ctx.plan.timeouts.start + timeout),
-        _ => ctx.timeout_or_start(timeline, &gate.within, out),
+        _ => ctx.timeout_or_default(timeline, &gate.within, 0, out),
     };
     Some(Gate {
         blocks: blocks?,

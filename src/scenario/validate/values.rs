@@ -9,6 +9,9 @@ use super::reporter::Reporter;
 use crate::diag::{Problem, did_you_mean};
 use crate::raw::read::At;
 
+/// The maximum length of a scenario's name.
+pub(crate) const MAX_SCENARIO_NAME: usize = 40;
+
 /// The longest duration that any key accepts.
 pub(super) const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
 
@@ -143,7 +146,7 @@ impl Reporter<'_> {
 }
 
 /// Returns the closest valid name, or an empty string if there is none.
-fn suggest_name(name: &str, longest: usize) -> String {
+pub(crate) fn suggest_name(name: &str, longest: usize) -> String {
     let mut tidy = String::new();
     for letter in name.chars() {
         let letter = letter.to_ascii_lowercase();

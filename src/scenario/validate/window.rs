@@ -1,7 +1,7 @@
 //! Validates the time window of an expectation, and the nodes on which it is evaluated.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Condition, Expect, Ms, Window};
+use trialnet_model::{Bounds, Condition, Expect, Finality, Ms, Window};
 
 use super::context::StepContext;
 use super::reporter::Reporter;
@@ -20,7 +20,11 @@ pub(super) fn expect_on_nodes(
     window: &WindowKeys,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let window = validate_window(ctx, timeline, window, out);
+    let has_window = window.within.is_some() || window.r#for.is_some() || window.never.is_some();
+    let window = match condition.as_ref().and_then(|condition| awaited_blocks(ctx, condition)) {
+        Some(blocks) if !has_window => ctx.timeout_or_default(timeline, &None, blocks, out).map(Window::Within),
+        _ => validate_window(ctx, timeline, window, out),
+    };
     let queries_nodes = !matches!(condition, None | Some(Condition::Log(_) | Condition::Restarts(_)));
     // A later step may bring a node back while this expectation is pending.
     let is_pending = ctx.background || window == Some(Window::Never);
@@ -42,6 +46,20 @@ pub(super) fn expect_on_nodes(
         window: window?,
         any_node: false,
     })
+}
+
+/// Returns the number of blocks to allow time for, if `condition` is one that a step without a window waits for.
+/// Any other condition is checked once.
+fn awaited_blocks(ctx: &StepContext<'_>, condition: &Condition) -> Option<u64> {
+    match condition {
+        Condition::Progress { blocks } | Condition::Finality(Finality::Advances(blocks)) => Some(*blocks),
+        Condition::Height(Bounds {
+            at_least: Some(height),
+            at_most: None,
+        }) => Some(ctx.blocks_up_to(*height)),
+        Condition::Log(_) => Some(0),
+        _ => None,
+    }
 }
 
 /// Validates an expectation's time window.

@@ -12,6 +12,7 @@ fn step(index: usize, action: Action) -> Step {
         id: None,
         name: None,
         when: None,
+        during: None,
         change: None,
         continue_on_failure: false,
         background: false,

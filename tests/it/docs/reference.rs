@@ -111,7 +111,15 @@ fn type_of(schema: &Value) -> String {
         let name = reference.trim_start_matches("#/$defs/");
         format!("[{name}](#{})", name.to_lowercase())
     } else if let Some(alternatives) = list("anyOf").or(list("oneOf")) {
-        join(alternatives.iter().map(type_of).collect())
+        // A single value stands for any list of one, so only the list is shown.
+        let is_element = |one: &&Value| alternatives.iter().any(|other| other["items"] == **one);
+        join(
+            alternatives
+                .iter()
+                .filter(|one| !is_element(one))
+                .map(type_of)
+                .collect(),
+        )
     } else if let Some(values) = list("enum") {
         join(
             values

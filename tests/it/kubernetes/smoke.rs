@@ -100,9 +100,9 @@ async fn a_cometbft_validator_is_upgraded() {
 [[steps]]
 upgrade = { to = "0.38.26", nodes = ["validator-0"], gate = { blocks = 2, within = "2m" } }
 [[steps]]
-expect.version = { nodes = ["validator-0"], is = "0.38.26", within = "2m" }
+expect.version = { nodes = ["validator-0"], equals = "0.38.26", within = "2m" }
 [[steps]]
-expect.version = { nodes = ["validator-1"], is = "0.38.17", within = "2m" }
+expect.version = { nodes = ["validator-1"], equals = "0.38.17", within = "2m" }
 "#;
     assert_passes(&api, &scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps)).await;
 }

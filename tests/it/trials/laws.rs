@@ -26,13 +26,13 @@ network = { chain = "devnode", block_time = "400ms", groups.validator = { role =
 const STEPS: [&[&str]; 5] = [
     &[r#"expect.progress = { blocks = 3, within = "20s" }"#],
     &[r#"expect.peers = { at_least = 1, for = "2s" }"#],
-    &[r#"expect.validators = { count = 5, within = "5s" }"#],
+    &[r#"expect.validators = { equals = 5, within = "5s" }"#],
     &[
         "id = \"t\"\ntx.value = \"a=1\"",
         r#"expect.tx = { of = "t", within = "20s" }"#,
     ],
     &[
-        "id = \"k\"\nkill = { nodes = [\"validator-4\"], down = \"1s\" }",
+        "id = \"k\"\nkill = { nodes = [\"validator-4\"], for = \"1s\" }",
         r#"expect.recovery = { of = "k", within = "20s" }"#,
     ],
 ];

@@ -265,7 +265,7 @@ impl ScenarioWriter<'_> {
             // A partition has no effect if validator-0 is down.
             6 | 17 if !self.has_no_active_faults() => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
             at @ 7.. => pod_fault(at, &victim, &time),
-            0 => format!("kill = {{ {victim}, down = \"{time}\" }}"),
+            0 => format!("kill = {{ {victim}, for = \"{time}\" }}"),
             1 => format!("pause = {{ {victim}, for = \"{time}\" }}"),
             2 => format!("stop = {{ {victim}, for = \"{time}\" }}"),
             3 => format!("isolate = {{ {victim}, for = \"{time}\" }}"),
@@ -463,7 +463,7 @@ impl ScenarioWriter<'_> {
                 "expect.peers = { nodes = [\"group:validator\"], at_least = 3, within = \"60s\" }"
             }
             9 => "expect.log = { nodes = [\"group:validator\"], contains = \"never logged\", never = true }",
-            10 => "expect.validators = { count = 1, never = true }",
+            10 => "expect.validators = { equals = 1, never = true }",
             _ => return,
         };
         let first = if step.contains("all") && self.late { "" } else { step };

@@ -33,7 +33,7 @@ impl ScenarioWriter<'_> {
         }
         let (count, power) = (self.powers.len(), self.powers["validator-0"]);
         self.step(&format!(
-            "expect.validators = {{ count = {count}, powers = {{ validator-0 = {power} }}, within = \"60s\" }}"
+            "expect.validators = {{ equals = {count}, powers = {{ validator-0 = {power} }}, within = \"60s\" }}"
         ));
     }
 
@@ -100,7 +100,7 @@ impl ScenarioWriter<'_> {
             return;
         }
         self.step(&format!(
-            "expect.version = {{ nodes = [\"group:validator\"], is = \"{}\", within = \"10s\" }}",
+            "expect.version = {{ nodes = [\"group:validator\"], equals = \"{}\", within = \"10s\" }}",
             self.version
         ));
     }

@@ -1,0 +1,126 @@
+//! Compares the report of a run with the `[outcome]` that its scenario expects.
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
+use trialnet_model::{Outcome, ScenarioPlan};
+
+use crate::describe::prefixed;
+
+/// A difference between a report and the scenario's `outcome`.
+#[derive(Debug, thiserror::Error)]
+pub enum OutcomeMismatch {
+    /// The verdict (the first field) is not the expected one (the second field).
+    #[error("unexpected verdict: {0} (expected {1})")]
+    Verdict(Verdict, Verdict),
+    /// The report lacks the finding that the scenario's `outcome` expects. The text describes that finding.
+    #[error("the report lacks the finding that `outcome` expects: {0}")]
+    MissingFinding(String),
+    /// The report has a finding, with this code and on this node, that the scenario's `outcome` does not allow.
+    #[error("the report has a finding that `outcome` does not allow: {0} on {1}")]
+    AdditionalFinding(String, String),
+    /// The step with this number (counted from 1) and title did not succeed, and no finding refers to that step.
+    #[error("step {0} ({1}) did not succeed, and no finding explains why")]
+    Step(usize, String),
+}
+
+/// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
+///
+/// # Errors
+/// The first difference between the report and the expected outcome.
+pub fn check_outcome(plan: &ScenarioPlan, report: &Report) -> Result<(), OutcomeMismatch> {
+    check_verdict(plan.outcome(), report)?;
+    for network in plan.networks() {
+        let Some(own) = report.of_network(network) else {
+            continue;
+        };
+        let outcome = network.outcome.as_ref();
+        // A network without an `outcome` may have been stopped by the expected failure of another one.
+        if outcome.is_some() || !own.findings.is_empty() {
+            check_verdict(outcome, own)?;
+        }
+        if let Some(mismatch) = outcome.and_then(|outcome| find_mismatch(outcome, own)) {
+            return Err(mismatch);
+        }
+    }
+    Ok(())
+}
+
+fn check_verdict(outcome: Option<&Outcome>, report: &Report) -> Result<(), OutcomeMismatch> {
+    let expected = outcome.map_or(Verdict::Passed, |outcome| outcome.verdict);
+    if report.verdict != expected {
+        return Err(OutcomeMismatch::Verdict(report.verdict, expected));
+    }
+    Ok(())
+}
+
+/// Returns the first difference between a report's findings and steps and the scenario's `outcome`.
+fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> {
+    let (code, node, message) = (&outcome.code, &outcome.node, outcome.message_contains.as_ref());
+    let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
+    let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == code.as_str());
+    let matches = |finding: &Finding| fits(finding) && message.is_none_or(|text| finding.observed.contains(text));
+    if (code.is_some() || node.is_some() || message.is_some()) && !report.findings.iter().any(matches) {
+        let (code, node) = (
+            code.as_deref().unwrap_or("any code"),
+            node.as_deref().unwrap_or("any node"),
+        );
+        let message = prefixed(" whose message contains ", message.map(|text| format!("\"{text}\"")));
+        return Some(OutcomeMismatch::MissingFinding(format!("{code} on {node}{message}")));
+    }
+    let allowed_codes = outcome.allowed_codes.as_ref()?;
+    let is_allowed =
+        |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code.to_string()));
+    // A fatal log line always accompanies the finding that it explains.
+    let mut independent = report
+        .findings
+        .iter()
+        .filter(|finding| finding.code != FindingCode::LivenessFatalError);
+    if let Some(other) = independent.find(|finding| !is_allowed(finding)) {
+        let node = other.node.as_deref().unwrap_or("the network");
+        return Some(OutcomeMismatch::AdditionalFinding(
+            other.code.to_string(),
+            node.to_owned(),
+        ));
+    }
+    let has_finding = |step| report.findings.iter().any(|finding| finding.step == Some(step));
+    let was_ended_by_invariant = report.findings.iter().any(|finding| finding.step.is_none());
+    let is_expected = |state| state == StepEnd::Ok || state == StepEnd::NotReached && was_ended_by_invariant;
+    let step = (report.steps.iter()).find(|step| !is_expected(step.state) && !has_finding(step.index))?;
+    Some(OutcomeMismatch::Step(step.index + 1, step.title.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn outcome_checks_message_and_allowed_codes() {
+        let finding = |code, observed| {
+            json!({
+                "code": code, "class": "expectation-failed", "node": "a", "expected": "", "observed": observed, "since_ms": 0, "faults": [], "step": 0,
+            })
+        };
+        let step = |index, state| json!({ "index": index, "title": "t", "state": state, "observed": "" });
+        let mut report: Report = from_value(json!({
+            "format": 2, "verdict": "expectation-failed", "scenario": "s", "seed": 1, "backend": "local",
+            "coverage": { "compared": 1, "total": 1 }, "faults": [], "timings": {},
+            "findings": [finding("expect/log", "a panic"), finding("expect/tx", "silence")],
+            "steps": [step(0, "failed"), step(1, "ok")],
+        }))
+        .unwrap();
+        let wrong = |report: &Report, message_contains: &str, allowed_codes: Option<&[&str]>| {
+            let outcome = json!({ "verdict": "expectation-failed", "code": "expect/log", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
+            find_mismatch(&from_value(outcome).unwrap(), report).map_or(String::new(), |mismatch| mismatch.to_string())
+        };
+        assert_eq!(wrong(&report, "panic", None), "");
+        assert_eq!(wrong(&report, "panic", Some(&["expect/tx"])), "");
+        assert!(wrong(&report, "silence", None).contains("whose message contains"));
+        assert!(wrong(&report, "panic", Some(&[])).contains("expect/tx on a"));
+        report.steps[1].state = StepEnd::NotReached;
+        assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("step 2"));
+        report.findings[1].node = Some("b".to_owned());
+        assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("expect/tx on b"));
+    }
+}

@@ -1,0 +1,208 @@
+//! The default output of a run: a heading, one line for each step, and one for the checks after the last step.
+
+use std::collections::BTreeMap;
+
+use itertools::Itertools;
+use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::{Action, BackendKind, Condition, Ms, Plan, Provider, Role, Step, Window};
+
+use crate::describe::{
+    count, describe_condition, describe_step, elapsed, format_node_names, format_seconds, prefixed, wrap,
+};
+use crate::ui::paint;
+
+/// The columns of a line besides its text: the indentation, the mark, and the time with the spaces before it.
+const FRAME: usize = 4 + 8;
+/// The least width of the text column, if the terminal has room for it.
+const MIN_TEXT: usize = 46;
+
+/// Formats the lines of one network, and remembers which steps it has shown.
+pub(crate) struct StepLines {
+    /// The greatest width of a line's text, in columns.
+    max_text: usize,
+    /// The width to which shorter texts are padded, so that the times are aligned.
+    padded_text: usize,
+    /// The state in which each step was last shown, by step index.
+    shown: BTreeMap<usize, StepEnd>,
+}
+
+impl StepLines {
+    /// Creates the formatter for lines of at most `width` columns.
+    pub(crate) fn new(plan: &Plan, width: usize) -> Self {
+        let max_text = width.saturating_sub(FRAME).max(1);
+        let longest = plan.steps.iter().map(|step| label(plan, step).chars().count()).max();
+        Self {
+            max_text,
+            padded_text: longest.unwrap_or(0).max(MIN_TEXT).min(max_text),
+            shown: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the line of a step; `None` if it has been shown in this state, or belongs to another network.
+    pub(crate) fn step(&mut self, plan: &Plan, result: &StepReport) -> Option<String> {
+        let step = plan.steps.get(result.index).filter(|step| step.remote().is_none())?;
+        if self.shown.insert(result.index, result.state) == Some(result.state) {
+            return None;
+        }
+        let note = match (result.state, &result.overlap) {
+            (StepEnd::NotReached, _) => " (not finished)".to_owned(),
+            (_, Some(overlap)) => format!(" ({})", describe_overlap(step, overlap)),
+            (_, None) => String::new(),
+        };
+        let time = elapsed(result.began_ms, result.ended_ms);
+        Some(self.format(result.state, &label(plan, step), &note, time))
+    }
+
+    /// Returns the lines that remain when the run is over: the steps whose result is new, the chaos schedule, and the
+    /// checks after the last step.
+    pub(crate) fn finish(&mut self, plan: &Plan, report: &Report) -> Vec<String> {
+        let has_run = |step: &&StepReport| step.began_ms.is_some() || step.state != StepEnd::NotReached;
+        let (ran, not_run): (Vec<_>, Vec<_>) = report.steps.iter().partition(has_run);
+        let mut lines = ran.iter().filter_map(|step| self.step(plan, step)).collect_vec();
+        let is_own = |step: &&&StepReport| plan.steps.get(step.index).is_some_and(|step| step.remote().is_none());
+        if let not_run @ 1.. = not_run.iter().filter(is_own).count() {
+            let text = format!("{} not run", count(not_run, "step"));
+            lines.push(self.format(StepEnd::NotReached, &text, "", None));
+        }
+        let has_passed = report.verdict == Verdict::Passed;
+        if let Some(text) = describe_chaos(plan, report) {
+            let state = if has_passed { StepEnd::Ok } else { StepEnd::NotReached };
+            lines.push(self.format(state, &text, &format!(" (seed {})", report.seed), None));
+        }
+        if let Some(text) = describe_closing_checks(report).filter(|_| has_passed) {
+            lines.push(self.format(StepEnd::Ok, &text, "", report.timings.get("settle").copied()));
+        }
+        lines
+    }
+
+    /// Formats a line. If it is too long, `text` loses words before `note` does.
+    fn format(&self, state: StepEnd, text: &str, note: &str, time_ms: Option<u64>) -> String {
+        let mark = match state {
+            StepEnd::Ok => paint::good("✓"),
+            StepEnd::Failed => paint::bad("✗"),
+            StepEnd::Inconclusive => paint::warn("?"),
+            StepEnd::NotReached => paint::dim("-"),
+        };
+        let room = self
+            .max_text
+            .saturating_sub(note.chars().count())
+            .max(self.max_text / 4);
+        let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), self.max_text, 1).concat();
+        match time_ms.map(format_seconds) {
+            Some(time) => {
+                let width = self.padded_text;
+                format!("  {mark} {text:<width$} {}", paint::dim(&format!("{time:>7}")))
+            }
+            None => format!("  {mark} {text}"),
+        }
+    }
+}
+
+/// Returns the first line of a run: `pod-kill: 4 × cometbft 0.38.17 on kind, ready in 5.4s`. `ready` is the time from
+/// the start of the run, or `None` if the network never became ready.
+pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>) -> String {
+    let nodes = plan.network.nodes.iter().filter(|node| !node.is_twin()).collect_vec();
+    let of_version = |version: &String| {
+        let number = nodes.iter().filter(|node| node.version == *version).count();
+        // The version of attached pods is not the scenario's choice.
+        let version = prefixed(" ", Some(version).filter(|_| plan.network.attach.is_none()));
+        format!("{number} × {}{version}", plan.network.chain_name())
+    };
+    let programs = nodes
+        .iter()
+        .map(|node| &node.version)
+        .unique()
+        .map(of_version)
+        .join(", ");
+    let validators = nodes.iter().filter(|node| node.role == Role::Validator).count();
+    let roles = (validators < nodes.len()).then(|| format!("({})", count(validators, "validator")));
+    let place = match (plan.backend, provider) {
+        (BackendKind::Local | BackendKind::Memory, _) => "this host",
+        (BackendKind::Kubernetes, None | Some(Provider::Existing)) => "Kubernetes",
+        (BackendKind::Kubernetes, Some(provider)) => provider.as_str(),
+    };
+    let ready = prefixed(", ready in ", ready.map(|time| format_seconds(time.0)));
+    format!("{}: {programs}{} on {place}{ready}", plan.title(), prefixed(" ", roles))
+}
+
+/// Returns a step's name, or else what it does. Timeouts are left out: a finding has the one that has expired.
+pub(crate) fn label(plan: &Plan, step: &Step) -> String {
+    // The reader has not chosen a default ID, and would not recognize it.
+    let fault_name = |id: &String| match plan.faults().find(|(_, fault)| fault.id == *id) {
+        Some((step, fault)) if *id == format!("step-{}", step.index + 1) => format!("the {}", fault.keyword),
+        _ => id.clone(),
+    };
+    match (&step.name, &step.action) {
+        (Some(name), _) => name.clone(),
+        (None, Action::Heal { faults }) => format!("heal {}", faults.iter().map(fault_name).join(", ")),
+        (None, Action::Expect(expect)) => {
+            let subject = match &expect.condition {
+                Condition::Halt { of } => format!("halt caused by {}", fault_name(of)),
+                Condition::Recovery { of } => format!("recovery from {}", fault_name(of)),
+                other => describe_condition(other),
+            };
+            let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
+            let during = prefixed(" during ", step.during.as_ref().map(fault_name));
+            match expect.window {
+                Window::Now | Window::Within(_) => format!("{subject}{nodes}{during}"),
+                Window::For(duration) => format!("{subject}{nodes} for {duration}"),
+                Window::Never => format!("never {subject}{nodes}"),
+            }
+        }
+        (None, _) => describe_step(step).replace(" until healed", ""),
+    }
+}
+
+/// Says how much of an expectation fell inside a fault: `3 while validator-1 was down`.
+pub(crate) fn describe_overlap(step: &Step, OverlapReport { nodes, blocks }: &OverlapReport) -> String {
+    let counts_blocks =
+        matches!(&step.action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
+    let blocks = match counts_blocks && step.name.is_none() {
+        true => blocks.to_string(),
+        false => count(blocks, "block"),
+    };
+    let verb = if nodes.len() == 1 { "was" } else { "were" };
+    format!("{blocks} while {} {verb} down", format_node_names(nodes))
+}
+
+/// Counts the faults that the chaos schedule has injected: `chaos: 3 × kill, 2 × pause`; `None` without a schedule.
+fn describe_chaos(plan: &Plan, report: &Report) -> Option<String> {
+    let schedule = &plan.chaos.as_ref()?.schedule;
+    let is_scheduled = |id: &str| schedule.iter().any(|entry| entry.fault.id == id);
+    let injected = (report.faults.iter()).filter(|fault| is_scheduled(&fault.id) && fault.verified_ms.is_some());
+    let kinds = injected
+        .map(|fault| &fault.kind)
+        .sorted()
+        .dedup_with_count()
+        .collect_vec();
+    let total: usize = kinds.iter().map(|(number, _)| number).sum();
+    let kinds = kinds.iter().map(|(number, kind)| format!("{number} {kind}")).join(", ");
+    let kinds = prefixed(": ", (total > 0).then_some(kinds));
+    Some(format!(
+        "chaos injected {total} of {}{kinds}",
+        count(schedule.len(), "fault")
+    ))
+}
+
+/// Describes the recovery and the closing audit, as far as they have held on all nodes.
+fn describe_closing_checks(report: &Report) -> Option<String> {
+    let held = |name: &str| {
+        let check = report.checks.iter().find(|check| check.name == name)?;
+        let mut states = check.obligations.iter().map(|obligation| obligation.state);
+        states.all(|state| state == ObligationState::Held).then_some(check)
+    };
+    let has_faults = report.faults.iter().any(|fault| fault.verified_ms.is_some());
+    let recovery = held("recovery").map(|_| {
+        if has_faults {
+            "all nodes recovered"
+        } else {
+            "all nodes in sync"
+        }
+    });
+    let heights = held("fork").and_then(|check| check.extent.split(',').next().filter(|range| !range.is_empty()));
+    let parts = [
+        recovery.map(str::to_owned),
+        heights.map(|range| format!("{range} compared")),
+    ];
+    Some(parts.iter().flatten().join("; ")).filter(|text| !text.is_empty())
+}

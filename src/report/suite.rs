@@ -1,0 +1,423 @@
+//! The results of several runs: a line for each, the failures in full, one JUnit file and one index page.
+
+use std::io::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use itertools::Itertools;
+use serde::Serialize;
+use serde_json::{Value, json};
+use trialnet_model::ScenarioPlan;
+use trialnet_model::verdict::{Class, Report, Verdict};
+
+use crate::describe::{count, format_seconds, prefixed, wrap};
+use crate::outcome::{OutcomeMismatch, check_outcome};
+use crate::run_dir::{JUNIT, short_path, write_atomically};
+use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
+use crate::ui::paint;
+use crate::{finding, junit, page};
+
+/// The name of the index page in the directory of a suite.
+pub const INDEX: &str = "index.html";
+/// The number of lines that a failure may fill, however long the suite's output is.
+const MIN_FAILURE_LINES: usize = 10;
+/// The longest text of each part of a finding's message, in characters.
+const MESSAGE_WIDTH: usize = 400;
+
+/// One attempt at a run.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    /// The attempt's run directory.
+    pub dir: PathBuf,
+    /// Its verdict and evidence.
+    pub report: Report,
+}
+
+/// The result of a run, after any retries.
+#[derive(Clone, Debug)]
+pub struct RunResult {
+    /// The scenario's name, with the number of the repetition if there are several.
+    pub name: String,
+    /// The scenario file.
+    pub file: PathBuf,
+    /// The plan of the last attempt.
+    pub plan: ScenarioPlan,
+    /// The earlier attempts, which ended without a result about the chain.
+    pub retried: Vec<Attempt>,
+    /// The attempt that decides the result.
+    pub last: Attempt,
+}
+
+/// How a run counts in a suite, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Status {
+    /// The run passed at its first attempt.
+    Passed,
+    /// The run had the result that its `outcome` expects at its first attempt.
+    ExpectedFailure,
+    /// The run had its expected result, but only after a retry.
+    Flaky,
+    /// The run says nothing about the chain: an infrastructure error, missing evidence or an interruption.
+    Error,
+    /// The chain failed in an unexpected way, or passed although the `outcome` expects a failure.
+    Failed,
+}
+
+impl Status {
+    /// Returns whether a run with this status lets the suite succeed.
+    #[must_use]
+    pub fn is_success(self) -> bool {
+        self <= Self::Flaky
+    }
+
+    fn label(self) -> String {
+        match self {
+            Self::Passed | Self::ExpectedFailure => paint::good(" PASS"),
+            Self::Flaky => paint::warn("FLAKY"),
+            Self::Error => paint::warn("ERROR"),
+            Self::Failed => paint::bad(" FAIL"),
+        }
+    }
+
+    fn describe_count(self, runs: usize) -> String {
+        match self {
+            Self::Passed => format!("{runs} passed"),
+            Self::ExpectedFailure => format!("{runs} failed as expected"),
+            Self::Flaky => format!("{runs} flaky"),
+            Self::Error => count(runs, "error"),
+            Self::Failed => format!("{runs} failed"),
+        }
+    }
+}
+
+impl RunResult {
+    /// Returns how the run counts.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let Report { verdict, findings, .. } = &self.last.report;
+        let was_interrupted = findings.iter().any(|finding| finding.class == Class::Interrupted);
+        match check_outcome(&self.plan, &self.last.report) {
+            // The rest of the run might have had a finding that the `outcome` does not allow.
+            Ok(()) if was_interrupted => Status::Error,
+            Ok(()) if !self.retried.is_empty() => Status::Flaky,
+            Ok(()) if *verdict == Verdict::Passed => Status::Passed,
+            Ok(()) => Status::ExpectedFailure,
+            Err(_) if *verdict == Verdict::Passed || finding::blames_chain(*verdict) => Status::Failed,
+            Err(_) => Status::Error,
+        }
+    }
+
+    /// Returns how the run differs from its `outcome`; `None` if it does not, or has none.
+    fn mismatch(&self) -> Option<OutcomeMismatch> {
+        self.plan
+            .outcome()
+            .and(check_outcome(&self.plan, &self.last.report).err())
+    }
+
+    /// Describes the verdict in relation to the `outcome` and the retries: `passed on attempt 2 (infra/start)`.
+    pub(crate) fn describe_verdict(&self) -> String {
+        let verdict = self.last.report.verdict;
+        let text = match (self.plan.outcome(), self.mismatch()) {
+            (Some(_), Some(_)) if verdict == Verdict::Passed => "passed unexpectedly".to_owned(),
+            (Some(_), None) if verdict != Verdict::Passed => "failed as expected".to_owned(),
+            _ => verdict.to_string(),
+        };
+        let firsts = self
+            .retried
+            .iter()
+            .filter_map(|attempt| attempt.report.findings.first());
+        let codes = firsts.map(|finding| finding.code.as_str()).unique().join(", ");
+        match self.retried.len() {
+            0 => text,
+            retries => format!("{text} on attempt {} ({codes})", retries + 1),
+        }
+    }
+
+    /// Returns the most severe finding and any difference from the `outcome`, as one line; empty for a plain pass.
+    fn message(&self) -> String {
+        let first = self.last.report.findings.first();
+        let first = first.map(|finding| finding::one_line(finding, MESSAGE_WIDTH));
+        let mismatch = self.mismatch().map(|mismatch| mismatch.to_string());
+        first.into_iter().chain(mismatch).join("; ")
+    }
+
+    /// Returns the line of the scenario file with the step of the most severe finding.
+    fn line(&self) -> Option<usize> {
+        let first = self.last.report.findings.first()?;
+        let mut networks = self.plan.networks().iter();
+        let plan = networks.find(|plan| plan.network_name() == first.network.as_deref())?;
+        Some(plan.steps.get(first.step?)?.line)
+    }
+
+    /// Returns the line that announces the result. `position` is the counter, such as `3/4`.
+    #[must_use]
+    pub fn format_line(&self, position: &str, width: usize) -> String {
+        let code = self.last.report.findings.first().map(|finding| finding.code);
+        let note = match self.status() {
+            Status::Passed => String::new(),
+            Status::Flaky => format!(": {}", self.describe_verdict()),
+            _ => format!(": {}{}", self.describe_verdict(), prefixed(": ", code)),
+        };
+        self.format_with_label(&self.status().label(), position, &note, width)
+    }
+
+    /// Returns the line that announces a retry of the last attempt. `position` is only measured, to align the line.
+    #[must_use]
+    pub fn format_retry_line(&self, position: &str, width: usize) -> String {
+        let reason = finding::first_label(&self.last.report);
+        let note = format!(": attempt {}: {reason}", self.retried.len() + 1);
+        self.format_with_label(&paint::warn("RETRY"), &" ".repeat(position.len()), &note, width)
+    }
+
+    fn format_with_label(&self, label: &str, position: &str, note: &str, width: usize) -> String {
+        let start = format!(" {:>6} {position} ", format_seconds(duration_ms(&self.last.report)));
+        let room = width
+            .saturating_sub("FLAKY".len() + start.len())
+            .max(self.name.len() + 3);
+        let text = wrap(&format!("{}{note}", self.name), room, 1).concat();
+        format!("{label}{}{text}", paint::dim(&start))
+    }
+
+    /// Returns the result as JSON. `report` has the format of `verdict.json`.
+    #[must_use]
+    pub fn to_json(&self) -> Value {
+        let attempt = |Attempt { dir, report }: &Attempt| {
+            let code = report.findings.first().map(|finding| finding.code.as_str());
+            json!({ "dir": dir.to_string_lossy(), "verdict": report.verdict, "code": code })
+        };
+        json!({
+            "name": self.name,
+            "file": self.file.to_string_lossy(),
+            "line": self.line(),
+            "status": self.status(),
+            "result": self.describe_verdict(),
+            "message": self.message(),
+            "dir": self.last.dir.to_string_lossy(),
+            "retried": self.retried.iter().map(attempt).collect_vec(),
+            "report": self.last.report,
+        })
+    }
+}
+
+/// The runs of one command, in the order in which they ended.
+#[derive(Debug)]
+pub struct Suite {
+    /// The directory that has the run directories, the JUnit file and the index page.
+    pub dir: PathBuf,
+    /// The runs that have ended.
+    pub results: Vec<RunResult>,
+    /// The names of the runs that were selected, but have no result.
+    pub not_run: Vec<String>,
+}
+
+impl Suite {
+    /// Renders the runs that did not succeed, each with its cause. A repeated scenario is shown once.
+    #[must_use]
+    pub fn format_failures(&self, layout: Layout) -> Vec<String> {
+        let failures = self.results.iter().filter(|result| !result.status().is_success());
+        let failures = failures
+            .unique_by(|result| (&result.file, result.plan.name()))
+            .collect_vec();
+        // Besides the failures, the screen has a line for each attempt, and the totals.
+        let attempts: usize = self.results.iter().map(|result| 1 + result.retried.len()).sum();
+        let share = SCREEN_LINES.saturating_sub(attempts + 3) / failures.len().max(1);
+        let lines = layout.lines.map(|_| share.max(MIN_FAILURE_LINES) - 3);
+        let layout = Layout { lines, ..layout };
+        let section = |result: &&RunResult| {
+            let Attempt { dir, report } = &result.last;
+            let title = format!(
+                "{}: {}{}",
+                result.name,
+                result.describe_verdict(),
+                prefixed("; ", result.mismatch())
+            );
+            let title = wrap(&title, layout.width, 3).into_iter().map(|line| paint::bold(&line));
+            let page = format!("  report     {}", short_path(dir).join(page::FILE).display());
+            let details = details(report, &result.plan, &result.file, dir, layout);
+            title.chain(details).chain([page]).join("\n")
+        };
+        failures.iter().map(section).collect()
+    }
+
+    /// Renders the number of runs of each status, and the paths of the JUnit file and the index page.
+    #[must_use]
+    pub fn format_totals(&self, elapsed: Duration, width: usize) -> String {
+        let (headline, color): (_, fn(&str) -> String) = match self.worst_status() {
+            Status::Failed => ("FAILED", paint::bad),
+            Status::Error => ("NOT PASSED", paint::warn),
+            _ => ("PASSED", paint::good),
+        };
+        let time = humantime::format_duration(Duration::from_secs(elapsed.as_secs()));
+        let totals = wrap(&format!("{headline} in {time}: {}", self.count_statuses()), width, 3).join("\n");
+        let dir = short_path(&self.dir);
+        format!(
+            "{}\njunit   {}\nreport  {}",
+            totals.replacen(headline, &color(headline), 1),
+            dir.join(JUNIT).display(),
+            dir.join(INDEX).display()
+        )
+    }
+
+    fn worst_status(&self) -> Status {
+        let incomplete = (!self.not_run.is_empty()).then_some(Status::Error);
+        let statuses = self.results.iter().map(RunResult::status).chain(incomplete);
+        statuses.max().unwrap_or(Status::Passed)
+    }
+
+    fn count_statuses(&self) -> String {
+        let statuses = self.results.iter().map(RunResult::status).sorted().dedup_with_count();
+        let not_run = (!self.not_run.is_empty()).then(|| format!("{} not run", self.not_run.len()));
+        let counts = statuses.map(|(runs, status)| status.describe_count(runs));
+        counts.chain(not_run).join(", ")
+    }
+
+    /// Writes the JUnit file and the index page to the suite's directory.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn write_reports(&self) -> std::io::Result<()> {
+        write_atomically(&self.dir.join(JUNIT), self.junit().map_err(Error::other)?.as_bytes())?;
+        write_atomically(&self.dir.join(INDEX), self.index().map_err(Error::other)?.as_bytes())
+    }
+
+    fn junit(&self) -> Result<String, quick_junit::SerializeError> {
+        let of_result = |result: &RunResult| {
+            let mut suites = junit::suites(&result.plan, &result.last.report);
+            if result.status() == Status::Flaky {
+                let retried = result.retried.iter().map(|attempt| &attempt.report);
+                suites[0].add_test_case(junit::flaky_case(
+                    result.plan.name(),
+                    &result.describe_verdict(),
+                    retried,
+                ));
+            }
+            suites
+        };
+        let not_run = self.not_run.iter().map(|name| junit::skipped_suite(name));
+        junit::xml(self.results.iter().flat_map(of_result).chain(not_run))
+    }
+
+    fn index(&self) -> Result<String, minijinja::Error> {
+        // Run directories are named after scenarios, so a link needs no escaping.
+        let link = |attempt: &Attempt| {
+            let dir = attempt.dir.file_name().map_or(Path::new(""), Path::new);
+            dir.join(page::FILE).to_string_lossy().into_owned()
+        };
+        let row = |result: &RunResult| {
+            json!({
+                "name": result.name,
+                "file": result.file.to_string_lossy(),
+                "status": result.status(),
+                "result": result.describe_verdict(),
+                "message": result.message(),
+                "time": format_seconds(duration_ms(&result.last.report)),
+                "link": link(&result.last),
+                "retried": result.retried.iter().map(link).collect_vec(),
+            })
+        };
+        let worst_first = (self.results.iter()).sorted_by_key(|result| std::cmp::Reverse(result.status()));
+        let context = json!({
+            "style": include_str!("page/page.css"),
+            "status": self.worst_status(),
+            "totals": self.count_statuses(),
+            "runs": worst_first.map(row).collect_vec(),
+            "not_run": self.not_run,
+        });
+        // The name of the template turns HTML escaping on.
+        minijinja::Environment::new().render_named_str(
+            INDEX,
+            include_str!("suite.html"),
+            minijinja::value::Serde(context),
+        )
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use trialnet_model::Outcome;
+
+    use super::*;
+    use crate::sample;
+    use crate::ui::Ui;
+
+    /// Returns the result of a run of the sample plan that has ended with `report`.
+    pub(crate) fn result(report: Report) -> RunResult {
+        let dir = "out/kill-one".into();
+        RunResult {
+            name: "kill-one".to_owned(),
+            file: "kill-one.toml".into(),
+            plan: sample::plan().into(),
+            retried: Vec::new(),
+            last: Attempt { dir, report },
+        }
+    }
+
+    fn with_verdict(verdict: Verdict) -> Report {
+        let mut reports = sample::every_verdict().into_iter();
+        reports.find(|report| report.verdict == verdict).unwrap()
+    }
+
+    /// Returns the result of a run whose `outcome` expects a fork.
+    fn expecting_fork(report: Report) -> RunResult {
+        let mut result = result(report);
+        result.plan.networks_mut()[0].outcome = Some(Outcome {
+            verdict: Verdict::SafetyViolated,
+            code: Some("safety/fork".to_owned()),
+            node: None,
+            message_contains: None,
+            allowed_codes: None,
+        });
+        result
+    }
+
+    #[test]
+    fn only_the_expected_failure_satisfies_an_outcome() {
+        for (verdict, expected) in [
+            (Verdict::SafetyViolated, Status::ExpectedFailure),
+            (Verdict::Passed, Status::Failed),
+            (Verdict::LivenessFailed, Status::Failed),
+            (Verdict::Infrastructure, Status::Error),
+            (Verdict::Inconclusive, Status::Error),
+            (Verdict::Interrupted, Status::Error),
+        ] {
+            let result = expecting_fork(with_verdict(verdict));
+            assert_eq!(result.status(), expected, "{verdict}");
+            let suites = junit::suites(&result.plan, &result.last.report);
+            let is_green = suites.iter().all(|suite| suite.failures + suite.errors == 0);
+            assert_eq!(is_green, expected.is_success(), "{verdict}");
+        }
+    }
+
+    #[test]
+    fn a_suite_has_one_screen_one_junit_file_and_one_index_page() {
+        let mut flaky = result(sample::passed());
+        flaky.retried.push(result(with_verdict(Verdict::Infrastructure)).last);
+        flaky.last.dir = "out/kill-one-2".into();
+        let suite = Suite {
+            dir: "out".into(),
+            results: vec![
+                result(sample::passed()),
+                expecting_fork(sample::violated()),
+                flaky,
+                result(with_verdict(Verdict::LivenessFailed)),
+            ],
+            not_run: Vec::new(),
+        };
+        let lines = suite.results.iter().zip(1..);
+        let lines = lines.map(|(result, number)| result.format_line(&format!("{number}/4"), 80));
+        let mut parts = lines
+            .chain(suite.format_failures(Layout::brief(&Ui::memory().0)))
+            .chain([suite.format_totals(Duration::from_secs(75), 80)]);
+        insta::assert_snapshot!(anstream::adapter::strip_str(&parts.join("\n")).to_string());
+
+        let xml = suite.junit().unwrap();
+        assert_eq!(
+            (xml.matches("<testsuite ").count(), xml.matches("<failure ").count()),
+            (4, 1)
+        );
+        assert!(xml.contains("<flakyError ") && xml.contains("passed on attempt 2 (infra/binary-not-found)"));
+        let index = suite.index().unwrap().replace("&#x2f;", "/");
+        assert!(index.contains(r#"href="kill-one-2/report.html""#), "{index}");
+    }
+}

@@ -1,0 +1,181 @@
+//! Warns of a fault that will end before an expectation that must be met during it.
+//!
+//! Unlike the rest of the analysis, this estimates how long the steps take, so it gives only warnings.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::ExpectedLiveness::MustHalt;
+use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, StartCondition, Step, Window};
+
+use super::Analyzer;
+
+/// The number of block times from sending a transaction until every node has committed it.
+const TX_BLOCKS: u64 = 2;
+/// The number of epochs that a healthy chain takes at least to finalize a new block.
+const FINALITY_EPOCHS: u64 = 2;
+
+/// The estimated times of a step, since the network became ready.
+#[derive(Clone, Copy)]
+struct Schedule {
+    start: Ms,
+    /// How long the step takes; `None` if that is unknown and may be long.
+    length: Option<Ms>,
+}
+
+impl Analyzer<'_> {
+    /// Checks every expectation that has no other problem against the faults of earlier steps.
+    pub(super) fn check_fault_lengths(&mut self) {
+        let plan = self.plan;
+        let schedule = self.estimate_schedule();
+        for step in &plan.steps {
+            let Action::Expect(expect) = &step.action else { continue };
+            if self.problems.iter().any(|problem| problem.step == step.index) {
+                continue;
+            }
+            let mut earlier = plan.faults().filter(|(injection, _)| injection.index < step.index);
+            let found = earlier.find_map(|(injection, fault)| {
+                let message = self.describe_shortfall(&schedule, (injection, fault), (step, expect))?;
+                Some((message, &fault.id))
+            });
+            if let Some((message, id)) = found {
+                let help = format!(
+                    "to test the chain under the fault, keep `{id}` active for longer; to test it afterwards, add \
+                     `expect.recovery = {{ of = \"{id}\" }}` before this step"
+                );
+                self.report(step.index, code::FAULT_TOO_SHORT, message, help);
+            }
+        }
+        self.problems.sort_by_key(|problem| problem.step);
+    }
+
+    /// Returns a message if the fault is active when the expectation starts, and ends before it can be met.
+    fn describe_shortfall(
+        &self,
+        schedule: &[Schedule],
+        (injection, fault): (&Step, &Fault),
+        (step, expect): (&Step, &Expect),
+    ) -> Option<String> {
+        let Schedule { start, length } = schedule[step.index];
+        let needed = length.filter(|needed| *needed > Ms(0) && must_be_met_during(expect, fault))?;
+        let left = self.estimate_end(schedule, injection, fault, step)?.since(start);
+        let id = &fault.id;
+        if left == Ms(0) {
+            return None;
+        }
+        if !matches!(expect.condition, Condition::Load { .. }) && self.sums.after(injection.index).liveness == MustHalt
+        {
+            return Some(format!(
+                "the run will be inconclusive: this expectation needs blocks while `{id}` is active, but `{id}` halts \
+                 the chain"
+            ));
+        }
+        // The block in progress when the fault was injected may not count.
+        let margin = match expect.condition {
+            Condition::Load { .. } => Ms(0),
+            _ => self.plan.network.block_time,
+        };
+        (needed + margin > left).then(|| {
+            format!(
+                "the run will probably be inconclusive: this expectation must be met while `{id}` is active and takes \
+                 about {}, but `{id}` ends after {left}",
+                needed + margin
+            )
+        })
+    }
+
+    /// Returns when the scenario ends the fault; `None` if it does not, or if the time relative to `step` is unknown.
+    fn estimate_end(&self, schedule: &[Schedule], injection: &Step, fault: &Fault, step: &Step) -> Option<Ms> {
+        let repeats = self.plan.repeats.iter().filter(|repeat| repeat.step == injection.index);
+        // Blocks add up over the repetitions.
+        let mut end = match fault.duration {
+            FaultDuration::For(time) => Some(schedule[injection.index].start + time * (1 + repeats.count() as u64)),
+            FaultDuration::UntilHealed => None,
+            FaultDuration::UntilKubeletRestart | FaultDuration::Immediate => return None,
+        };
+        for later in &self.plan.steps[injection.index + 1..] {
+            let Schedule { start, length } = schedule[later.index];
+            let is_before = later.index < step.index;
+            if is_ended_by(fault, later) {
+                return (!is_before).then(|| end.map_or(start, |end| end.min(start)));
+            }
+            if later.index == step.index && !step.background || length.is_none() && !later.background {
+                end = end.filter(|_| !is_before);
+                break;
+            }
+        }
+        end
+    }
+
+    fn estimate_schedule(&self) -> Vec<Schedule> {
+        let mut now = Ms(0);
+        let mut schedule = Vec::new();
+        for step in &self.plan.steps {
+            let (start, is_known) = match &step.when {
+                None => (now, true),
+                Some(StartCondition::After(delay)) => (now + *delay, true),
+                Some(_) => (now, false),
+            };
+            let length = self.estimate_length(step, start).filter(|_| is_known);
+            schedule.push(Schedule { start, length });
+            if !step.background {
+                now = start + length.unwrap_or_default();
+            }
+        }
+        schedule
+    }
+
+    /// Returns how long a step takes on a healthy chain if it starts at `start`; `None` if that is unknown.
+    fn estimate_length(&self, step: &Step, start: Ms) -> Option<Ms> {
+        let network = &self.plan.network;
+        let time_of = |blocks: u64| {
+            let time = (network.block_time * blocks).min(self.plan.timeouts.run);
+            self.has_known_block_time().then_some(time)
+        };
+        match &step.action {
+            Action::Wait(time) => Some(*time),
+            Action::Load(load) => load.duration,
+            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => None,
+            Action::Fault(_) | Action::Heal { .. } | Action::Tx(_) => Some(Ms(0)),
+            Action::Expect(expect) => match (&expect.condition, expect.window) {
+                (_, Window::For(time)) => Some(time),
+                (_, Window::Now | Window::Never) => Some(Ms(0)),
+                (Condition::Progress { blocks }, _) => time_of(*blocks),
+                (Condition::Height(bounds), _) => {
+                    let blocks = bounds.at_least.unwrap_or(0).saturating_sub(network.initial_height?);
+                    Some(time_of(blocks)?.since(start))
+                }
+                (Condition::Tx { .. }, _) => time_of(TX_BLOCKS),
+                (Condition::Finality(Finality::Advances(_)), _) => Some(network.epoch()? * FINALITY_EPOCHS),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+/// Returns whether the judge counts only what happens during `fault` towards `expect`.
+fn must_be_met_during(expect: &Expect, fault: &Fault) -> bool {
+    // An expectation that names a node which the fault has taken out waits for that node to return.
+    let names_target = expect
+        .nodes
+        .iter()
+        .flatten()
+        .any(|node| fault.targets.nodes().contains(node));
+    match (&expect.condition, expect.window) {
+        (Condition::Load { .. }, _) => true,
+        (_, Window::Within(_)) => !names_target || fault.impact().only_degrades(),
+        _ => false,
+    }
+}
+
+/// Returns whether `fault` is over, for some of its targets, once `step` has finished.
+fn is_ended_by(fault: &Fault, step: &Step) -> bool {
+    match &step.action {
+        Action::Heal { faults } => faults.contains(&fault.id),
+        Action::Start { nodes } => nodes.iter().any(|node| fault.targets.nodes().contains(node)),
+        Action::Expect(Expect {
+            condition: Condition::Recovery { of },
+            ..
+        }) => *of == fault.id && !step.background,
+        _ => false,
+    }
+}

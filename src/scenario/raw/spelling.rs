@@ -1,0 +1,132 @@
+//! Keys that a table does not have: old names, which still work, and guesses, which get a suggestion.
+
+use trialnet_model::codes::scenario as code;
+
+use super::read::Input;
+use crate::diag::{Problem, Severity, nearest};
+
+/// The renamed keys, as (title of the table, old name, new name).
+const RENAMED: [(&str, &str, &str); 3] = [
+    ("`kill`", "down", "for"),
+    ("`version`", "is", "equals"),
+    ("`validators`", "count", "equals"),
+];
+
+/// The value of the old key `down` that is now written by omitting `for`.
+const UNTIL_START: &str = "until-start";
+
+/// Words that are often guessed, as (guesses, the key that is meant, an example of it). An entry applies only in a table
+/// that has the key.
+const GUESSES: &[(&[&str], &str, &str)] = &[
+    (
+        &["kill_pod", "delete_pod", "pod_kill", "delete"],
+        "kill",
+        r#"kill = { nodes = "validator-1", method = "delete" }"#,
+    ),
+    (&["crash"], "kill", r#"kill = { nodes = "validator-1", for = "5s" }"#),
+    (&["wipe"], "stop", r#"stop = { nodes = "full-0", wipe = true }"#),
+    (&["latency", "slow"], "delay", r#"delay = { latency = "200ms" }"#),
+    (&["loss"], "packet_loss", "packet_loss = { percent = 10 }"),
+    (&["clock"], "clock_skew", ""),
+    (&["disk"], "disk_delay", ""),
+    (&["sleep"], "wait", r#"wait = "5s""#),
+    (&["exec", "command"], "run", r#"run = { command = "./check.sh" }"#),
+    (&["assert", "check"], "expect", "expect.progress = { blocks = 10 }"),
+    (
+        &["liveness", "blocks"],
+        "progress",
+        r#"expect.progress = { blocks = 10, within = "30s" }"#,
+    ),
+    (&["stall"], "halt", r#"expect.halt = { for = "5s" }"#),
+    (
+        &["transactions", "tps"],
+        "throughput",
+        r#"expect.throughput = { at_least = 10, for = "10s" }` or `expect.latency = { at_most = "2s", for = "10s" }"#,
+    ),
+    (&["node", "target", "targets"], "nodes", ""),
+    (&["duration"], "for", ""),
+    (&["timeout"], "within", ""),
+    (&["tps"], "rate", ""),
+    (&["delay"], "latency", ""),
+    (&["faults"], "kinds", ""),
+    (&["groups"], "sides", ""),
+    (&["min"], "at_least", ""),
+    (&["max"], "at_most", ""),
+    (&["is", "value"], "equals", ""),
+    (&["nodes", "count", "size"], "validators", ""),
+];
+
+/// Keys that belong elsewhere, as (title of the table, key, advice). An empty title stands for any table.
+const MISPLACED: &[(&str, &str, &str)] = &[
+    (
+        "a step",
+        "chaos",
+        "chaos runs beside the steps and needs none: write a top-level `[chaos]` table, for example with \
+         `duration = \"30s\"` and `kinds = [\"kill\", \"pause\"]`",
+    ),
+    (
+        "`log`",
+        "for",
+        "a line has no duration: use `within` if it must appear, or `never = true` if not",
+    ),
+    (
+        "`restart`",
+        "for",
+        "a restart starts the nodes again at once: to keep them down for a time, write `stop` with the same keys",
+    ),
+    (
+        "",
+        "during",
+        "`during` is a key of the step: put it on a line of its own",
+    ),
+];
+
+/// Returns `entry` under its current name, and warns if that differs from the name in the file. Returns `None` if the
+/// entry only states the default. `known` are the keys of the table.
+pub(super) fn apply_rename<'a, 'i>(
+    entry: Input<'a, 'i>,
+    title: &str,
+    known: &[&str],
+    out: &mut Vec<Problem>,
+) -> Option<Input<'a, 'i>> {
+    let applies = |(table, old, new): &(&str, &str, &str)| (*table, *old) == (title, entry.name) && known.contains(new);
+    let Some((_, old, new)) = RENAMED.into_iter().find(applies) else {
+        return Some(entry);
+    };
+    let is_default = old == "down" && entry.value.as_str() == Some(UNTIL_START);
+    let help = match is_default {
+        true => format!("remove the key: without `{new}`, the nodes stay down"),
+        false => format!("write `{new}`"),
+    };
+    let problem = Problem::new(code::RENAMED_KEY, &entry.key, format!("`{old}` is now called `{new}`"));
+    out.push(Problem {
+        severity: Severity::Warning,
+        ..problem.label("old name").help(help)
+    });
+    (!is_default).then_some(Input { name: new, ..entry })
+}
+
+/// Returns the error for a key that is not one of `known`, and the key that was probably meant.
+pub(super) fn unknown_key<'k>(entry: &Input<'_, '_>, title: &str, known: &[&'k str]) -> (Problem, Option<&'k str>) {
+    let name = entry.name;
+    let problem = Problem::new(
+        code::UNKNOWN_KEY,
+        &entry.key,
+        format!("unknown key `{name}` in {title}"),
+    );
+    let problem = problem.label("unknown key");
+    let is_misplaced = |(table, key, _): &&(&str, &str, &str)| *key == name && (table.is_empty() || *table == title);
+    if let Some((.., advice)) = MISPLACED.iter().find(is_misplaced) {
+        return (problem.help(*advice), None);
+    }
+    let mut guesses = GUESSES.iter().filter(|(guesses, ..)| guesses.contains(&name));
+    let guessed = guesses.find_map(|(_, key, example)| Some((*known.iter().find(|known| *known == key)?, *example)));
+    let suggestion = guessed.or_else(|| Some((nearest(name, known)?, "")));
+    let all = known.join(", ");
+    let help = match suggestion {
+        Some((key, "")) => format!("did you mean `{key}`? (known: {all})"),
+        Some((key, example)) => format!("did you mean `{key}`? For example: `{example}`"),
+        None => format!("known: {all}"),
+    };
+    (problem.help(help), suggestion.map(|(key, _)| key))
+}

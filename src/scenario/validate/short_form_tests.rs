@@ -1,0 +1,164 @@
+//! The defaults and short forms of the language, and the warnings about faults that are too short.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Ms, Plan, Role, Window};
+
+use super::tests::{load, options};
+use crate::load_all_text;
+
+const NETWORK: &str = "[network]\nchain = 'devnode'\nblock_time = '1s'\nvalidators = 4\n";
+
+/// Returns a scenario with four validators, and a step for each part of `steps` between semicolons.
+fn scenario(steps: &str) -> String {
+    let steps = steps.split(';').filter(|step| !step.is_empty());
+    NETWORK.to_owned()
+        + &steps
+            .map(|step| format!("[[steps]]\n{step}\n"))
+            .collect::<Vec<_>>()
+            .concat()
+}
+
+/// Returns the plan of a scenario that may have warnings, and the codes of those.
+fn load_with_warnings(text: &str) -> (Plan, Vec<&'static str>) {
+    let run = load_all_text("test.toml", text, &options()).unwrap().remove(0);
+    let codes = run.warnings.problems().iter().map(|problem| problem.code).collect();
+    (run.plan.into_first(), codes)
+}
+
+fn actions(plan: &Plan) -> Vec<&Action> {
+    plan.steps.iter().map(|step| &step.action).collect()
+}
+
+#[test]
+fn the_short_form_has_the_plan_of_the_long_form() {
+    let short = scenario(
+        "kill = { nodes = 'group:validator', pick = 1 }; expect.progress = { blocks = 10 }; heal = 'all';\
+         expect.recovery = {}; expect.height = { at_least = 31 }; expect.peers = { equals = 3 }",
+    );
+    let long = scenario(
+        "kill = { nodes = ['group:validator'], pick = '1' }; expect.progress = { blocks = 10, within = '140s' };\
+         heal = ['step-1']; expect.recovery = { of = 'step-1', within = '2m' };\
+         expect.height = { at_least = 31, within = '3m' }; expect.peers = { at_least = 3, at_most = 3 }",
+    )
+    .replace("validators = 4", "groups.validator = { role = 'validator', count = 4 }");
+    let [short, long] = [short, format!("format = 2\nname = 'test'\n{long}")].map(|text| load(&text).unwrap());
+    assert_eq!((&short.scenario, &short.network), (&long.scenario, &long.network));
+    assert_eq!(actions(&short), actions(&long));
+}
+
+#[test]
+fn a_copy_of_the_text_keeps_the_default_name() {
+    let load_as = |file, text: &str| load_all_text(file, text, &options()).unwrap().remove(0);
+    let original = load_as("tests/01_Pod Kill.toml", &format!("#:schema a.json\n{NETWORK}"));
+    assert_eq!(original.plan.name(), "pod-kill");
+    assert!(original.text.starts_with("#:schema"));
+    assert_eq!(load_as("scenario.toml", &original.text).plan.name(), "pod-kill");
+}
+
+#[test]
+fn groups_have_default_roles() {
+    let roles = |groups: &str| {
+        let plan = load(&format!("[network]\nchain = 'devnode'\n{groups}")).unwrap();
+        plan.network.nodes.iter().map(|node| node.role).collect::<Vec<_>>()
+    };
+    let (validator, full) = (Role::Validator, Role::Full);
+    assert_eq!(
+        roles("groups = { old = {}, new = {}, full = {} }"),
+        [validator, validator, full]
+    );
+    assert_eq!(
+        roles("validators = 1\ngroups = { sentry = {}, big = { power = 5 } }"),
+        [validator, full, validator]
+    );
+}
+
+#[test]
+fn a_matrix_can_vary_the_number_of_validators() {
+    let runs = load_all_text("a.toml", &format!("{NETWORK}[matrix]\nvalidators = [1, 7]"), &options()).unwrap();
+    let sizes = runs
+        .iter()
+        .map(|run| (run.plan.name(), run.plan.first().network.nodes.len()));
+    assert_eq!(
+        sizes.collect::<Vec<_>>(),
+        [("a-validators-1", 1), ("a-validators-7", 7)]
+    );
+}
+
+#[test]
+fn an_old_name_works_with_a_warning() {
+    for (old, new) in [
+        ("kill = { pick = 1, down = '5s' }", "kill = { pick = 1, for = '5s' }"),
+        ("kill = { pick = 1, down = 'until-start' }", "kill = { pick = 1 }"),
+        (
+            "expect.validators = { count = 4 }",
+            "expect.validators = { equals = 4 }",
+        ),
+    ] {
+        let (plan, codes) = load_with_warnings(&scenario(old));
+        assert_eq!(codes, [code::RENAMED_KEY], "{old}");
+        assert_eq!(actions(&plan), actions(&load(&scenario(new)).unwrap()));
+    }
+    assert!(load(&scenario("kill = { pick = 1, down = '5s', for = '6s' }")).is_err());
+}
+
+#[test]
+fn during_needs_an_active_fault_and_a_step_that_waits() {
+    let kill = "id = 'k'\nkill = { pick = 1, method = 'delete' }";
+    let plan = load(&scenario(&format!(
+        "{kill}; during = 'k'\nexpect.progress = {{ blocks = 1 }}"
+    )))
+    .unwrap();
+    assert_eq!(plan.steps[1].during.as_deref(), Some("k"));
+    assert!(matches!(&plan.steps[1].action, Action::Expect(expect) if expect.window == Window::Within(Ms::secs(122))));
+    for (steps, expected) in [
+        ("during = 'k'\nwait = '1s'", code::NO_EFFECT),
+        (
+            "during = 'k'\nexpect.peers = { at_least = 1, for = '1s' }",
+            code::NO_EFFECT,
+        ),
+        ("during = 'x'\nexpect.progress = { blocks = 1 }", code::UNKNOWN_ID),
+        (
+            "expect.recovery = {}; during = 'k'\nexpect.progress = { blocks = 1 }",
+            code::BOUNDS,
+        ),
+    ] {
+        let errors = load(&scenario(&format!("{kill}; {steps}"))).unwrap_err();
+        assert_eq!(errors.problems()[0].code, expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_fault_that_will_end_before_its_expectation_gets_a_warning() {
+    let kill = "kill = { nodes = 'validator-0', for = '8s' }";
+    let [five, ten] = [5, 10].map(|blocks| format!("expect.progress = {{ blocks = {blocks} }}"));
+    for (steps, is_too_short) in [
+        (format!("{kill}; {five}"), false),
+        (format!("{kill}; {ten}"), true),
+        (format!("{kill}; {five}; {five}"), true),
+        (format!("{kill}; wait = '5s'; {five}"), true),
+        (format!("{kill}; wait = '9s'; {ten}"), false),
+        (format!("{kill}; expect.recovery = {{}}; {ten}"), false),
+        (format!("{kill}; expect.height = {{ at_least = 20 }}"), true),
+        (
+            format!("{kill}; expect.height = {{ at_least = 20, nodes = 'validator-0' }}"),
+            false,
+        ),
+        (
+            format!("{kill}; expect.throughput = {{ at_least = 1, for = '9s' }}\n[load]\nrate = 5"),
+            true,
+        ),
+        (
+            format!("{kill}; expect.throughput = {{ at_least = 1, for = '6s' }}\n[load]\nrate = 5"),
+            false,
+        ),
+        (format!("kill = {{ pick = 1, method = 'delete' }}; {ten}"), false),
+        (format!("pause = {{ pick = 1 }}; {ten}; heal = 'all'"), false),
+        (
+            format!("pause = {{ pick = 1 }}; background = true\n{ten}; wait = '2s'; heal = 'all'"),
+            true,
+        ),
+    ] {
+        let (_, codes) = load_with_warnings(&scenario(&steps));
+        assert_eq!(codes == [code::FAULT_TOO_SHORT], is_too_short, "{steps}: {codes:?}");
+    }
+}
