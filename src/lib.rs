@@ -150,6 +150,7 @@ pub mod chain {
         Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
         chain_id, parse_definition,
     };
+    pub use trialnet_model::binary::Download;
     pub use trialnet_model::command::{CommandLine, Exec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
     pub use trialnet_model::ibc::{ChannelEscrow, PacketState, Transfer};

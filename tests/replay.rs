@@ -14,14 +14,13 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
-use trialnet_cli::run;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Finding, Report};
 use trialnet_model::{BackendKind, env};
 use trialnet_report::run_dir::RECORDS;
-use trialnet_scenario::{LoadedScenario, RenderStyle};
+use trialnet_scenario::{LoadedScenario, Options, RenderStyle};
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
@@ -75,7 +74,7 @@ fn replay(scenario: &Path) -> Result<(), Failed> {
 
 /// Loads the run that is recorded: of a `[matrix]`, the first.
 fn load_first_run(scenario: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Failed> {
-    Ok(run::load_all(scenario, backend, seed)
+    Ok(trialnet_scenario::load_all(scenario, &Options { seed, backend })
         .map_err(|errors| errors.render(RenderStyle::PLAIN))?
         .remove(0))
 }

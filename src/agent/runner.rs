@@ -194,9 +194,12 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         .context(InfraCode::Command, format!("cannot start `{name}`"))?;
     command.current_dir(&task.directory).stdin(Stdio::null());
     let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let failure = match task.aliases.first() {
-        Some(alias) if alias != name => format!("cannot start `{name}` (the chain's binary is `{alias}`)"),
-        _ => format!("cannot start `{name}` in {}", task.directory.display()),
+    let failure = match task.aliases.is_empty() || task.aliases.iter().any(|alias| alias == name) {
+        true => format!("cannot start `{name}` in {}", task.directory.display()),
+        false => format!(
+            "cannot start `{name}` (the chain's binary is `{}`)",
+            task.aliases.join("` or `")
+        ),
     };
     let mut child = spawned.context(InfraCode::Command, failure)?;
     let group = Group(child.id().unwrap_or_default());

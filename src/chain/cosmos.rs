@@ -36,6 +36,7 @@ use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use trialnet_model::binary::split_version;
 use trialnet_model::definition::Definition;
 use trialnet_model::membership::{ChangeMethod, PowerChange};
 use trialnet_model::spec::NodeAddresses;
@@ -95,8 +96,15 @@ impl Chain for CosmosSdk {
         &INFO
     }
 
-    /// Returns the defaults for `simd` 0.45.x and 0.46.x, and `None` for other versions.
+    /// Returns the defaults for `simd` 0.45.x and 0.46.x, and for a version that is named after its binary, such as
+    /// `wasmd-0.55.1`.
     fn version(&self, name: &str) -> Option<Version> {
+        if split_version(name).is_some() {
+            return Some(Version {
+                binary: Some(name.to_owned()),
+                ..Version::default()
+            });
+        }
         let rest = name.strip_prefix("0.45.").or_else(|| name.strip_prefix("0.46."))?;
         let fits = !rest.is_empty() && rest.len() <= 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
         fits.then(|| Version {

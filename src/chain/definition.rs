@@ -12,7 +12,7 @@ use trialnet_model::{Network, Node, Plan, Resources, Start};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
-pub(crate) use self::program::to_program;
+pub(crate) use self::program::service_program;
 use crate::service::render_initial;
 use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
 use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey, overrides, rlpx};

@@ -28,6 +28,9 @@ pub struct ChainInfo {
     /// Describes the version names that `Chain::version` accepts, such as `0.38.*`. Used only in messages to the
     /// user.
     pub versions: &'static [&'static str],
+    /// The names of the binaries whose version replaces the default one, if the scenario wants no particular version
+    /// and the default is not installed. `Chain::version` must know `VERSION` or `NAME-VERSION`.
+    pub programs: &'static [&'static str],
     /// The block time to use if the scenario sets none.
     pub default_block_time: Ms,
     /// The granularity of the block time: a scenario's `block_time` must be a multiple of this duration.
@@ -38,7 +41,7 @@ pub struct ChainInfo {
     pub node_cost: NodeCost,
     /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
     pub needs_binary: bool,
-    /// How to install a built-in version, with the placeholders `{version}` and `{binary}`.
+    /// How to install a built-in version, with the placeholder `{version}`.
     pub install_hint: Option<&'static str>,
     /// The commented scenario that `trialnet init` writes.
     pub template: Option<&'static str>,
@@ -99,6 +102,7 @@ impl ChainInfo {
             consensus: ConsensusModel::Unknown,
             default_version,
             versions: &[],
+            programs: &[],
             default_block_time: Ms::secs(1),
             block_time_step: Ms(1),
             max_power: None,
@@ -147,6 +151,7 @@ impl ChainInfo {
             is_declarative: adapter.is_declarative,
             consensus: file.consensus_model(),
             versions: leak_list(&adapter.versions),
+            programs: leak_list(&adapter.programs),
             default_block_time: file.block_time.map_or(defaults.default_block_time, |time| time.0),
             block_time_step: adapter.block_time_step.map_or(defaults.block_time_step, |step| step.0),
             max_power: adapter.max_power,
@@ -231,6 +236,7 @@ struct AdapterTable {
     is_declarative: bool,
     default_version: String,
     versions: Vec<String>,
+    programs: Vec<String>,
     block_time_step: Option<DurationText>,
     max_power: Option<u64>,
     node_cost: Option<NodeCostTable>,

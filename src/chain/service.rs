@@ -2,9 +2,9 @@
 
 use trialnet_model::command::CommandLine;
 use trialnet_model::service::{Service, ServiceStart};
-use trialnet_model::spec::{NodeSpec, Program};
+use trialnet_model::spec::NodeSpec;
 
-use crate::definition::{render_component, render_files, to_program};
+use crate::definition::{render_component, render_files, service_program};
 use crate::template::{TemplateError, Variables};
 use crate::{ChainError, HOME, NodeLayout};
 
@@ -18,15 +18,6 @@ pub const BUILTIN_SERVICES: [(&str, &str); 2] = [
 #[must_use]
 pub fn service_layout(service: &Service) -> NodeLayout {
     NodeLayout::of(std::slice::from_ref(&service.component))
-}
-
-/// Returns the binary or image that a service runs.
-#[must_use]
-pub fn service_program(service: &Service) -> Program {
-    if service.is_gateway {
-        return Program::Trialnet;
-    }
-    to_program(&service.component.executable, format!("`[services.{}]`", service.name))
 }
 
 /// Renders the command line and the files of a service. `variables` are those of the network.

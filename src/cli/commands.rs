@@ -36,7 +36,6 @@ use trialnet_model::env;
 use trialnet_report::ui::{Color, Ui};
 
 use self::context::Context;
-pub(crate) use self::doctor::binaries::list_programs;
 use crate::exit;
 
 /// Trialnet: a declarative test-network harness for blockchains.
@@ -67,7 +66,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Run(args) => Box::pin(run::run(args, context)).await,
         Command::Validate(args) => validate::run(args, ui),
         Command::Plan(args) => plan::run(args, ui),
-        Command::Render(args) => render::run(args, ui, exe),
+        Command::Render(args) => Box::pin(render::run(args, context)).await,
         Command::Chain(command) => Box::pin(chain::run(command, context)).await,
         Command::List(args) => list::run(args, ui),
         Command::Faults(args) => Box::pin(faults::run(args, ui)).await,
@@ -87,7 +86,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Watch(args) => Box::pin(watch::run(args, context)).await,
         Command::Explore(args) => Box::pin(explore::run(args, context)).await,
         Command::Shrink(args) => Box::pin(shrink::run(args, context)).await,
-        Command::Doctor(args) => Box::pin(doctor::run(args, ui)).await,
+        Command::Doctor(args) => Box::pin(doctor::run(args, context)).await,
         Command::Rbac(args) => rbac::run(args, ui),
         Command::Image(args) => image::run(args, ui, exe),
         Command::Gc(args) => Box::pin(gc::run(args, ui)).await,
@@ -172,7 +171,7 @@ impl Command {
     pub(crate) const fn interrupt_message(&self) -> Option<&'static str> {
         match self {
             Self::Down(_) => Some("removing the network without the final checks"),
-            Self::Logs(_) | Self::Watch(_) => Some("exiting"),
+            Self::Logs(_) | Self::Watch(_) | Self::Render(_) => Some("exiting"),
             Self::Run(_)
             | Self::Chain(_)
             | Self::Up(_)

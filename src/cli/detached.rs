@@ -125,6 +125,9 @@ pub(crate) async fn start(
     mut watch: impl FnMut(&Path, &Event),
 ) -> Result<Detached, ControlError> {
     const FAILURE: &str = "cannot communicate with the run's process";
+    // Only this process can show the progress. If it is interrupted, so is the run.
+    let downloaded = crate::run::download_binaries(loaded.plan.networks(), &options.cancel).await;
+    downloaded.transpose()?;
     let mut command = Command::new(&options.exe);
     command.arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command

@@ -7,6 +7,7 @@ mod detached;
 mod error;
 pub mod exit;
 mod explore;
+mod installed;
 mod libtest;
 pub mod process;
 pub mod run;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use trialnet_agent::binary::find_binary;
+use trialnet_agent::binary::find_program;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Kubernetes, Plan, ScenarioPlan, env};
@@ -14,7 +14,6 @@ use trialnet_report::summary::{Layout, summary};
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
-use crate::commands::list_programs;
 use crate::process;
 use crate::run::{self, RunOptions};
 
@@ -66,8 +65,8 @@ fn test_name(file: &Path, backend: BackendKind) -> String {
 fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let path = test_name(file, backend);
     let cluster_file = env::var(env::CLUSTER_FILE).map(PathBuf::from);
-    let configure = |runs| run::apply_cluster_file(file, runs, cluster_file.as_deref(), &run::options(backend, seed));
-    let loaded = run::load_all(file, backend, seed);
+    let configure = |runs| run::apply_host_settings(file, runs, cluster_file.as_deref(), &run::options(backend, seed));
+    let loaded = trialnet_scenario::load_all(file, &run::options(backend, seed));
     let is_valid_alone = loaded.is_ok();
     let diagnostics = match loaded.and_then(configure) {
         Ok(runs) => {
@@ -125,14 +124,15 @@ fn has_cluster() -> bool {
     *FOUND
 }
 
-/// Returns a binary that the plan uses and that is not installed on this host.
+/// Returns a binary that the plan uses and that is neither installed on this host nor downloaded by the run.
 fn missing_binary(plan: &Plan) -> Option<String> {
-    let programs = list_programs(plan)
-        .into_iter()
-        .filter_map(|(_, programs)| programs.ok());
-    programs.flatten().find_map(|(_, program)| match program {
-        Program::Chain { binary, .. } => binary.filter(|binary| find_binary(binary).is_none()),
-        Program::Trialnet | Program::Attached => None,
+    let versions = trialnet_chain::chain_by_name(&plan.network.chain).plan_programs(plan);
+    let mut programs = versions.into_iter().flat_map(|(_, programs)| programs).flatten();
+    programs.find_map(|(_, program)| match program {
+        Program::Chain {
+            binary, download: None, ..
+        } => binary.filter(|binary| find_program(binary, None).is_err()),
+        Program::Chain { .. } | Program::Trialnet | Program::Attached => None,
     })
 }
 

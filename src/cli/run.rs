@@ -18,13 +18,14 @@ use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
-use trialnet_model::{BackendKind, KeySecret, Ms, ScenarioPlan, env};
+use trialnet_model::{BackendKind, KeySecret, Ms, Plan, ScenarioPlan, env};
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use crate::backend::create_deployer;
 use crate::control::api::RunInfo;
 use crate::control::{self, LiveRun};
+use crate::installed::use_installed_versions;
 
 /// Options for running a scenario.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,11 +84,14 @@ pub struct RunOutcome {
 }
 
 /// Loads and validates a scenario file with a single run. Picks a random seed if neither the file nor `seed` sets one.
+/// A network that wants no particular version gets the one that is installed.
 ///
 /// # Errors
 /// All problems in the file. A `[matrix]` with several runs is an error; use [`load_all`] for such files.
 pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Diagnostics> {
-    trialnet_scenario::load(file, &options(backend, seed))
+    let options = options(backend, seed);
+    let run = trialnet_scenario::load(file, &options)?;
+    Ok(apply_host_settings(file, vec![run], None, &options)?.swap_remove(0))
 }
 
 /// Loads and validates a scenario file, and returns its run or each run of its `[matrix]`.
@@ -95,20 +99,37 @@ pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Load
 /// # Errors
 /// All problems in any of the runs.
 pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    trialnet_scenario::load_all(file, &options(backend, seed))
+    let options = options(backend, seed);
+    apply_host_settings(file, trialnet_scenario::load_all(file, &options)?, None, &options)
 }
 
-/// Validates the `runs` of the scenario `file` again with a cluster file, if there is one.
-pub(crate) fn apply_cluster_file(
+/// Validates the `runs` of the scenario `file` again with a cluster file, if there is one, and with the versions that
+/// are installed.
+pub(crate) fn apply_host_settings(
     file: &Path,
     runs: Vec<LoadedScenario>,
     cluster_file: Option<&Path>,
     options: &trialnet_scenario::Options,
 ) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    match cluster_file {
-        Some(settings) => trialnet_scenario::with_cluster_file(&file.display().to_string(), &runs, settings, options),
-        None => Ok(runs),
-    }
+    let name = file.display().to_string();
+    let runs = match cluster_file {
+        Some(settings) => trialnet_scenario::with_cluster_file(&name, &runs, settings, options)?,
+        None => runs,
+    };
+    use_installed_versions(&name, runs, options)
+}
+
+/// Downloads the binaries that `plans` run, for a command that needs them before any run has started. Returns `None` if
+/// the command is interrupted.
+pub(crate) async fn download_binaries(plans: &[Plan], cancel: &Cancel) -> Option<Result<(), InfraError>> {
+    let downloads = async {
+        for plan in plans {
+            let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+            Box::pin(trialnet_engine::download::download_binaries(plan, chain)).await?;
+        }
+        Ok(())
+    };
+    cancel.stop.run_until_cancelled(downloads).await
 }
 
 /// Returns the options for validating scenarios against a backend.

@@ -27,6 +27,7 @@ use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
+use crate::download::download_binaries;
 use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::logs::READ_TIMEOUT;
@@ -103,18 +104,23 @@ impl RunDriver {
 
     /// Runs all phases and then tears the network down, even after an error.
     async fn run_and_tear_down(self: Arc<Self>) -> Vec<String> {
-        // A separate task turns a panic into an error, so that the network is still torn down.
-        let mut phases = tokio::spawn(Box::pin(Arc::clone(&self).run_phases()));
+        let phases = async {
+            // Outside the task, so that an interrupted download has removed its files when the run ends.
+            if let Err(error) = Box::pin(download_binaries(&self.plan, self.chain)).await {
+                return Ok(Err(Abort::InfraError(error)));
+            }
+            // A separate task turns a panic into an error, so that the network is still torn down.
+            AbortOnDropHandle::new(tokio::spawn(Box::pin(Arc::clone(&self).run_phases()))).await
+        };
         let resources = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).watch_resources()));
         let ended = tokio::select! {
             biased;
             () = self.cancel.stop.cancelled() => None,
             () = self.control.interrupted.cancelled() => None,
             () = self.abort.cancelled() => Some(Ok(Err(Abort::Recorded))),
-            ended = &mut phases => Some(ended),
+            ended = phases => Some(ended),
             network = self.coordinator.wait_for_failure() => Some(Ok(Err(Abort::Stopped(network)))),
         };
-        phases.abort();
         if !matches!(ended, Some(Ok(Ok(()) | Err(Abort::Stopped(_))))) {
             self.coordinator.fail();
         }

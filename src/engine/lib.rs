@@ -12,6 +12,7 @@ mod control;
 mod coordinator;
 mod diagnostics;
 mod dispatcher;
+pub mod download;
 mod driver;
 mod environment;
 mod faults;

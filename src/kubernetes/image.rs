@@ -12,7 +12,7 @@ mod inspect;
 mod libraries;
 mod load;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -23,8 +23,10 @@ pub use inspect::add_entry_point;
 use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_docker, load};
 use sha2::{Digest as _, Sha256};
-use trialnet_agent::binary::{AGENT_PATH, find_binary};
+use trialnet_agent::binary::{AGENT_PATH, find_program};
+use trialnet_model::env::XDG_CACHE_HOME;
 use trialnet_model::error::{BoxError, InfraCode, InfraError};
+use trialnet_model::spec::Program;
 
 /// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.
 const REGISTRY: &str = "trialnet.local";
@@ -34,6 +36,8 @@ const USER: u32 = 1000;
 const AGENT_DIR: &str = "/trialnet/bin";
 /// The directory, in a built image, of any binary other than trialnet itself, such as a chain's node binary.
 const BIN_DIR: &str = "/usr/local/bin";
+/// The cache directory of an image that runs trialnet itself.
+const CACHE_DIR: &str = "/var/cache";
 
 /// A container image built from host binaries, ready to be written as an archive or loaded into a cluster.
 #[derive(Clone, Debug)]
@@ -88,24 +92,36 @@ pub fn from_binary_named(program: &Path, called: Option<&str>, library_path: &st
     })
 }
 
-/// Builds an image that has the binary `exe` as `trialnet` on its PATH, and each of the `others` where this host has
-/// it: on PATH, or at its path.
-pub(crate) fn from_binaries(exe: &Path, others: &BTreeSet<PathBuf>) -> Result<BuiltImage, InfraError> {
-    let paths: Vec<PathBuf> = others.iter().map(|other| locate(other)).try_collect()?;
+/// Builds an image that has the binary `exe` as `trialnet` on its PATH, and the binary of each of the `programs` where
+/// trialnet looks for it: on PATH, at its path, or in the cache of downloads.
+pub(crate) fn from_binaries(exe: &Path, programs: &[Program]) -> Result<BuiltImage, InfraError> {
+    let mut others = BTreeMap::new();
+    for program in programs {
+        if let Program::Chain {
+            binary: Some(binary),
+            download,
+            ..
+        } = program
+        {
+            let path = find_program(binary, download.as_deref());
+            let path = path.map_err(|problem| InfraError::new(InfraCode::BinaryNotFound, problem))?;
+            let in_cache = download.as_ref().and_then(|download| {
+                let relative = path.strip_prefix(download.cache_entry()?).ok()?;
+                Some(download.cache_entry_in(CACHE_DIR.as_ref()).join(relative))
+            });
+            others.insert(in_cache.unwrap_or_else(|| Path::new(BIN_DIR).join(binary)), path);
+        }
+    }
     let program = format!("{BIN_DIR}/trialnet");
     build(exe, &program, |elf, files| {
         let mut dirs = add_program(files, &program, exe, elf, "")?;
-        for (name, path) in others.iter().zip(&paths) {
+        for (in_image, path) in &others {
             let elf = elf::open(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            dirs.extend(add_program(
-                files,
-                &Path::new(BIN_DIR).join(name).to_string_lossy(),
-                path,
-                &elf,
-                "",
-            )?);
+            dirs.extend(add_program(files, &in_image.to_string_lossy(), path, &elf, "")?);
         }
-        Ok(environment(&dirs))
+        let mut variables = environment(&dirs);
+        variables.push(format!("{XDG_CACHE_HOME}={CACHE_DIR}"));
+        Ok(variables)
     })
 }
 
@@ -244,11 +260,12 @@ fn base_files() -> Files {
 /// Resolves a binary's path. A name without a slash is looked up on PATH.
 fn locate(program: &Path) -> Result<PathBuf, InfraError> {
     let name = program.to_string_lossy();
-    let (found, problem) = match name.contains('/') {
-        true => (program.is_file().then(|| program.to_owned()), "does not exist"),
-        false => (find_binary(&name), "is not on PATH"),
+    let found = match name.contains('/') {
+        true if program.is_file() => Ok(program.to_owned()),
+        true => Err(format!("the binary {name} does not exist")),
+        false => find_program(&name, None),
     };
-    found.ok_or_else(|| InfraError::new(InfraCode::BinaryNotFound, format!("the binary {name} {problem}")))
+    found.map_err(|problem| InfraError::new(InfraCode::BinaryNotFound, problem))
 }
 
 /// Converts a name to a valid image name: lower-case letters and digits, with single separators between them.

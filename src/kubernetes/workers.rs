@@ -178,7 +178,7 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
         );
         return Err(error.with_help("push an image with `trialnet` and the chain's binaries, and name it in --image"));
     }
-    let built = image::from_binaries(&env.options.exe, &spec.binaries)?;
+    let built = image::from_binaries(&env.options.exe, &spec.programs)?;
     image::load(&env.cluster, std::slice::from_ref(&built)).await?;
     Ok(Image {
         name: built.tag,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::binary::{find_binary, is_executable};
+use trialnet_agent::binary::{find_program, is_executable};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files, large_files};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::{Content, NodeSpec, Program, SCRATCH};
@@ -32,18 +32,16 @@ pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), Infra
 pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
     let exe_name = exe.to_string_lossy();
     let not_found = |message| InfraError::new(InfraCode::BinaryNotFound, message);
-    let (name, hint) = match program {
+    let (name, download, hint) = match program {
         Program::Trialnet if is_executable(exe) => return Ok(exe.to_path_buf()),
-        Program::Trialnet => (Some(&*exe_name), "it is trialnet's own executable"),
-        Program::Attached => (None, "only the kubernetes backend can attach to existing nodes"),
-        Program::Chain { binary, hint, .. } => (binary.as_deref(), hint.as_str()),
+        Program::Trialnet => (Some(&*exe_name), None, "it is trialnet's own executable"),
+        Program::Attached => (None, None, "only the kubernetes backend can attach to existing nodes"),
+        Program::Chain {
+            binary, download, hint, ..
+        } => (binary.as_deref(), download.as_deref(), hint.as_str()),
     };
     let name = name.ok_or_else(|| not_found(format!("no local binary is configured for a node: {hint}")))?;
-    let problem = match name.contains('/') {
-        true => "missing or not executable",
-        false => "not on PATH",
-    };
-    find_binary(name).ok_or_else(|| not_found(format!("{name} is {problem}: {hint}")))
+    find_program(name, download).map_err(|problem| not_found(format!("{problem}: {hint}")))
 }
 
 /// Builds the complete environment of a node or job.
@@ -143,6 +141,7 @@ mod tests {
     fn chain(binary: &str) -> Program {
         Program::Chain {
             binary: Some(binary.to_owned()),
+            download: None,
             program: String::new(),
             image: None,
             hint: "make it".to_owned(),

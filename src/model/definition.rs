@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::binary::Download;
 use crate::command::CommandLine;
 use crate::query::{Queries, Query};
 use crate::{Ms, Plan, Role};
@@ -106,6 +107,9 @@ impl Definition {
 pub struct Executable {
     /// A name on PATH, or a path; see [`Version::binary`](crate::Version::binary).
     pub binary: Option<String>,
+    /// The download that supplies `binary`, which is then not searched for on the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub download: Option<Box<Download>>,
     /// The container image; see [`Version::image`](crate::Version::image).
     pub image: Option<String>,
     /// The binary's name or path in `image`; `None` for the file name of `binary`.
@@ -130,6 +134,7 @@ impl Executable {
         let file_name = || Some(defaults.binary.as_deref()?.rsplit('/').next()?.to_owned());
         Self {
             binary: source.binary.clone(),
+            download: source.download.clone(),
             image: source.image.clone(),
             program: self.program.or_else(|| defaults.program.clone()).or_else(file_name),
             user: self.user.or(defaults.user),

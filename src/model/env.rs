@@ -35,6 +35,8 @@ pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
 pub const NEXTEST_JSON: &str = "NEXTEST_EXPERIMENTAL_LIBTEST_JSON";
 /// The base of the state directory if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
+/// The base of the directory that holds downloaded binaries.
+pub const XDG_CACHE_HOME: &str = "XDG_CACHE_HOME";
 /// Any value disables color, unless `--color always` is given (no-color.org).
 pub const NO_COLOR: &str = "NO_COLOR";
 /// Set by CI services. Selects plain lines instead of a live progress display.
@@ -85,6 +87,14 @@ pub fn var(name: &str) -> Option<String> {
 #[must_use]
 pub fn target_dir() -> PathBuf {
     var("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from)
+}
+
+/// Returns the user's cache directory: [`XDG_CACHE_HOME`], or else `~/.cache`.
+#[must_use]
+pub fn cache_home() -> Option<PathBuf> {
+    // The XDG specification says to ignore a relative path.
+    let configured = var(XDG_CACHE_HOME).map(PathBuf::from).filter(|path| path.is_absolute());
+    configured.or_else(|| Some(std::env::home_dir()?.join(".cache")))
 }
 
 /// Returns whether [`REQUIRE`] lists this prerequisite.

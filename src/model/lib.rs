@@ -4,6 +4,7 @@
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
 pub mod assertions;
+pub mod binary;
 pub mod capability;
 pub mod clock;
 pub mod codes;

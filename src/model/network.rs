@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::binary::Download;
 use crate::command::CommandLine;
 use crate::definition::{Component, Definition, Executable};
 use crate::query::{BuiltinClient, Queries};
@@ -393,6 +394,9 @@ impl Persistence {
 pub struct Version {
     /// The chain's binary: a name on PATH, or a path. If it exists, the Kubernetes backend builds an image from it.
     pub binary: Option<String>,
+    /// The download that supplies `binary`, which is then not searched for on the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub download: Option<Box<Download>>,
     /// The container image. On the Kubernetes backend, an image that the scenario sets replaces `binary`, which is then
     /// `None`.
     pub image: Option<String>,
@@ -428,6 +432,7 @@ impl Version {
     pub fn executable(&self) -> Executable {
         Executable {
             binary: self.binary.clone(),
+            download: self.download.clone(),
             image: self.image.clone(),
             program: self.program.clone(),
             user: self.user,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::binary::{Download, split_version};
 use crate::link::LinkId;
 use crate::{Ms, NodeName, Resources};
 
@@ -58,6 +59,8 @@ pub enum Program {
     Chain {
         /// A name on PATH, or a path; `None` if only an image is known.
         binary: Option<String>,
+        /// The download that supplies `binary`.
+        download: Option<Box<Download>>,
         /// The container image for the Kubernetes backend. If `binary` exists on the host, the backend ignores this
         /// image and builds one from `binary`.
         image: Option<String>,
@@ -84,17 +87,29 @@ impl Program {
         }
     }
 
-    /// Returns the names that stand for this program as the first word of a command: the file names of its `program`
-    /// and its `binary`.
+    /// Returns the file name of a chain's `binary`.
+    #[must_use]
+    pub fn file_name(&self) -> Option<&str> {
+        match self {
+            Self::Chain { binary, .. } => binary.as_deref()?.rsplit('/').next(),
+            Self::Trialnet | Self::Attached => None,
+        }
+    }
+
+    /// Returns the names that stand for this program as the first word of a command: the file name of its `program`,
+    /// and that of its `binary` without and with the version.
     #[must_use]
     pub fn aliases(&self) -> Vec<String> {
-        let paths = match self {
-            Self::Chain { binary, program, .. } => vec![program.as_str(), binary.as_deref().unwrap_or_default()],
-            Self::Trialnet => vec!["trialnet"],
-            Self::Attached => Vec::new(),
+        let program = match self {
+            Self::Chain { program, .. } => program.rsplit('/').next(),
+            Self::Trialnet => Some("trialnet"),
+            Self::Attached => None,
         };
-        let names = paths.into_iter().filter_map(|path| path.rsplit('/').next());
-        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+        let plain = self.file_name().and_then(split_version).map(|(name, _)| name);
+        let names = [program, plain, self.file_name()].into_iter().flatten();
+        let mut names = Vec::from_iter(names.filter(|name| !name.is_empty()).map(str::to_owned));
+        names.dedup();
+        names
     }
 }
 
@@ -320,4 +335,23 @@ pub struct ObserverFile {
     pub targets: BTreeMap<NodeName, String>,
     /// The polling settings, which backends pass to the observer unchanged.
     pub settings: serde_json::Value,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_can_call_a_binary_by_its_name_without_the_version() {
+        let program = Program::Chain {
+            binary: Some("/opt/wasmd-0.55.1".into()),
+            download: None,
+            image: None,
+            program: "simd".into(),
+            hint: String::new(),
+            table: String::new(),
+            unset_env: Vec::new(),
+        };
+        assert_eq!(program.aliases(), ["simd", "wasmd", "wasmd-0.55.1"]);
+    }
 }

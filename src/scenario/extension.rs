@@ -51,6 +51,7 @@ pub(crate) fn take_version(
     let mut version = base.version(&name).unwrap_or_default();
     if component.executable.is_set() {
         version.binary = component.executable.binary.take();
+        version.download = component.executable.download.take();
         version.image = component.executable.image.take();
     }
     Some((name, version))

@@ -88,7 +88,12 @@ fn is_path(key: &str, value: &str) -> bool {
 fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Range<usize>, &'a str)>) {
     match value.get_ref() {
         DeValue::Table(table) => {
-            for (name, value) in table {
+            // Next to `url`, `binary` is a path in the archive.
+            let is_downloaded = table.contains_key("url");
+            for (name, value) in table
+                .iter()
+                .filter(|(name, _)| !is_downloaded || name.get_ref() != "binary")
+            {
                 collect(&format!("{key}.{}", name.get_ref()), value, paths);
             }
         }
@@ -113,6 +118,7 @@ mod tests {
                  chain.components.a.env.binary = \"./x\"\nchain.files.\"config/a\".from = \"{base}a.j2\"\n\
                  [versions.\"1.0\"]\nbinary = \"{base}../old\"\n\
                  [versions.b]\nbinary = \"on-path\"\n[versions.c]\nbinary = \"/opt/c\"\n\
+                 [versions.d]\nurl = \"https://example.com/d.zip\"\nbinary = \"bin/d\"\n\
                  [matrix]\nchain = [\"{base}a.toml\", \"devnode\", \"{base}b/d\"]\n"
             )
         };

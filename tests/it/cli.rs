@@ -221,7 +221,7 @@ upgrade = { to = "new" }
 }
 
 #[test]
-fn doctor_lists_host_checks_and_missing_binaries() {
+fn doctor_lists_host_checks_and_no_missing_binaries() {
     let dir = tempfile::tempdir().unwrap();
     let output = trialnet(dir.path())
         .arg("doctor")

@@ -56,6 +56,8 @@ fn console_examples_print_what_they_show() {
     for (name, value) in support::trialnet(state.path()).get_envs() {
         cases.env(name.to_str().unwrap(), value.unwrap_or_default().to_str().unwrap());
     }
+    // The version of a network that names none depends on the binaries on PATH.
+    cases.env("PATH", "/no/such/directory");
     for (path, _) in pages() {
         cases.case(path);
     }
@@ -75,7 +77,7 @@ fn toml_examples_are_valid_scenarios() {
         for block in text.split("\n```").filter_map(|block| block.strip_prefix("toml\n")) {
             let is_whole = block.lines().any(|line| line.starts_with("format = "));
             std::fs::write(&file, [if is_whole { "" } else { HEADER }, block].concat()).unwrap();
-            let load = |backend| trialnet::load_all(&file, backend, Some(1));
+            let load = |backend| support::load_file(&file, backend, Some(1));
             if let Err(error) = load(BackendKind::Local).or_else(|_| load(BackendKind::Kubernetes)) {
                 errors.push(format!("{}:\n{error}", page.display()));
             }

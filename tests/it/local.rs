@@ -587,6 +587,7 @@ fn shell_node(script: &str) -> NodeSpec {
     let launcher = Component {
         program: Program::Chain {
             binary: Some("sh".to_owned()),
+            download: None,
             image: None,
             program: "sh".to_owned(),
             hint: String::new(),

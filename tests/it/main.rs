@@ -5,6 +5,7 @@
     reason = "tests may panic, and print measurements and seeds for diagnosing a failure"
 )]
 
+mod binaries;
 mod bypass;
 mod byzantine;
 mod chain;

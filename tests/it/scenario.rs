@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use trialnet_model::{Action, BackendKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets, sample};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, Problem, RenderStyle, Severity};
 
-use crate::support::{is_full_suite, seed};
+use crate::support::{is_full_suite, load_file, seed};
 
 fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
     let options = Options {
@@ -246,7 +246,7 @@ fn valid_files_match_their_plan_snapshots() {
 #[test]
 fn the_reproducers_of_chain_defects_are_valid() {
     for path in files("fixtures/chain-defects") {
-        trialnet_cli::run::load_all(&path, BackendKind::Local, None).unwrap_or_else(|problems| panic!("{problems}"));
+        load_file(&path, BackendKind::Local, None).unwrap_or_else(|problems| panic!("{problems}"));
     }
 }
 
@@ -261,7 +261,7 @@ fn shipped_scenarios_and_templates_are_valid() {
                 .any(|dir| path.parent().unwrap().ends_with(dir));
         let backends = [BackendKind::Kubernetes, BackendKind::Local];
         for backend in &backends[..if kubernetes_only { 1 } else { 2 }] {
-            let runs = trialnet_cli::run::load_all(&path, *backend, Some(seed()));
+            let runs = load_file(&path, *backend, Some(seed()));
             let LoadedScenario { plan, warnings, .. } =
                 &runs.unwrap_or_else(|diagnostics| panic!("{backend:?}: {diagnostics}"))[0];
             assert!(warnings.is_empty(), "{warnings}");

@@ -48,6 +48,15 @@ pub(crate) fn isolate<'a>(command: &'a mut Command, dir: &Path) -> &'a mut Comma
         .env("KUBECONFIG", dir.join("no-kubeconfig"))
 }
 
+/// Loads a scenario file like `trialnet::load_all`, but regardless of the chain versions that this host has.
+pub(crate) fn load_file(
+    path: &Path,
+    backend: trialnet_model::BackendKind,
+    seed: Option<u64>,
+) -> Result<Vec<trialnet_scenario::LoadedScenario>, trialnet_scenario::Diagnostics> {
+    trialnet_scenario::load_all(path, &trialnet_scenario::Options { seed, backend })
+}
+
 /// The seed of all random choices in a test: fixed in the gate, random in the full suite.
 pub(crate) fn seed() -> u64 {
     env::seed().unwrap().unwrap_or(DEFAULT_SEED)

@@ -1,13 +1,39 @@
 //! Resolves the binary or image that a component or a job runs at a node's version.
 
+use std::collections::BTreeSet;
+
+use trialnet_model::binary::split_version;
 use trialnet_model::definition::{Component, Definition, Executable, Job};
+use trialnet_model::service::Service;
 use trialnet_model::spec::Program;
 use trialnet_model::{BackendKind, Node, Plan};
 
 use crate::template::Variables;
 use crate::{Chain, ChainError};
 
+/// The programs of a node, each with a display name.
+type Programs = Result<Vec<(String, Program)>, ChainError>;
+
 impl dyn Chain + '_ {
+    /// Returns each version that a plan runs, at the start or after an upgrade, with its [programs](Self::programs).
+    /// The last element has no version, and lists the programs of the services. Attached pods have none.
+    #[must_use]
+    pub fn plan_programs(&self, plan: &Plan) -> Vec<(String, Programs)> {
+        let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
+            Some(Node {
+                version: upgrade.to.clone(),
+                ..plan.network.nodes.first()?.clone()
+            })
+        });
+        let mut versions = BTreeSet::new();
+        let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
+        let nodes = nodes.filter(|node| plan.network.attach.is_none() && versions.insert(node.version.clone()));
+        let of_nodes = nodes.map(|node| (node.version.clone(), self.programs(plan, &node)));
+        let services =
+            (plan.services.iter()).map(|service| (format!("service {}", service.name), service_program(service)));
+        of_nodes.chain([(String::new(), Ok(services.collect()))]).collect()
+    }
+
     /// Returns the binaries that a node and its jobs run, each with a display name such as `version 0.38.17`.
     ///
     /// # Errors
@@ -67,12 +93,16 @@ pub(super) fn resolve_component(
     let mut program = to_program(&resolved.executable, table);
     let variables = with_program(Variables::default(), &program);
     if let Program::Chain { hint, unset_env, .. } = &mut program {
+        let is_downloaded = resolved.executable.download.is_some();
         if is_node_version {
-            *hint = describe_installation(chain, node, &resolved.executable)?;
+            if !is_downloaded {
+                *hint = describe_installation(chain, node, &resolved.executable)?;
+            }
             for prefix in chain.info().unset_env {
                 unset_env.push(variables.render(prefix).map_err(|error| error.of(&node.name))?);
             }
         } else if chain.info().is_declarative
+            && !is_downloaded
             && let Some(install) = chain.info().install_hint
         {
             install.clone_into(hint);
@@ -97,6 +127,14 @@ pub(super) fn resolve_job(
     Ok((program, component.executable.user))
 }
 
+/// Returns the binary or image that a service runs.
+pub(crate) fn service_program(service: &Service) -> Program {
+    if service.is_gateway {
+        return Program::Trialnet;
+    }
+    to_program(&service.component.executable, format!("`[services.{}]`", service.name))
+}
+
 /// Adds the variable `program`: the name that stands for `program` in a command.
 pub(super) fn with_program(variables: Variables, program: &Program) -> Variables {
     variables.with("program", &program.aliases().into_iter().next().into())
@@ -116,25 +154,26 @@ fn describe_installation(chain: &dyn Chain, node: &Node, executable: &Executable
             "a {name}'s `binary` must be a build of trialnet; omit it to use the running trialnet"
         ));
     }
-    let binary = executable
-        .binary
-        .as_deref()
-        .or(executable.program.as_deref())
-        .unwrap_or_default();
-    let hint = info.install_hint.filter(|_| chain.version(version).is_some());
-    let install = hint.map(|hint| hint.replace("{version}", version).replace("{binary}", binary) + ". Or ");
+    // The hint does not apply to a version that is named after another binary.
+    let hint = (info.install_hint).filter(|_| chain.version(version).is_some() && split_version(version).is_none());
+    let install = hint.map(|hint| hint.replace("{version}", version) + ". Or ");
     let install = install.unwrap_or_default();
     Ok(format!("{install}{set_binary} in the scenario to use another binary"))
 }
 
 /// Converts an executable to a [`Program`]. `table` names the TOML table that sets it, for error messages.
-pub(crate) fn to_program(executable: &Executable, table: String) -> Program {
+fn to_program(executable: &Executable, table: String) -> Program {
     let file_name = || Some(executable.binary.as_deref()?.rsplit('/').next()?.to_owned());
+    let values = match executable.download {
+        Some(_) => "the program's path in the archive",
+        None => "a name on PATH or to a path",
+    };
     Program::Chain {
         binary: executable.binary.clone(),
+        download: executable.download.clone(),
         image: executable.image.clone(),
         program: executable.program.clone().or_else(file_name).unwrap_or_default(),
-        hint: format!("set `binary` in {table} to a name on PATH or to a path"),
+        hint: format!("set `binary` in {table} to {values}"),
         table,
         unset_env: Vec::new(),
     }

@@ -179,7 +179,7 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
     let options = run::options(args.backend.into(), None);
     let name = "the generated scenario";
     let runs = trialnet_scenario::load_all_text(name, &text, &options)?;
-    Ok(run::apply_cluster_file(Path::new(name), runs, args.cluster_file.path.as_deref(), &options)?.remove(0))
+    Ok(run::apply_host_settings(Path::new(name), runs, args.cluster_file.path.as_deref(), &options)?.remove(0))
 }
 
 fn outcome_of(check: &str, report: &Report) -> Outcome {

@@ -1,7 +1,7 @@
 //! `trialnet doctor`: checks that this host and, for the Kubernetes backend, the cluster meet the requirements for
 //! runs.
 
-pub(super) mod binaries;
+mod binaries;
 mod cluster;
 mod host;
 
@@ -14,6 +14,7 @@ use trialnet_report::describe::{count, wrap_indented};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::load_all_text;
 
+use super::context::Context;
 use super::load::LoadArgs;
 use super::options::{Backend, ClusterArgs, ClusterFileArg, ParamArgs};
 use crate::error::Result;
@@ -21,7 +22,8 @@ use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// A scenario file: also check its capacity and binaries, and that the cluster admits its pods.
+    /// A scenario file: also check its capacity and binaries, and that the cluster admits its pods. Downloads the
+    /// binaries that have a `url`.
     #[arg(value_hint = ValueHint::FilePath)]
     file: Option<PathBuf>,
 
@@ -40,7 +42,8 @@ pub(crate) struct DoctorArgs {
 }
 
 /// Runs the checks and prints their results.
-pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
+pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
+    let Context { ui, cancel, .. } = context;
     let load = LoadArgs::all_runs(false, &args.cluster_file, &args.params);
     let runs = match &args.file {
         Some(file) => load.load(std::slice::from_ref(file), args.backend.into(), None, ui)?,
@@ -50,6 +53,10 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
         .cloned()
         .collect();
     let mut checks = host::checks(args.backend);
+    match crate::run::download_binaries(&plans, cancel).await {
+        None => return Ok(exit::INTERRUPTED),
+        Some(downloaded) => checks.extend(downloaded.err().map(|error| Check::error("download", &error))),
+    }
     let mut runs_host_binaries = true;
     if args.backend == Backend::Kubernetes {
         let checked = match plans.is_empty() {
@@ -62,7 +69,7 @@ pub(super) async fn run(args: &DoctorArgs, ui: &Ui) -> Result {
         runs_host_binaries = provider != Some(Provider::Existing);
     }
     match plans.is_empty() {
-        true => checks.extend(binaries::check_known_binaries()),
+        true => checks.extend(binaries::list_installed()),
         false => checks.extend(binaries::check_plans(&plans, runs_host_binaries)),
     }
     ui.out(&render(&checks));

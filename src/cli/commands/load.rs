@@ -73,7 +73,7 @@ impl LoadArgs {
         Ok(runs)
     }
 
-    /// Loads a file with `load`, applies the cluster file, and prints the errors of both.
+    /// Loads a file with `load`, applies the cluster file and the installed versions, and prints any errors.
     pub(super) fn load_with(
         &self,
         load: impl FnOnce(&Path, &Options) -> std::result::Result<Vec<LoadedScenario>, Diagnostics>,
@@ -81,7 +81,7 @@ impl LoadArgs {
         options: &Options,
         ui: &Ui,
     ) -> Result<Vec<LoadedScenario>> {
-        let configure = |runs| run::apply_cluster_file(file, runs, self.cluster_file.path.as_deref(), options);
+        let configure = |runs| run::apply_host_settings(file, runs, self.cluster_file.path.as_deref(), options);
         load(file, options)
             .and_then(configure)
             .map_err(|errors| reject_scenario(&errors, ui))

@@ -118,6 +118,10 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
     for (name, version) in &plan.versions {
         let parts = [
             prefixed("binary ", version.binary.as_ref()),
+            prefixed(
+                "downloaded from ",
+                version.download.as_ref().map(|download| &download.url),
+            ),
             prefixed("image ", version.image.as_ref()),
             prefixed("reported version ", version.reported_version.as_ref()),
         ];

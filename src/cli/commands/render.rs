@@ -11,11 +11,11 @@ use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
 use trialnet_kubernetes::objects::{Image, Options, RunScope};
 use trialnet_kubernetes::{node_agents, objects};
-use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, ScenarioPlan, env};
-use trialnet_report::ui::Ui;
 
+use super::context::Context;
 use super::load::LoadArgs;
 use crate::error::CommandError;
 use crate::{backend, exit};
@@ -47,12 +47,18 @@ pub(crate) struct RenderArgs {
     agents: bool,
 }
 
-/// Prints the objects of a scenario's networks in the order they are applied. `exe` is the trialnet binary.
-pub(super) fn run(args: &RenderArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
+/// Prints the objects of a scenario's networks in the order they are applied.
+pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, CommandError> {
+    let Context { ui, exe, cancel } = context;
     let plan = args
         .load
         .load_one(&args.file, BackendKind::Kubernetes, args.seed, ui)?
         .plan;
+    // The tag of an image depends on its binary.
+    let Some(downloaded) = crate::run::download_binaries(plan.networks(), cancel).await else {
+        return Ok(exit::INTERRUPTED);
+    };
+    downloaded?;
     let networks = render_networks(&plan, args.namespace.as_deref(), |plan, specs| {
         PodImages::choose(
             plan,

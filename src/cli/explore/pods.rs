@@ -1,10 +1,11 @@
 //! Explores in the pods of an Indexed Job, and merges the results that they print.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use trialnet_kubernetes::workers::{WorkerJob, WorkerSpec};
+use trialnet_model::Plan;
 use trialnet_model::explore::Entry;
 use trialnet_model::spec::Program;
 use trialnet_report::summary::format_leftovers;
@@ -47,11 +48,18 @@ pub(crate) async fn explore(
     let Limits { jobs, shrink_runs, .. } = limits;
     let args =
         format!("explore {BASE} --dir /tmp/explore --jobs {jobs} --shrink-runs {shrink_runs} --worker-until {until}");
+    let plans = Vec::from_iter(runner.generator.plans_of_all_versions());
+    if image.is_none() {
+        let Some(downloaded) = crate::run::download_binaries(&plans, &runner.options.cancel).await else {
+            return Ok(());
+        };
+        downloaded?;
+    }
     let spec = WorkerSpec {
         count,
         args: args.split(' ').map(str::to_owned).collect(),
         files,
-        binaries: list_binaries(runner),
+        programs: plans.iter().flat_map(list_programs).collect(),
         image,
     };
     let run_id = crate::run::run_id();
@@ -94,24 +102,9 @@ async fn merge_results(job: &mut WorkerJob, spec: &WorkerSpec, store: &Store, li
     Ok(())
 }
 
-/// Returns the binaries of all versions and services that a candidate may run.
-fn list_binaries(runner: &Runner) -> BTreeSet<PathBuf> {
-    let mut programs = Vec::new();
-    for plan in runner.generator.plans_of_all_versions() {
-        let chain = trialnet_chain::chain_by_name(&plan.network.chain);
-        programs.extend(
-            plan.network
-                .nodes
-                .iter()
-                .flat_map(|node| chain.programs(&plan, node))
-                .flatten()
-                .map(|(_, program)| program),
-        );
-        programs.extend(plan.services.iter().map(trialnet_chain::service::service_program));
-    }
-    let binary_of = |program| match program {
-        Program::Chain { binary, .. } => binary.map(PathBuf::from),
-        Program::Trialnet | Program::Attached => None,
-    };
-    programs.into_iter().filter_map(binary_of).collect()
+/// Returns the programs of the versions and services of a plan.
+fn list_programs(plan: &Plan) -> Vec<Program> {
+    let versions = trialnet_chain::chain_by_name(&plan.network.chain).plan_programs(plan);
+    let named = versions.into_iter().flat_map(|(_, programs)| programs).flatten();
+    named.map(|(_, program)| program).collect()
 }

@@ -21,6 +21,7 @@ use super::failure::Abort;
 use crate::backend::Deployer;
 use crate::control::{AcceptedStep, Request};
 use crate::dispatcher::bug;
+use crate::download::download_binaries;
 use crate::network::Network;
 use crate::prepare::{observer_config, tested_query};
 use crate::signers::start_following_signers;
@@ -86,6 +87,7 @@ impl SentSteps {
         let mut plan = Plan::clone(&self.runner.network.plan);
         let index = plan.add_step(&sent);
         let step = plan.steps[index].clone();
+        Box::pin(download_binaries(&plan, self.runner.network.chain)).await?;
         let limit = plan.timeouts.start;
         let prepared = timeout(limit.duration(), self.prepare(&plan, &step)).await;
         prepared.context(

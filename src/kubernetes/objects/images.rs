@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::binary::{AGENT_PATH, find_binary};
+use trialnet_agent::binary::{AGENT_PATH, find_program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{Component, NodeSpec, Program};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
@@ -138,6 +138,7 @@ impl Images {
         }
         let Program::Chain {
             binary,
+            download,
             image,
             program,
             hint,
@@ -151,15 +152,21 @@ impl Images {
             let (name, program) = (name.to_owned(), Some(program.to_owned()));
             Ok(Some(Image { name, program, pull }))
         };
-        let file_name = binary.as_deref().and_then(|binary| binary.rsplit('/').next());
-        if let Some(name) = file_name.and_then(|name| self.replacements.get(name)) {
+        if let Some(name) = component
+            .program
+            .file_name()
+            .and_then(|name| self.replacements.get(name))
+        {
             return chosen(name, program, self.pull);
         }
         let Platform { can_load, arch, .. } = &self.platform;
-        let on_host = binary.as_deref().filter(|_| *can_load).and_then(find_binary);
+        let on_host = match binary.as_deref().filter(|_| *can_load) {
+            Some(binary) => find_program(binary, download.as_deref()),
+            None => Err("no binary is set".to_owned()),
+        };
         // Without an `image`, the attempt to build one from a script reports the cause.
         let is_unusable = |path: &Path| image::is_foreign(path, arch) || (image.is_some() && image::is_script(path));
-        if let Some(path) = on_host.clone().filter(|path| !is_unusable(path)) {
+        if let Some(path) = on_host.clone().ok().filter(|path| !is_unusable(path)) {
             let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
             let key = (path, library_path);
             if !self.built.contains_key(&key) {
@@ -173,7 +180,7 @@ impl Images {
         }
         let binary = binary.as_deref().unwrap_or(program);
         let (code, message, help) = match on_host {
-            Some(path) => (
+            Ok(path) => (
                 InfraCode::ImageBinary,
                 format!(
                     "{} is not a Linux binary for {arch}, the cluster's architecture",
@@ -181,12 +188,12 @@ impl Images {
                 ),
                 format!("set `binary` in {table} to a static Linux binary for {arch}, or set `image`"),
             ),
-            None if *can_load => (
+            Err(problem) if *can_load => (
                 InfraCode::BinaryNotFound,
-                format!("found neither the binary {binary} on this host nor an image that contains it"),
+                format!("found neither the binary {binary} on this host nor an image that contains it: {problem}"),
                 format!("{hint}; or set `image` in {table}"),
             ),
-            None => (
+            Err(_) => (
                 InfraCode::ImageName,
                 format!("images cannot be loaded into this cluster, and {table} has only the host binary {binary}"),
                 format!(
@@ -210,6 +217,7 @@ mod tests {
     fn chain(binary: &str, image: Option<&str>) -> Program {
         Program::Chain {
             binary: Some(binary.into()),
+            download: None,
             image: image.map(str::to_owned),
             program: "chaind".into(),
             hint: "make it".into(),
@@ -351,6 +359,7 @@ mod tests {
     fn an_image_only_version_uses_no_host_binary() {
         let program = Program::Chain {
             binary: None,
+            download: None,
             image: Some("chain/chaind:1".into()),
             program: "true".into(),
             hint: String::new(),

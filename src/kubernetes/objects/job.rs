@@ -151,6 +151,7 @@ mod tests {
             name: "init/validator-0".into(),
             program: Program::Chain {
                 binary: Some("chaind".into()),
+                download: None,
                 image: None,
                 program: "chaind".into(),
                 hint: String::new(),

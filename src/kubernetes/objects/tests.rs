@@ -48,6 +48,7 @@ fn two_component_node(name: &str) -> NodeSpec {
     let core = Component {
         program: Program::Chain {
             binary: Some("chaind".into()),
+            download: None,
             program: "chaind".into(),
             image: Some("chain/chaind:1".into()),
             hint: String::new(),

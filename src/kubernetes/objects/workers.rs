@@ -1,12 +1,13 @@
 //! Builds an Indexed Job whose pods each run a trialnet command.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
+use trialnet_model::spec::Program;
 
 use super::{Image, Manifest, Options, labels, meta, pod};
 
@@ -24,9 +25,9 @@ pub struct WorkerSpec {
     pub args: Vec<String>,
     /// The text files that each pod gets, by absolute path.
     pub files: BTreeMap<PathBuf, String>,
-    /// The other binaries that the command needs: names on PATH, or absolute paths.
-    pub binaries: BTreeSet<PathBuf>,
-    /// An image that has `trialnet` and `binaries`; `None` to build one from those of this host.
+    /// The other programs that the command needs.
+    pub programs: Vec<Program>,
+    /// An image that has `trialnet` and `programs`; `None` to build one from those of this host.
     pub image: Option<String>,
 }
 

@@ -36,8 +36,17 @@ impl fmt::Display for InfraCode {
 
 infra_codes! {
     BinaryNotFound = "infra/binary-not-found", "a binary was not found",
-        "The chain's binary was not found on PATH, at the given path, or in the version's image. The finding explains \
-         how to install it.";
+        "The chain's binary was not found on PATH, at the given path, or in the version's image. A binary called \
+         `NAME` stands in for `NAME-VERSION` only if it reports exactly that version. The finding says what was found, \
+         and how to install the binary.";
+    Download = "infra/download", "a binary could not be downloaded",
+        "The request for a `url` failed, the transfer ended early, the cache is not writable, or the file cannot be \
+         unpacked. It must be a binary, a `.tar.gz` or a `.zip`, and no path or link in it may lead outside. Trialnet \
+         uses the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, except for the hosts in NO_PROXY. Nothing was cached.";
+    Checksum = "infra/checksum", "a download does not have the expected checksum",
+        "The file at `url` differs from the one that `sha256` describes, so trialnet has discarded it. The URL may \
+         name another version or platform, or the file was truncated or replaced. `sha256` is the checksum of the \
+         whole download, not of the binary in an archive.";
     SupervisorExited = "infra/supervisor-exited", "the local supervisor died",
         "The local supervisor is the helper process that owns all node processes, so they all terminate when it dies. \
          Look for an OOM kill or a stray signal.";

@@ -57,6 +57,9 @@ codes! {
         "A version must be built into the chain adapter or defined in a `[versions.\"NAME\"]` table: `binary` (a \
          path, or a name on PATH) for the local backend, `image` for container backends, and `reported_version` for \
          the version string that the node reports.";
+    DOWNLOAD = "scenario/download", "a download is incomplete or invalid",
+        "`url` must start with `https://` or `http://`, and requires `sha256`: the 64 hex digits that `sha256sum FILE` \
+         prints for the file. `binary` then names a file in the archive, instead of one on this host.";
     CONFIG = "scenario/config", "a configuration key or value is invalid for the chain",
         "Keys under `config` are the chain's own settings. The adapter validates those that it knows for the nodes' \
          version, so that typos are caught before anything starts.";

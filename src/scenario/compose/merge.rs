@@ -3,17 +3,18 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// The keys that say which program a component runs. A new `binary` or `image` inherits none of them.
-const PROGRAM_KEYS: [&str; 5] = ["binary", "image", "program", "user", "version"];
+/// The keys that say which program a component runs. A new `binary`, `url` or `image` inherits none of them.
+const PROGRAM_KEYS: [&str; 7] = ["binary", "url", "sha256", "image", "program", "user", "version"];
 
 /// Applies the keys of `own` to the `inherited` table at the dotted `path`. Tables are merged, jobs are replaced by
 /// name, and other values are replaced.
 pub(crate) fn merge<'a>(inherited: &mut DeTable<'a>, own: DeTable<'a>, path: &str) {
-    if own.contains_key("binary") || own.contains_key("image") {
+    if ["binary", "url", "image"].iter().any(|key| own.contains_key(*key)) {
         let replaced: &[&str] = match Vec::from_iter(path.split('.'))[..] {
             ["components", _, ""] => &PROGRAM_KEYS,
             // An inherited image would run another version than the new binary.
-            ["services" | "versions", _, ""] => &["binary", "image"],
+            ["services" | "versions", _, ""] => &["binary", "url", "sha256", "image"],
+            ["versions", _, "components", _, ""] | [.., "app", ""] => &["url", "sha256"],
             _ => &[],
         };
         for key in replaced {

@@ -103,8 +103,15 @@ tables! {
     /// A binary on the host, a program in a container image, or both.
     Executable "a component's version" {
         /// Name of a binary on PATH, or a path to one. Backends that run containers build an image from it unless
-        /// `image` is set.
+        /// `image` is set. For a name of the form `NAME-VERSION`, a binary `NAME` that reports this version is also
+        /// accepted. With `url`, the file name or path of the binary in the archive; by default, the program that is
+        /// named like the archive, or else the only one.
         binary: String,
+        /// HTTP or HTTPS URL of the binary, or of a `.tar.gz` or `.zip` that contains it. Trialnet downloads it once,
+        /// into the user's cache directory. Requires `sha256`.
+        url: String,
+        /// SHA-256 checksum of the file at `url`, as 64 hex digits.
+        sha256: String,
         /// Container image, for backends that run containers.
         image: String,
         /// Name or path of the binary inside the image. The image's entry point is not used. Required with `image`,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use trialnet_chain::template::Variables;
 use trialnet_chain::{P2P, RPC};
+use trialnet_model::binary::Download;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, Handshake, Port};
 use trialnet_model::{BackendKind, Corrupt};
@@ -101,14 +102,15 @@ pub(super) fn check_component(component: &raw::Component, variables: &Variables,
 pub(super) fn validate_component(name: &At<String>, component: &raw::Component, out: &mut Reporter<'_>) -> Component {
     out.check_name("component name", name, 20);
     let keys = &component.executable;
-    let source = keys.binary.value().or(keys.image.value());
+    let executable = validate_executable(keys, out);
+    let source = (keys.binary.value().or_else(|| executable.binary.clone())).or(keys.image.value());
     let file_name = source.and_then(|source| source.rsplit('/').next().map(str::to_owned));
     let ports = component.ports.iter().flat_map(|ports| &ports.value.0);
     let ports = ports.map(|(name, port)| (name.value.clone(), validate_port(name, &port.value.0, out)));
     Component {
         ports: ports.collect(),
         name: name.value.clone(),
-        executable: validate_executable(keys, out),
+        executable,
         version: (component.version.value().or(file_name)).unwrap_or_else(|| "default".to_owned()),
         args: component.args.value().unwrap_or_default(),
         env: Named::to_map(component.env.as_ref()),
@@ -117,25 +119,72 @@ pub(super) fn validate_component(name: &At<String>, component: &raw::Component, 
     }
 }
 
-/// Validates `binary`, `image`, `program` and `user`. On Kubernetes, an image takes precedence over a binary.
+/// Validates the keys that select a program. On Kubernetes, an image takes precedence over a binary.
 pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>) -> Executable {
     out.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
     // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
     let has_image = (keys.image.as_ref()).is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
     let uses_image = has_image && out.options.backend == BackendKind::Kubernetes;
+    let download = validate_download(keys, out).filter(|_| !uses_image);
     let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
         // A name without a slash is looked up on PATH.
-        let path = binary.contains('/').then(|| resolve_path(binary, out));
+        let path = (binary.contains('/') && download.is_none()).then(|| resolve_path(binary, out));
         let path = path.and_then(|path| std::path::absolute(path).ok());
         path.map_or_else(|| binary.value.clone(), |path| path.display().to_string())
     });
     let user = out.number_in_range(&keys.user, "user", 1, 2_147_483_647);
     Executable {
-        binary,
+        binary: binary.or_else(|| Some(download.as_ref()?.program_name().to_owned())),
+        download: download.map(Box::new),
         image: keys.image.value(),
         program: keys.program.value(),
         user: user.and_then(|user| u32::try_from(user).ok()),
     }
+}
+
+/// Validates `url` and `sha256`. Also returns an invalid download, so that its binary is not reported as missing.
+fn validate_download(keys: &raw::Executable, out: &mut Reporter<'_>) -> Option<Download> {
+    const CHECKSUM_HELP: &str = "copy `sha256` from the publisher's checksums, or from the output of `sha256sum FILE`";
+    let Some(url) = &keys.url else {
+        let at = keys.sha256.key_span().filter(|_| !keys.present.has("url"))?;
+        let help = "add the `url` of the file, or remove `sha256`";
+        return out.reject(code::DOWNLOAD, at, "`sha256` requires `url`", "no effect", help);
+    };
+    let location = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+    if location.is_none_or(|rest| rest.is_empty() || rest.starts_with('/') || rest.contains(char::is_whitespace)) {
+        let message = format!("\"{url}\" is not an HTTP or HTTPS URL");
+        let help = "write `https://HOST/PATH`; for a file on this host, use `binary` without `url`";
+        out.report(code::DOWNLOAD, &url.at, message, "invalid URL", help);
+    }
+    if !keys.present.has("sha256") {
+        out.report(
+            code::DOWNLOAD,
+            &url.key,
+            "`url` requires `sha256`",
+            "unverified download",
+            CHECKSUM_HELP,
+        );
+    }
+    if let Some(sha256) = &keys.sha256
+        && hex::decode_to_slice(&sha256.value, &mut [0; 32]).is_err()
+    {
+        let message = "`sha256` must be 64 hex digits";
+        out.report(code::DOWNLOAD, &sha256.at, message, "invalid checksum", CHECKSUM_HELP);
+    }
+    if let Some(binary) = keys
+        .binary
+        .as_ref()
+        .filter(|binary| !Corrupt::is_path(binary.trim_start_matches("./")))
+    {
+        let message = format!("\"{binary}\" is not a path inside the archive");
+        let help = "with `url`, `binary` names a downloaded file, such as \"bin/noded\"; it can usually be omitted";
+        out.report(code::DOWNLOAD, &binary.at, message, "invalid path", help);
+    }
+    Some(Download {
+        url: url.value.clone(),
+        sha256: keys.sha256.value().unwrap_or_default().to_ascii_lowercase(),
+        file: keys.binary.value(),
+    })
 }
 
 /// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.

@@ -413,7 +413,7 @@ fn check_version_components(
         .into_iter()
         .flat_map(|definition| definition.components.clone());
     let components: Vec<Component> = defined.chain(network.app.iter().map(App::component)).collect();
-    let short_form = version.present.among(&["binary", "image", "program", "user"]);
+    let short_form = version.present.among(&["binary", "url", "image", "program", "user"]);
     if let Some((key, at)) = short_form.first()
         && network.definition.is_some()
         && (known.len() > 1 || version.components.is_some())

@@ -48,6 +48,7 @@ pub(super) fn validate_versions(
         let version = Version {
             components: known.components.into_iter().chain(components).collect(),
             binary: text("binary", own.binary, known.binary).filter(|_| !(images && has_image)),
+            download: (if has_binary { own.download } else { known.download }).filter(|_| !(images && has_image)),
             image: text("image", own.image, known.image).filter(|_| !(images && has_binary)),
             program: text("program", own.program, known.program),
             user: own.user,

@@ -17,6 +17,7 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
     let mut missing = component(Vec::new());
     missing.program = Program::Chain {
         binary: Some("no-such-chain".to_owned()),
+        download: None,
         image: None,
         program: String::new(),
         hint: "fetch it".to_owned(),
@@ -59,6 +60,7 @@ async fn jobs_run_to_completion_or_time_out() {
         name: "make keys".to_owned(),
         program: Program::Chain {
             binary: Some("sh".to_owned()),
+            download: None,
             image: None,
             program: String::new(),
             hint: String::new(),

@@ -1,64 +1,25 @@
 //! The checks that chain binaries or their images are available.
 
 use itertools::Itertools;
-use trialnet_agent::binary::find_binary;
-use trialnet_chain::ChainError;
-use trialnet_chain::service::service_program;
+use trialnet_agent::binary::find_program;
+use trialnet_chain::{Registry, chain_by_name};
 use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::spec::Program;
-use trialnet_model::{BackendKind, Node, Plan, Provider};
+use trialnet_model::{BackendKind, Plan, Provider};
 
 use super::Check;
+use crate::installed::find_installed_version;
 
-/// Chain binaries to look for when no scenario is given.
-const CHAIN_BINARIES: &[&str] = &[
-    "cometbft-0.37.18",
-    "cometbft-0.38.17",
-    "cometbft-0.38.26",
-    "cometbft-1.0.1",
-    "geth-1.12.2",
-    "geth-1.13.15",
-    "simd-0.45.16",
-    "simd-0.46.16",
-];
-
-/// Returns one optional check per binary in [`CHAIN_BINARIES`].
-pub(super) fn check_known_binaries() -> impl Iterator<Item = Check> {
-    CHAIN_BINARIES.iter().map(|binary| {
-        if let Some(path) = find_binary(binary) {
-            return Check::pass(binary, path.to_string_lossy());
-        }
-        let (name, version) = binary.split_once('-').unwrap_or((binary, ""));
-        let install = match name {
-            "geth" => format!("go install github.com/ethereum/go-ethereum/cmd/geth@v{version}"),
-            // Its go.mod has `replace` directives, which `go install` rejects.
-            "simd" => format!("go build ./simapp/simd in github.com/cosmos/cosmos-sdk at v{version}"),
-            _ => format!("go install github.com/cometbft/cometbft/cmd/cometbft@v{version}"),
-        };
-        let help =
-            format!("run {install}, and rename the binary to {binary}; only scenarios with this version need it");
-        Check::fail(binary, "not on PATH", help).optional()
+/// Returns, for each chain that is installed, the binary that a scenario without a version runs.
+pub(super) fn list_installed() -> impl Iterator<Item = Check> {
+    Registry::current().chains().filter_map(|chain| {
+        let version = find_installed_version(chain)?;
+        let path = find_program(&chain.version(&version)?.binary?, None).ok()?;
+        Some(Check::pass(
+            chain.info().name,
+            format!("version {version}, {}", path.display()),
+        ))
     })
-}
-
-/// The programs of a node, each with a display name.
-type Programs = Result<Vec<(String, Program)>, ChainError>;
-
-/// Returns the version and the programs of each node of a plan, and of each upgrade. Empty for attached pods.
-pub(crate) fn list_programs(plan: &Plan) -> Vec<(String, Programs)> {
-    let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
-        Some(Node {
-            version: upgrade.to.clone(),
-            ..plan.network.nodes.first()?.clone()
-        })
-    });
-    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
-    let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
-    let nodes = nodes.filter(|_| plan.network.attach.is_none());
-    let of_nodes = nodes.map(|node| (node.version.clone(), chain.programs(plan, &node)));
-    let services =
-        (plan.services.iter()).map(|service| (format!("service {}", service.name), service_program(service)));
-    of_nodes.chain([(String::new(), Ok(services.collect()))]).collect()
 }
 
 /// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is `false`
@@ -66,7 +27,7 @@ pub(crate) fn list_programs(plan: &Plan) -> Vec<(String, Programs)> {
 pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = Check> {
     let mut checks = Vec::new();
     for plan in plans {
-        for (version, programs) in list_programs(plan) {
+        for (version, programs) in chain_by_name(&plan.network.chain).plan_programs(plan) {
             match programs {
                 Ok(programs) => checks.extend(
                     programs
@@ -80,10 +41,12 @@ pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iter
     checks.into_iter().unique()
 }
 
-/// Checks that a binary or an image is available. Returns `None` for trialnet's own binary.
+/// Checks that a binary or an image is available. Returns `None` for trialnet's own binary, and for one whose
+/// download has not succeeded, which is a check of its own.
 fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_binaries: bool) -> Option<Check> {
     let Program::Chain {
         binary,
+        download,
         image,
         hint,
         table,
@@ -92,20 +55,24 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
     else {
         return None;
     };
-    let path = binary.as_deref().filter(|_| runs_host_binaries).and_then(find_binary);
-    let path = path.filter(|path| backend != BackendKind::Kubernetes || image.is_none() || !is_script(path));
-    let (binary, arch) = (
-        binary.as_deref().unwrap_or_default(),
-        Platform::assume(Provider::Kind).arch,
-    );
-    let is_foreign = backend == BackendKind::Kubernetes && path.as_ref().is_some_and(|path| is_foreign(path, &arch));
-    let (path, missing) = match is_foreign {
-        true => (None, format!("{binary} is not a Linux binary for {arch}")),
-        false => (path, format!("the binary {binary} was not found")),
+    if runs_host_binaries && download.as_ref().is_some_and(|download| !download.is_cached()) {
+        return None;
+    }
+    let arch = Platform::assume(Provider::Kind).arch;
+    let in_pod = backend == BackendKind::Kubernetes;
+    let binary = binary.as_deref().filter(|_| runs_host_binaries);
+    let found = binary.map(|binary| find_program(binary, download.as_deref()));
+    let (path, missing) = match found {
+        Some(Ok(path)) if in_pod && (is_foreign(&path, &arch) || image.is_some() && is_script(&path)) => {
+            (None, format!("{} is not a Linux binary for {arch}", path.display()))
+        }
+        Some(Ok(path)) => (Some(path), String::new()),
+        Some(Err(problem)) => (None, problem),
+        None => (None, "no binary is set".to_owned()),
     };
     Some(match (path, image) {
         (Some(path), _) => Check::pass(name, path.to_string_lossy()),
-        _ if backend != BackendKind::Kubernetes => Check::fail(name, missing, hint),
+        _ if !in_pod => Check::fail(name, missing, hint),
         (None, Some(image)) => Check::pass(
             name,
             format!("image {image}, which the cluster must have or be able to pull"),

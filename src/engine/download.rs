@@ -1,0 +1,157 @@
+//! Downloads the binaries that a scenario gives by `url`, verifies them, and unpacks them into the user's cache.
+//!
+//! A file is received without a name and unpacked in a temporary directory, which is then renamed. So a cache entry is
+//! either complete or missing.
+
+mod unpack;
+
+use std::fs::{File, TryLockError};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+use trialnet_chain::Chain;
+use trialnet_model::binary::Download;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::progress::Progress;
+use trialnet_model::spec::Program;
+use trialnet_model::{BackendKind, Plan, env};
+
+use crate::prepare::run_blocking;
+
+/// How long a server may take to accept the connection or to send more data.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval for checking whether another download has released the cache.
+const LOCK_POLL: Duration = Duration::from_millis(100);
+/// The prefix of the directory in which a download is unpacked.
+const PARTIAL: &str = ".partial-";
+
+/// Downloads the binaries that `plan` runs, unless they are in the cache. Dropping the future leaves nothing behind.
+///
+/// # Errors
+/// `infra/checksum` if a file differs from its `sha256`, and `infra/download` for any other failure.
+pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), InfraError> {
+    let programs = chain.plan_programs(plan).into_iter().flat_map(|(_, programs)| programs);
+    for (_, program) in Vec::from_iter(programs.flatten()) {
+        let is_replaced =
+            |name: &str| plan.backend == BackendKind::Kubernetes && plan.kubernetes.images.contains_key(name);
+        if let Program::Chain {
+            download: Some(download),
+            table,
+            ..
+        } = &program
+            && !program.file_name().is_some_and(is_replaced)
+        {
+            let prefix = format!("cannot download {} for {table}", download.url);
+            let stored = Box::pin(add_to_cache(download)).await;
+            stored.map_err(|error| error.prefixed(&prefix))?;
+        }
+    }
+    Ok(())
+}
+
+async fn add_to_cache(download: &Download) -> Result<(), InfraError> {
+    let help = format!("set {} to a writable directory", env::XDG_CACHE_HOME);
+    let Some(entry) = download.cache_entry() else {
+        return Err(InfraError::new(InfraCode::Download, "there is no cache directory").with_help(help));
+    };
+    if entry.is_dir() {
+        return Ok(());
+    }
+    let cache = entry.parent().expect("an entry is in the cache");
+    let unwritable = |error: io::Error| {
+        let message = format!("cannot write to {}", cache.display());
+        let error = InfraError::new(InfraCode::Download, message).caused_by(error);
+        error.with_help(&help)
+    };
+    let _lock = lock_cache(cache).await.map_err(unwritable)?;
+    if entry.is_dir() {
+        return Ok(());
+    }
+    let mut file = tempfile::tempfile_in(cache).map_err(unwritable)?;
+    receive(download, |chunk| file.write_all(chunk).map_err(unwritable)).await?;
+    // Not in a task of its own, which an interrupted process would abandon with its temporary directory.
+    run_blocking(|| {
+        let partial = tempfile::Builder::new().prefix(PARTIAL).tempdir_in(cache);
+        let partial = partial.map_err(unwritable)?;
+        unpack::unpack(file, download.program_name(), partial.path())
+            .context(InfraCode::Download, "cannot unpack the file")?;
+        match fs_err::rename(partial.path(), &entry) {
+            // On a file system without locks, another run may have been faster.
+            Err(error) if !entry.is_dir() => Err(unwritable(error)),
+            _ => Ok(()),
+        }
+    })
+}
+
+/// Creates the cache and waits for exclusive access, so that concurrent runs download a file once. Removes what a
+/// killed process has partly unpacked. The lock lasts until the result is dropped.
+async fn lock_cache(cache: &Path) -> io::Result<File> {
+    fs_err::create_dir_all(cache)?;
+    let directory = File::open(cache)?;
+    loop {
+        match directory.try_lock() {
+            Ok(()) => break,
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_POLL).await,
+            // NFS cannot lock a directory. The download is still safe, but may be repeated.
+            Err(TryLockError::Error(_)) => return Ok(directory),
+        }
+    }
+    for entry in fs_err::read_dir(cache)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PARTIAL) {
+            fs_err::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(directory)
+}
+
+/// Passes the content of a download to `write`, and then verifies its checksum.
+async fn receive(
+    download: &Download,
+    mut write: impl FnMut(&[u8]) -> Result<(), InfraError>,
+) -> Result<(), InfraError> {
+    let failed = |message: &str, error: reqwest::Error| {
+        let error = InfraError::new(InfraCode::Download, message).caused_by(error.without_url());
+        error.with_help("check the network and the proxy variables, and try again")
+    };
+    let client = create_client().map_err(|error| failed("cannot create an HTTP client", error))?;
+    let response = client.get(&download.url).send().await;
+    let mut response = response.map_err(|error| failed("the request failed", error))?;
+    if !response.status().is_success() {
+        let message = format!("the server responded with {}", response.status());
+        return Err(InfraError::new(InfraCode::Download, message).with_help("check `url`"));
+    }
+    let label = format!("downloading {}", download.file_name());
+    let progress = response.content_length().map(|total| Progress::start(label, total));
+    let mut hasher = Sha256::new();
+    while let Some(chunk) = (response.chunk().await).map_err(|error| failed("the transfer ended early", error))? {
+        write(&chunk)?;
+        hasher.update(&chunk);
+        if let Some(progress) = &progress {
+            progress.advance(chunk.len() as u64);
+        }
+    }
+    let actual = format!("{:x}", hasher.finalize());
+    if actual != download.sha256 {
+        let message = format!("its SHA-256 checksum is {actual}, but `sha256` is {}", download.sha256);
+        let help = "compare `url` and `sha256` with the checksums that the publisher lists";
+        return Err(InfraError::new(InfraCode::Checksum, message).with_help(help));
+    }
+    Ok(())
+}
+
+/// Creates a client that follows redirects, and uses the host's proxy variables and trusted certificates.
+fn create_client() -> reqwest::Result<reqwest::Client> {
+    // This fails if the process already has a provider, which is then used.
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let builder = || {
+        reqwest::Client::builder()
+            .user_agent(concat!("trialnet/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(IDLE_TIMEOUT)
+            .read_timeout(IDLE_TIMEOUT)
+    };
+    // A host without trusted certificates can still use plain HTTP.
+    builder().build().or_else(|_| builder().tls_certs_only([]).build())
+}

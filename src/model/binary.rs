@@ -1,0 +1,120 @@
+//! The names of binaries, and the downloads that supply them.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::env;
+
+/// A file that is a binary, or an archive that contains one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Download {
+    /// An HTTP or HTTPS URL.
+    pub url: String,
+    /// The SHA-256 checksum of the file, as 64 lower-case hex digits.
+    pub sha256: String,
+    /// The binary's file name or path in the archive; `None` if the scenario names none.
+    pub file: Option<String>,
+}
+
+impl Download {
+    /// The subdirectory of a cache entry that holds the contents of an archive.
+    pub const ARCHIVE_DIR: &str = "archive";
+
+    /// Returns the directory that holds this download in the cache directory `cache_home`. It exists only if the
+    /// download is complete and verified.
+    #[must_use]
+    pub fn cache_entry_in(&self, cache_home: &Path) -> PathBuf {
+        cache_home.join("trialnet/downloads").join(&self.sha256)
+    }
+
+    /// Like [`Self::cache_entry_in`], for the user's cache directory; `None` if there is none.
+    #[must_use]
+    pub fn cache_entry(&self) -> Option<PathBuf> {
+        Some(self.cache_entry_in(&env::cache_home()?))
+    }
+
+    /// Returns whether the download is in the user's cache.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        self.cache_entry().is_some_and(|entry| entry.is_dir())
+    }
+
+    /// Returns the last segment of the URL's path.
+    #[must_use]
+    pub fn file_name(&self) -> &str {
+        let path = self.url.split(['?', '#']).next().unwrap_or_default();
+        path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Returns the program's name according to the URL: its file name without the version, platform and extension.
+    #[must_use]
+    pub fn program_name(&self) -> &str {
+        let stem = self.file_name().split('.').next().unwrap_or_default();
+        let is_suffix =
+            |rest: &str| starts_with_number(rest) || rest.starts_with("linux") || rest.starts_with("darwin");
+        let mut separators = stem.match_indices(['-', '_']).map(|(index, _)| index);
+        let end = separators.find(|index| is_suffix(&stem[index + 1..]));
+        match &stem[..end.unwrap_or(stem.len())] {
+            "" => "binary",
+            name => name,
+        }
+    }
+}
+
+/// Splits a name of the form `NAME-VERSION`, such as `abci-cli-0.38.17`. The version is returned without a leading `v`.
+#[must_use]
+pub fn split_version(name: &str) -> Option<(&str, &str)> {
+    let mut dashes = name.match_indices('-').filter(|(index, _)| *index > 0);
+    dashes.find_map(|(index, _)| Some((&name[..index], as_version(&name[index + 1..])?)))
+}
+
+/// Returns `word` without a leading `v`, if it starts with at least two numbers that are separated by a dot.
+#[must_use]
+pub fn as_version(word: &str) -> Option<&str> {
+    let version = word.strip_prefix('v').unwrap_or(word);
+    let (major, rest) = version.split_once('.')?;
+    (major.parse::<u32>().is_ok() && rest.starts_with(|char: char| char.is_ascii_digit())).then_some(version)
+}
+
+fn starts_with_number(text: &str) -> bool {
+    let text = text.strip_prefix('v').unwrap_or(text);
+    text.starts_with(|char: char| char.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_suffix_starts_at_the_first_dotted_number() {
+        for (name, expected) in [
+            ("abci-cli-0.38.17", Some(("abci-cli", "0.38.17"))),
+            ("gaiad-v25.1.0-rc1", Some(("gaiad", "25.1.0-rc1"))),
+            ("layer-2-node-1.0", Some(("layer-2-node", "1.0"))),
+            ("node-2", None),
+            ("0.38.17", None),
+            ("-1.0", None),
+        ] {
+            assert_eq!(split_version(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_program_is_named_after_the_url() {
+        for (file, expected) in [
+            ("cometbft_0.38.17_linux_amd64.tar.gz", "cometbft"),
+            ("geth-linux-amd64-1.13.15-c5ba367e.tar.gz", "geth"),
+            ("gaiad-v25.1.0-linux-amd64?from=a/b", "gaiad"),
+            ("abci-cli.zip", "abci-cli"),
+            ("..", "binary"),
+        ] {
+            let download = Download {
+                url: format!("https://example.com/v1.0/{file}"),
+                sha256: String::new(),
+                file: None,
+            };
+            assert_eq!(download.program_name(), expected);
+        }
+    }
+}
