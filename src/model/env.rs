@@ -41,6 +41,8 @@ pub const XDG_CACHE_HOME: &str = "XDG_CACHE_HOME";
 pub const NO_COLOR: &str = "NO_COLOR";
 /// Set by CI services. Selects plain lines instead of a live progress display.
 pub const CI: &str = "CI";
+/// Set by GitHub Actions. Makes trialnet annotate the scenario files with their errors and failures.
+pub const GITHUB_ACTIONS: &str = "GITHUB_ACTIONS";
 /// The terminal type. `dumb` (no cursor movement) selects plain lines instead of a live progress display.
 pub const TERM: &str = "TERM";
 

@@ -12,7 +12,7 @@
 //! | `networks/<name>/` | for a scenario with `[networks]`: each network's run directory, with its records and logs |
 
 use std::collections::BTreeSet;
-use std::io::{Error, ErrorKind, Write};
+use std::io::{Error, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -148,12 +148,7 @@ impl RunDir {
         scenario: &str,
         subdirectory: &str,
     ) -> Result<Self, RunDirError> {
-        match fs::read_dir(path).map(|mut entries| entries.next().is_some()) {
-            Ok(true) => return Err(RunDirError::Exists(path.to_owned())),
-            Ok(false) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error.into()),
-        }
+        create_empty(path)?;
         fs::create_dir_all(path.join(subdirectory))?;
         fs::write(path.join(SCENARIO), scenario)?;
         let hash = hex::encode(Sha256::digest(scenario));
@@ -200,6 +195,18 @@ impl RunDir {
             }
         }
         Ok(())
+    }
+}
+
+/// Creates a directory, unless an empty one exists.
+///
+/// # Errors
+/// If the directory is not empty, or on an I/O error.
+pub fn create_empty(path: &Path) -> Result<(), RunDirError> {
+    fs::create_dir_all(path)?;
+    match fs::read_dir(path)?.next() {
+        Some(_) => Err(RunDirError::Exists(path.to_owned())),
+        None => Ok(()),
     }
 }
 

@@ -100,13 +100,7 @@ pub fn plan() -> Plan {
         network_name: None,
         chaos: None,
         steps,
-        outcome: Some(Outcome {
-            verdict: Verdict::SafetyViolated,
-            code: Some("safety/fork".into()),
-            node: Some("validator-1".into()),
-            message_contains: None,
-            allowed_codes: None,
-        }),
+        outcome: None,
     }
 }
 

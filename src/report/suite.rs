@@ -14,6 +14,7 @@ use crate::describe::{count, format_seconds, prefixed, wrap};
 use crate::outcome::{OutcomeMismatch, check_outcome};
 use crate::run_dir::{JUNIT, short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
+use crate::ui::annotation::Annotation;
 use crate::ui::paint;
 use crate::{finding, junit, page};
 
@@ -177,6 +178,23 @@ impl RunResult {
             .max(self.name.len() + 3);
         let text = wrap(&format!("{}{note}", self.name), room, 1).concat();
         format!("{label}{}{text}", paint::dim(&start))
+    }
+
+    /// Returns the annotation of a run that is flaky or has not succeeded.
+    #[must_use]
+    pub fn to_annotation(&self) -> Option<Annotation> {
+        let (status, message) = (self.status(), self.message());
+        (status >= Status::Flaky).then(|| Annotation {
+            is_error: !status.is_success(),
+            file: self.file.to_string_lossy().into_owned(),
+            line: self.line().unwrap_or(1),
+            title: format!("{}: {}", self.name, self.describe_verdict()),
+            message: if message.is_empty() {
+                self.describe_verdict()
+            } else {
+                message
+            },
+        })
     }
 
     /// Returns the result as JSON. `report` has the format of `verdict.json`.
@@ -359,7 +377,8 @@ pub(crate) mod tests {
     }
 
     /// Returns the result of a run whose `outcome` expects a fork.
-    fn expecting_fork(report: Report) -> RunResult {
+    fn expecting_fork(mut report: Report) -> RunResult {
+        report.findings.truncate(1);
         let mut result = result(report);
         result.plan.networks_mut()[0].outcome = Some(Outcome {
             verdict: Verdict::SafetyViolated,
@@ -387,6 +406,17 @@ pub(crate) mod tests {
             let is_green = suites.iter().all(|suite| suite.failures + suite.errors == 0);
             assert_eq!(is_green, expected.is_success(), "{verdict}");
         }
+    }
+
+    #[test]
+    fn an_interrupted_run_does_not_satisfy_an_outcome() {
+        let mut result = expecting_fork(sample::violated());
+        result
+            .last
+            .report
+            .findings
+            .extend(with_verdict(Verdict::Interrupted).findings);
+        assert_eq!(result.status(), Status::Error);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
-use trialnet_model::{BackendKind, Invariant, Plan, ScenarioPlan, StepQuorum};
+use trialnet_model::{Action, BackendKind, Invariant, Plan, ScenarioPlan, Step, StepQuorum};
 
 use crate::describe::{
     count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, from_ready, prefixed, step_result,
@@ -135,19 +135,23 @@ fn verdict_lines(report: &Report, plan: &ScenarioPlan, width: usize) -> Vec<Stri
         None => "the run did not pass".to_owned(),
     };
     let verdict = report.verdict;
-    let (headline, color, reason): (_, fn(&str) -> String, _) =
-        match plan.outcome().map(|_| check_outcome(plan, report)) {
-            Some(Ok(())) if verdict != Verdict::Passed => ("FAILED AS EXPECTED".to_owned(), paint::good, reason),
-            Some(Err(mismatch)) if verdict == Verdict::Passed => {
-                ("UNEXPECTED PASS".to_owned(), paint::bad, mismatch.to_string())
-            }
-            Some(Err(mismatch)) => (
-                finding::headline(verdict),
-                finding::color(verdict),
-                format!("{reason}; {mismatch}"),
-            ),
-            Some(Ok(())) | None => (finding::headline(verdict), finding::color(verdict), reason),
-        };
+    let (headline, color, reason): (_, fn(&str) -> String, _) = match plan
+        .outcome()
+        .map(|outcome| (outcome.verdict, check_outcome(plan, report)))
+    {
+        Some((_, Ok(()))) if verdict != Verdict::Passed => ("FAILED AS EXPECTED".to_owned(), paint::good, reason),
+        Some((expected, Err(_))) if verdict == Verdict::Passed => (
+            "UNEXPECTED PASS".to_owned(),
+            paint::bad,
+            format!("`outcome` expects \"{}\"", expected.as_str()),
+        ),
+        Some((_, Err(mismatch))) => (
+            finding::headline(verdict),
+            finding::color(verdict),
+            format!("{reason}; {mismatch}"),
+        ),
+        Some((_, Ok(()))) | None => (finding::headline(verdict), finding::color(verdict), reason),
+    };
     let time = humantime::format_duration(Duration::from_secs((duration_ms(report) + 500) / 1000));
     let mut lines = wrap(&format!("{headline} in {time}: {reason}"), width, 3);
     lines[0] = lines[0].replacen(&headline, &color(&headline), 1);
@@ -542,7 +546,9 @@ fn format_finality(finality: &FinalityReport) -> String {
 fn undeclared_halts(report: &Report, plan: &Plan) -> impl Iterator<Item = String> {
     let declares_halt = |quorum: &StepQuorum| {
         let step = plan.steps.get(quorum.step);
-        step.is_some_and(|step| step.expected_halt().is_some() || step.overrules_quorum())
+        // An upgrade at a height is meant to halt the chain.
+        let is_upgrade = |step: &Step| matches!(step.action, Action::Upgrade(_));
+        step.is_some_and(|step| step.expected_halt().is_some() || step.overrules_quorum() || is_upgrade(step))
     };
     let is_proven = !report.disabled_invariants.contains(&Invariant::Minority);
     // The steps after a fault with a duration are undetermined, and belong to its halt.

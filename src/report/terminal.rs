@@ -182,6 +182,11 @@ impl NetworkReporter {
                     self.print(&line);
                 }
             }
+            // The teardown may take long after such an error.
+            Event::Finding(found) if found.class == Class::Infrastructure && self.steps.is_some() => {
+                self.print_heading(None);
+                self.print_notice(&finding::label(found));
+            }
             Event::Step(_) | Event::Finding(_) => {}
             Event::Done(report) => self.finish(report),
         }

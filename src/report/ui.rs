@@ -3,6 +3,7 @@
 //! Results go to stdout, progress and errors to stderr. Text may contain ANSI colors, which are stripped when disabled,
 //! and must read the same without them. On a terminal outside CI, lines appear above the live status.
 
+pub mod annotation;
 pub mod paint;
 pub mod progress;
 

@@ -114,7 +114,8 @@ impl Diagnostics {
     }
 
     /// Returns the name and the text of the file that has `problem`.
-    fn file_of<'a>(&'a self, problem: &'a Problem) -> (&'a str, &'a str) {
+    #[must_use]
+    pub fn file_of<'a>(&'a self, problem: &'a Problem) -> (&'a str, &'a str) {
         match &problem.file {
             Some(file) => (&file.name, &file.text),
             None => (&self.file, &self.source),

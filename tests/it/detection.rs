@@ -122,7 +122,11 @@ fn run(steps: &str, tamper: &str) -> FinishedRun {
 fn run_text(scenario: &str, tamper: &str) -> FinishedRun {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("turned.toml"), scenario).unwrap();
-    let output = trialnet(dir.path(), &["run", "turned.toml", "--run-dir", "run"], tamper);
+    let output = trialnet(
+        dir.path(),
+        &["run", "turned.toml", "--verbose", "--run-dir", "run"],
+        tamper,
+    );
     let (stdout, stderr) = (utf8(&output.stdout), utf8(&output.stderr));
     let read = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{stderr}"));
     let verdict = serde_json::from_slice(&read).unwrap();
@@ -225,7 +229,7 @@ impl FinishedRun {
         let states: Vec<_> = self.steps();
         assert_eq!(states[..2], ["ok", "failed"]);
         assert!(states[2..].iter().all(|state| *state == "not-reached"), "{states:?}");
-        assert!(self.stdout.starts_with("INFRASTRUCTURE  turned"), "{}", self.stdout);
+        assert!(self.stdout.contains("\nINFRASTRUCTURE in "), "{}", self.stdout);
     }
 
     /// Checks that the fault was verified and reverted, but that the revert was never verified.
@@ -238,9 +242,8 @@ impl FinishedRun {
             "{fault}"
         );
         assert!(fault["revert_verified_ms"].is_null(), "{fault}");
-        let first = self.stdout.lines().next().unwrap();
-        let prefix = format!("NOT REVERTED  repair with `trialnet gc`: fault {id} (");
-        assert!(first.starts_with(&prefix), "{first}");
+        let alert = format!("\nNOT REVERTED  repair with `trialnet gc`: fault {id} (");
+        assert!(self.stdout.contains(&alert), "{}", self.stdout);
     }
 
     fn steps(&self) -> Vec<&str> {

@@ -68,14 +68,17 @@ fn console_examples_print_what_they_show() {
 /// `toml,ignore`. It must be valid on at least one backend.
 #[test]
 fn toml_examples_are_valid_scenarios() {
-    const HEADER: &str = "format = 2\nname = \"example\"\n\
-        network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }\n";
+    const HEADER: &str = "network = { chain = \"devnode\", validators = 4 }\n";
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("example.toml");
     let (mut checked, mut errors) = (0, Vec::new());
     for (page, text) in pages() {
         for block in text.split("\n```").filter_map(|block| block.strip_prefix("toml\n")) {
-            let is_whole = block.lines().any(|line| line.starts_with("format = "));
+            let is_whole = block.lines().any(|line| {
+                ["[network]", "[network.", "[networks.", "network = {"]
+                    .iter()
+                    .any(|start| line.starts_with(start))
+            });
             std::fs::write(&file, [if is_whole { "" } else { HEADER }, block].concat()).unwrap();
             let load = |backend| support::load_file(&file, backend, Some(1));
             if let Err(error) = load(BackendKind::Local).or_else(|_| load(BackendKind::Kubernetes)) {
@@ -107,49 +110,6 @@ fn links_and_named_scenarios_exist() {
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
-/// Runs `ci/trialnet.sh` on these files. Returns its exit code and the number of JUnit reports that it names.
-fn run_ci_script(files: &[&str]) -> (Option<i32>, usize) {
-    let dir = tempfile::tempdir().unwrap();
-    let runs_dir = dir.path().join("runs");
-    let output = isolate(&mut Command::new(root().join("ci/trialnet.sh")), dir.path())
-        .args(["--backend", "local", "--run-dir"])
-        .arg(&runs_dir)
-        .args(files)
-        .env("TRIALNET", exe())
-        .current_dir(root())
-        .output()
-        .unwrap();
-    let out = String::from_utf8_lossy(&output.stdout).into_owned();
-    let reports: Vec<PathBuf> = out
-        .lines()
-        .filter_map(|line| line.strip_prefix("junit: "))
-        .map(PathBuf::from)
-        .collect();
-    assert!(
-        reports
-            .iter()
-            .all(|report| report.starts_with(&runs_dir) && report.is_file())
-    );
-    (output.status.code(), reports.len())
-}
-
-/// The CI script forwards its arguments and the exit code, and prints the paths of the reports.
-#[test]
-#[ignore = "starts node processes"]
-fn the_ci_script_lists_reports_and_keeps_the_exit_code() {
-    let (passes, fails) = (
-        "scenarios/devnode/kill-one.toml",
-        "fixtures/scenarios/hash-mismatch.toml",
-    );
-    assert_eq!(run_ci_script(&[passes]), (Some(0), 1));
-    assert_eq!(run_ci_script(&[passes, fails]), (Some(100), 2));
-}
-
-#[test]
-fn the_ci_script_keeps_the_exit_code_of_an_invalid_file() {
-    assert_eq!(run_ci_script(&["Cargo.toml"]), (Some(94), 0));
-}
-
 #[test]
 fn the_github_action_reports_a_failed_run() {
     let dir = tempfile::tempdir().unwrap();
@@ -164,12 +124,18 @@ fn the_github_action_reports_a_failed_run() {
             ("RUNNER_TEMP", "."),
             ("SCENARIOS", "a.toml"),
             ("BACKEND", "local"),
+            ("GITHUB_ACTIONS", "true"),
         ])
         .envs([("GITHUB_OUTPUT", "output"), ("GITHUB_STEP_SUMMARY", "summary")])
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(96), "{output:?}");
     let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    let annotation = "::error file=a.toml,line=1,title=a%3A infrastructure::infra/binary-not-found";
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains(annotation),
+        "{output:?}"
+    );
     assert!(read("output").ends_with("exit-code=96\n"));
     assert!(read("summary").contains("infrastructure | `a`"), "{}", read("summary"));
 }

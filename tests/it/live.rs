@@ -59,7 +59,7 @@ impl Run {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("watched.toml"), SCENARIO).unwrap();
         let child = trialnet(dir.path())
-            .args(["run", "watched.toml", "--run-dir", "run"])
+            .args(["run", "watched.toml", "--verbose", "--run-dir", "run"])
             .args(arguments)
             .spawn()
             .unwrap();

@@ -38,7 +38,7 @@ fn run(dir: &Path, flags: &[&str], files: &[PathBuf]) -> Child {
         .arg("--run-dir")
         .arg(dir.join("runs"))
         .args(files)
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap()
@@ -74,7 +74,11 @@ fn fail_fast_skips_the_scenarios_after_a_failure() {
         assert_eq!(output.status.code(), Some(100), "{stderr}");
         let expected = [Some("expectation-failed"), second, third].map(|verdict| verdict.map(str::to_owned));
         assert_eq!(verdicts(dir.path(), &names), expected, "{stderr}");
-        assert_eq!(stderr.contains("2 scenarios not started"), second.is_none(), "{stderr}");
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).contains("2 not run"),
+            second.is_none(),
+            "{stderr}"
+        );
     }
 }
 

@@ -328,7 +328,7 @@ fn the_checked_in_schema_is_current_and_accepts_valid_files() {
     }
     for name in [
         "unknown-top-key",
-        "nodes-is-a-string",
+        "count-is-a-string",
         "persistence-unknown",
         "block-time-number",
     ] {

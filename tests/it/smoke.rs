@@ -34,7 +34,8 @@ fn run_to_verdict(scenario: &str, verdict: Verdict) -> Report {
     let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
     let report = serde_json::from_slice(&report).unwrap();
     assert_verdict(&report, verdict, &text);
-    assert_eq!(output.status.success(), verdict == Verdict::Passed, "{text}");
+    // A scenario that fails has an `outcome` that expects it.
+    assert!(output.status.success(), "{text}");
     assert_eq!(find_processes(dir.path()), [""; 0]);
     if let Some(load) = report.pointer("/load/0") {
         assert!(

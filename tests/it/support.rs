@@ -43,6 +43,7 @@ pub(crate) fn isolate<'a>(command: &'a mut Command, dir: &Path) -> &'a mut Comma
         }
     }
     command
+        .env_remove(env::GITHUB_ACTIONS)
         .env(env::STATE_DIR, dir.join("state"))
         .env(env::SEED, seed().to_string())
         .env("KUBECONFIG", dir.join("no-kubeconfig"))

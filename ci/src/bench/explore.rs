@@ -169,7 +169,7 @@ fn read_candidates(dir: &Path) -> Vec<String> {
 }
 
 fn read_verdicts(dir: &Path) -> Vec<String> {
-    let runs = fs_err::read_dir(dir.join(".trialnet/runs"))
+    let runs = fs_err::read_dir(dir.join(".trialnet/latest"))
         .into_iter()
         .flatten()
         .flatten();

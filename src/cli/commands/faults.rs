@@ -491,7 +491,7 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 22] = [
+    const NON_FAULT_KEYS: [&str; 23] = [
         "mine",
         "allow",
         "apply",
@@ -502,6 +502,7 @@ mod tests {
         "rollback",
         "validators",
         "heal",
+        "during",
         "wait",
         "load",
         "tx",

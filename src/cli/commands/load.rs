@@ -7,7 +7,8 @@ use itertools::Itertools;
 use trialnet_model::{BackendKind, list};
 use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
-use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle};
+use trialnet_report::ui::annotation::Annotation;
+use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 
 use super::files::expand;
 use super::options::{ClusterFileArg, ParamArgs};
@@ -214,6 +215,15 @@ pub(crate) fn print_diagnostics(diagnostics: &Diagnostics, ui: &Ui) {
         width: ui.width(),
         ..RenderStyle::PLAIN
     };
+    for problem in diagnostics.problems() {
+        ui.annotate(&Annotation {
+            is_error: problem.severity == Severity::Error,
+            file: diagnostics.file_of(problem).0.to_owned(),
+            line: diagnostics.line_column(problem).0,
+            title: problem.code.to_owned(),
+            message: [&problem.message].into_iter().chain(&problem.help).join("\n"),
+        });
+    }
     ui.err(&diagnostics.render(style));
 }
 

@@ -178,7 +178,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
                 ui.clone(),
             ))
             .await?;
-            append_row(args, &result, ui);
+            publish_result(args, &result, ui);
             (exit::for_result(&result), vec![result])
         }
     };
@@ -273,7 +273,7 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &
                     continue;
                 }
                 ui.out(&result.format_line(&position, ui.width()));
-                append_row(args, &result, ui);
+                publish_result(args, &result, ui);
                 suite.results.push(result);
                 exit_code
             }
@@ -300,7 +300,7 @@ fn create_suite(args: &RunArgs) -> Result<Suite> {
         .clone()
         .map_or_else(default, Ok)
         .map_err(CommandError::during_run)?;
-    fs_err::create_dir_all(&dir).map_err(|error| CommandError::during_run(error.into()))?;
+    run_dir::create_empty(&dir).map_err(CommandError::during_run)?;
     link_latest(&dir);
     Ok(Suite {
         dir,
@@ -361,7 +361,11 @@ pub(super) fn link_latest_at_start(plan: &ScenarioPlan) -> impl FnMut(&Path) + u
     at_first_event(plan, link_latest)
 }
 
-fn append_row(args: &RunArgs, result: &RunResult, ui: &Ui) {
+/// Adds a result to the Markdown table, and to the annotations of a CI job.
+fn publish_result(args: &RunArgs, result: &RunResult, ui: &Ui) {
+    if let Some(annotation) = result.to_annotation() {
+        ui.annotate(&annotation);
+    }
     if let Err(error) = append_markdown(args, &markdown::row(result)) {
         error.print(ui);
     }

@@ -109,7 +109,7 @@ fn suggest_table(from: &Input<'_, '_>, fields: &[Field]) -> String {
     let likely = fields.iter().find(|field| field.required);
     let likely = likely.or_else(|| ["of", "equals", "nodes"].into_iter().find_map(named));
     match likely.filter(|_| !from.value.is_bool()) {
-        Some(field) => format!("write `{} = {{ {} = {} }}`", from.name, field.key, to_json(from.value)),
+        Some(field) => format!("replace the value with `{{ {} = {} }}`", field.key, to_json(from.value)),
         None => format!("write `{} = {{ key = value, … }}`", from.name),
     }
 }

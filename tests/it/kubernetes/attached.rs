@@ -163,7 +163,7 @@ pub(super) fn command(dir: &Path, scenario: &str, kubeconfig: &Path) -> Command 
     fs::write(&file, scenario).unwrap();
     let mut command = trialnet(dir);
     command
-        .args(["run", "--wait", "--backend", "kubernetes"])
+        .args(["run", "--verbose", "--wait", "--backend", "kubernetes"])
         .arg(&file)
         .arg("--run-dir")
         .arg(dir.join("run"))

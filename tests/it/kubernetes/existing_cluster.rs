@@ -78,7 +78,6 @@ fn run_tool(binary: &str, arguments: &[&str]) -> String {
 fn scenario(dir: &Path, name: &str, settings: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/quickstart.toml");
     let text = std::fs::read_to_string(path).unwrap();
-    let text = text.replace("name = \"quickstart\"", &format!("name = \"{name}\""));
     let file = dir.join(format!("{name}.toml"));
     std::fs::write(
         &file,
@@ -168,7 +167,7 @@ fn missing_image_names_and_pull_secrets_fail_before_deployment() {
         let text = text.replace("for = \"1s\"", "for = \"3s\"");
         std::fs::write(&file, text.replace(change.0, change.1)).unwrap();
         let started = Instant::now();
-        let output = trialnet(dir, &["run", "--wait", &file, "--backend", "kubernetes"]);
+        let output = trialnet(dir, &["run", "--verbose", "--wait", &file, "--backend", "kubernetes"]);
         let took = started.elapsed();
         let printed = output_text(&output);
         assert_eq!(output.status.code(), Some(96), "{printed}");

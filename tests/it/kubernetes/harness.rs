@@ -79,7 +79,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Starts a run of `scenario`, in which `NAME` is replaced with a unique name.
+    /// Starts a verbose run of `scenario` under a unique name, which also replaces each `NAME` in it.
     pub(super) fn start(api: &Api, scenario: &str) -> Self {
         Self::start_with(api, scenario, |_, _| {})
     }
@@ -89,11 +89,14 @@ impl Run {
         let dir = tempfile::tempdir().unwrap();
         let name = format!("shown-{:08x}", rand::random::<u32>());
         let file = dir.path().join("scenario.toml");
-        fs::write(&file, scenario.replace("NAME", &name)).unwrap();
+        let (keys, tables) = scenario.split_at(scenario.find("\n[").unwrap_or(0));
+        let keys = keys.lines().filter(|line| !line.trim_start().starts_with("name = "));
+        let keys = keys.collect::<Vec<_>>().join("\n");
+        fs::write(&file, format!("name = \"NAME\"\n{keys}{tables}").replace("NAME", &name)).unwrap();
         let output = |name: &str| fs::File::create(dir.path().join(name)).unwrap();
         let mut command = trialnet(dir.path());
         command
-            .args(["run", "--backend", "kubernetes"])
+            .args(["run", "--verbose", "--backend", "kubernetes"])
             .arg(&file)
             .arg("--run-dir")
             .arg(dir.path().join("run"))

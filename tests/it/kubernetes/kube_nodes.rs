@@ -95,12 +95,9 @@ async fn wait_for_kube_nodes_restored(api: &Api) {
     }
 }
 
-/// Returns a shipped scenario with `NAME` as its name, and a longer start timeout unless it has `[timeouts]`.
+/// Returns a shipped scenario with a longer start timeout unless it has `[timeouts]`.
 fn shipped_scenario(path: &str) -> String {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(path)).unwrap();
-    // The first `name` is the scenario's; steps have names too.
-    let name_line = text.lines().find(|line| line.starts_with("name = ")).unwrap();
-    let text = text.replacen(name_line, "name = \"NAME\"", 1);
     if text.contains("[timeouts]") {
         return text;
     }

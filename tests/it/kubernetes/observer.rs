@@ -93,13 +93,7 @@ fn assert_verdict_reproducible(run: &Run) {
 
 fn read_scenario(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
-    let text = std::fs::read_to_string(path).unwrap();
-    let name = text
-        .lines()
-        .find(|line| line.starts_with("name = "))
-        .unwrap()
-        .to_owned();
-    text.replacen(&name, "name = \"NAME\"", 1)
+    std::fs::read_to_string(path).unwrap()
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ async fn assert_passes(api: &Api, scenario: &str) -> Run {
 #[ignore = "needs a cluster"]
 async fn the_quickstart_passes() {
     let quickstart = include_str!("../../../scenarios/quickstart.toml");
-    assert_passes(&cluster().await, &quickstart.replace("\"quickstart\"", "\"NAME\"")).await;
+    assert_passes(&cluster().await, quickstart).await;
 }
 
 /// The run also checks that no node's height decreases, so the replacement pod must have kept its volume.
@@ -61,6 +61,8 @@ async fn a_validator_recovers_from_pod_deletion_and_from_a_container_restart() {
 id = "deleted"
 kill = { nodes = ["validator-1"], method = "delete", grace = "1s" }
 [[steps]]
+expect.progress = { blocks = 10 }
+[[steps]]
 expect.recovery = { of = "deleted", within = "2m" }
 [[steps]]
 id = "crashed"
@@ -68,7 +70,8 @@ kill = { nodes = ["validator-2"], restart = "kubelet" }
 [[steps]]
 expect.recovery = { of = "crashed", within = "2m" }
 "#;
-    assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
+    let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
+    assert!(run.records().contains("pod-waiting"), "{}", run.output());
 }
 
 #[tokio::test]
@@ -191,9 +194,7 @@ async fn throttled_nodes_are_not_a_failing_chain() {
 #[ignore = "needs a cluster"]
 async fn with_wait_the_namespace_is_gone_at_exit() {
     let text = with_hang_guards(&scenario(DEVNODE, ""));
-    let mut run = Run::start_with(&cluster().await, &text, |command, _| {
-        _ = command.args(["--wait", "--timings"])
-    });
+    let mut run = Run::start_with(&cluster().await, &text, |command, _| _ = command.arg("--wait"));
     assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
     assert_eq!(run.namespaces().await, []);
     assert!(run.output().contains("container start"), "{}", run.output());

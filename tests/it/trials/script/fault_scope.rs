@@ -15,13 +15,12 @@ impl ScenarioWriter<'_> {
         let (id, tx) = (self.id("outage"), self.id("tx"));
         // Shorter and longer than `max_stall`.
         let time = self.secs(5, 9);
-        let (kind, duration_key) = [("kill", "down"), ("pause", "for"), ("stop", "for"), ("isolate", "for")]
-            [usize::try_from(self.rng.range(0, 3)).unwrap()];
+        let kind = ["kill", "pause", "stop", "isolate"][usize::try_from(self.rng.range(0, 3)).unwrap()];
         let held = self.rng.once_in(4);
         let duration = match held {
             true => String::new(),
-            false if self.rng.once_in(4) => format!(", {duration_key} = \"{time}\", every = \"15s\", times = 2"),
-            false => format!(", {duration_key} = \"{time}\""),
+            false if self.rng.once_in(4) => format!(", for = \"{time}\", every = \"15s\", times = 2"),
+            false => format!(", for = \"{time}\""),
         };
         self.step(&format!(
             "id = \"{id}\"\n{kind} = {{ nodes = [\"validator-1\"]{duration} }}"
