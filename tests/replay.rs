@@ -153,7 +153,7 @@ fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
         .arg(scenario)
         .args(backend)
         .args(local.map(|run| format!("--only={}", run.plan.name())))
-        .arg("--run-dir")
+        .arg("--dir")
         .arg(dir.path().join("run"))
         .env(env::STATE_DIR, dir.path().join("state"))
         .output()?;

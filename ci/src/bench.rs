@@ -218,7 +218,7 @@ fn spawn_run(mut command: Command, text: &str, dir: &Path, backend: &str) -> Res
         .arg("run")
         .arg(&file)
         .args(["--backend", backend])
-        .arg("--run-dir")
+        .arg("--dir")
         .arg(&run_dir)
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -84,7 +84,7 @@ fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
     let mount = mount_point(directory);
     let (mount, directory) = (mount.display(), directory.display());
     let message = format!("the file system {mount} {state}; {details}; it holds trialnet's directory {directory}");
-    InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --run-dir")
+    InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --dir")
 }
 
 /// Returns the mount point of the file system that contains `path`.

@@ -4,10 +4,12 @@ mod chain;
 mod context;
 mod doctor;
 mod exec;
+mod explain;
 mod explore;
 mod faults;
 pub mod files;
 mod gc;
+mod help;
 mod image;
 mod judge;
 mod list;
@@ -43,9 +45,10 @@ use crate::exit;
 /// From one scenario file, trialnet starts a network, injects faults, observes every node, and reports with evidence
 /// whether the chain met its height, liveness and safety requirements. It then removes everything it created.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "trialnet", version, after_help = exit::help(), after_long_help = format!("{}\n\n{}", exit::help(), env::help()))]
+#[command(name = "trialnet", version, help_template = help::template())]
+#[command(after_long_help = format!("{}\n\n{}", exit::help(), env::help()))]
 #[command(
-    max_term_width = 100,
+    max_term_width = 80,
     propagate_version = true,
     subcommand_required = true,
     arg_required_else_help = true
@@ -80,10 +83,9 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Env(args) => Box::pin(status::print_env(args, ui)).await,
         Command::Ps(args) => Box::pin(ps::run(args, ui)).await,
         Command::Schema(args) => reference::schema(args, ui),
-        Command::Explain(args) => reference::explain(args, ui),
+        Command::Explain(args) => explain::run(args, ui),
         Command::Judge(args) => judge::run(args, ui),
-        Command::Report(args) => report::run(args, ui),
-        Command::Watch(args) => Box::pin(watch::run(args, context)).await,
+        Command::Report(args) => Box::pin(report::run(args, context)).await,
         Command::Explore(args) => Box::pin(explore::run(args, context)).await,
         Command::Shrink(args) => Box::pin(shrink::run(args, context)).await,
         Command::Doctor(args) => Box::pin(doctor::run(args, context)).await,
@@ -104,7 +106,7 @@ pub(crate) enum Command {
     Run(run::RunArgs),
     /// Check scenario files without starting anything.
     Validate(validate::ValidateArgs),
-    /// Show a scenario's plan: nodes, steps, fault targets and quorum analysis.
+    /// Show a scenario's nodes, steps, fault targets and quorum analysis.
     Plan(plan::PlanArgs),
     /// Print a scenario's Kubernetes objects as YAML; needs no cluster.
     ///
@@ -116,9 +118,9 @@ pub(crate) enum Command {
     Chain(chain::ChainCommand),
     /// List the scenarios in files and directories.
     List(list::ListArgs),
-    /// List the available faults, and how each is injected and verified.
+    /// List the faults that a backend supports.
     Faults(faults::FaultsArgs),
-    /// Start a scenario's network and leave it running as an interactive session.
+    /// Start a scenario's network and leave it running.
     Up(session::UpArgs),
     /// Show the nodes and active faults of a running network.
     Status(status::StatusArgs),
@@ -128,7 +130,7 @@ pub(crate) enum Command {
     Exec(exec::ExecArgs),
     /// Print the addresses and accounts of a running network as shell variables.
     Env(status::StatusArgs),
-    /// Run any step in a running network: a fault, an upgrade, an expectation or a command.
+    /// Run a fault or any other step in a running network.
     Inject(session::InjectArgs),
     /// Revert faults in a running network, and verify the revert.
     Heal(session::HealArgs),
@@ -138,25 +140,25 @@ pub(crate) enum Command {
     Ps(ps::PsArgs),
     /// Print the JSON schema of scenario files, chain definitions or the control API.
     Schema(reference::SchemaArgs),
-    /// Explain an error or finding code; without a code, list all codes.
-    Explain(reference::ExplainArgs),
+    /// Explain a step, a scenario key, or an error or finding code.
+    Explain(explain::ExplainArgs),
     /// Recompute a run's verdict from its run directory.
     Judge(judge::JudgeArgs),
-    /// Write the HTML report of a run, or compare several runs, from their run directories.
+    /// Write or serve the HTML report of a run, or compare several runs.
     Report(report::ReportArgs),
-    /// Serve the live report of a run in progress.
-    Watch(watch::WatchArgs),
-    /// Search for bugs with generated configurations and faults, and shrink each failure to a small scenario.
+    /// Search for bugs with generated configurations and faults.
+    ///
+    /// Each failure is shrunk to a small scenario.
     Explore(explore::ExploreArgs),
-    /// Reduce a failed chaos run to the smallest schedule that still fails, and write it as a scenario.
+    /// Reduce a failed chaos run to a small scenario that still fails.
     Shrink(shrink::ShrinkArgs),
-    /// Check that this host, or a cluster, meets the requirements for runs.
+    /// Check that this host or a cluster meets the requirements for runs.
     Doctor(doctor::DoctorArgs),
     /// Print the minimal RBAC role for Kubernetes runs, as YAML.
     Rbac(rbac::RbacArgs),
     /// Build a container image of trialnet or another binary, and write it as an archive.
     Image(image::ImageArgs),
-    /// Remove the resources that crashed or expired runs left on this host and in the cluster.
+    /// Remove what crashed or expired runs left on this host or a cluster.
     Gc(gc::GcArgs),
     /// Write a commented starter scenario.
     Init(reference::InitArgs),
@@ -171,7 +173,9 @@ impl Command {
     pub(crate) const fn interrupt_message(&self) -> Option<&'static str> {
         match self {
             Self::Down(_) => Some("removing the network without the final checks"),
-            Self::Logs(_) | Self::Watch(_) | Self::Render(_) => Some("exiting"),
+            Self::Logs(_) | Self::Render(_) | Self::Report(report::ReportArgs { serve: Some(_), .. }) => {
+                Some("exiting")
+            }
             Self::Run(_)
             | Self::Chain(_)
             | Self::Up(_)

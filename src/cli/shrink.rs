@@ -140,6 +140,8 @@ impl Failure {
                 && let Some(chaos) = &mut network.chaos
             {
                 chaos.schedule.clone_from(&case.schedule);
+                // The faults must start at their times, as in the explicit schedule of the result.
+                chaos.margin = Ms(0);
             }
             if !case.with_steps {
                 remove_steps(network);

@@ -59,7 +59,7 @@ impl Capability {
 pub struct Need {
     /// The capability that the feature's nodes must have.
     pub capability: Capability,
-    /// The use of the capability. Completes the sentence "FEATURE needs CAPABILITY to".
+    /// The use of the capability. Completes the sentence "FEATURE has to".
     pub purpose: &'static str,
     /// Advice for a scenario whose nodes lack the capability.
     pub alternative: &'static str,
@@ -72,6 +72,13 @@ pub struct UnmetNeed {
     pub need: Need,
     /// Why the node lacks the capability.
     pub reason: &'static str,
+}
+
+impl std::fmt::Display for UnmetNeed {
+    /// Writes the rest of a sentence whose subject is the feature.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "has to {}, but {}", self.need.purpose, self.reason)
+    }
 }
 
 /// The way in which a node is created.
@@ -101,18 +108,16 @@ impl NodeKind {
     #[must_use]
     pub const fn explain_lack(self, capability: Capability) -> Option<&'static str> {
         match (self, capability) {
-            (Self::LocalProcess, Capability::NodeAgent) => {
-                Some("local nodes share the host's network stack, resolver and file system")
-            }
+            (Self::LocalProcess, Capability::NodeAgent) => Some("local nodes share the host's network and file system"),
             (Self::LocalProcess, Capability::OwnClusterNode | Capability::Pod) => {
-                Some("local nodes are processes on trialnet's own host")
+                Some("local nodes are processes, not pods")
             }
             (Self::LocalProcess, Capability::KnownLimits) => Some("local nodes share the host's memory and disk"),
             (Self::LocalProcess, Capability::Linux | Capability::LinuxX86) if !cfg!(target_os = "linux") => {
-                Some("this host has another operating system")
+                Some("this host does not run Linux")
             }
             (Self::LocalProcess, Capability::LinuxX86) if !cfg!(target_arch = "x86_64") => {
-                Some("this host has another CPU architecture")
+                Some("this host's CPU is not x86-64")
             }
             (Self::DeployedPod, Capability::Supervisor) => {
                 Some("the kubelet starts and restarts the processes of your pods")

@@ -49,24 +49,15 @@ pub const TERM: &str = "TERM";
 /// The user-facing variables with their descriptions, for `--help`.
 const TABLE: [(&str, &str); 10] = [
     (SEED, "the default seed, used without --seed"),
-    (
-        STATE_DIR,
-        "the directory in which active runs are registered, for ps and gc",
-    ),
-    (
-        CONTROL,
-        "the control socket of the default run for status, inject and down",
-    ),
-    (LOG, "the filter for trialnet's own log, for example trialnet=debug"),
-    (NODE_IMAGE, "the node image of the kind clusters that trialnet creates"),
-    (
-        REQUIRE,
-        "scenario tests fail instead of skipping without these: chains, cluster, multi-node",
-    ),
+    (STATE_DIR, "where active runs are registered, for ps and gc"),
+    (CONTROL, "the control socket of the run for status, inject and down"),
+    (LOG, "the filter for trialnet's own log, such as trialnet=debug"),
+    (NODE_IMAGE, "the node image of kind clusters that trialnet creates"),
+    (REQUIRE, "tests fail, not skip, without chains, cluster, multi-node"),
     (BACKEND, "the backend for scenario tests: local or kubernetes"),
-    (BLESS, "1: tests update the generated files that they compare against"),
+    (BLESS, "1: tests update the generated files that they check"),
     (NO_COLOR, "any value: disable color"),
-    (CI, "any value: plain lines instead of a live progress display"),
+    (CI, "any value: plain lines instead of live progress"),
 ];
 
 /// An environment variable with an invalid value.
@@ -170,7 +161,7 @@ pub fn ci() -> bool {
 /// Returns the `--help` section on environment variables.
 #[must_use]
 pub fn help() -> String {
-    let lines = TABLE.map(|(name, meaning)| format!("  {name:<18}  {meaning}"));
+    let lines = TABLE.map(|(name, meaning)| format!("  {name:<19}  {meaning}"));
     format!("Environment variables:\n{}", lines.join("\n"))
 }
 

@@ -229,7 +229,7 @@ pub struct Chaos {
     /// The most nodes that faults may affect at once (`budget`); `None` for as many as consensus tolerates.
     pub max_targets: Option<usize>,
     /// The time that a generated schedule leaves after each fault for the targets to recover; 0 if the scenario lists
-    /// the schedule explicitly.
+    /// the schedule explicitly. With a margin, a fault waits for targets that take longer instead of being skipped.
     pub margin: Ms,
 }
 

@@ -537,7 +537,7 @@ mod tests {
         let (_temp, path) = written();
         let error = RunDir::create(&path, &sample::plan(), "").unwrap_err();
         assert_eq!(error.code(), "run-dir/exists");
-        assert!(error.help().contains("--run-dir"));
+        assert!(error.help().contains("--dir"));
     }
 
     #[test]

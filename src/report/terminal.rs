@@ -168,7 +168,11 @@ impl NetworkReporter {
                 // No record may follow these for a while.
                 let is_urgent = matches!(
                     timed.record,
-                    Record::Phase(_) | Record::Milestone(_) | Record::Cluster { .. } | Record::PodWaiting { .. }
+                    Record::Phase(_)
+                        | Record::Step { .. }
+                        | Record::Milestone(_)
+                        | Record::Cluster { .. }
+                        | Record::PodWaiting { .. }
                 );
                 self.show_status(is_urgent);
             }

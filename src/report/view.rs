@@ -11,6 +11,7 @@ use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, Node, NodeName, Plan, Provider, Start, Step};
 
 use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
+use crate::step_lines::label;
 
 /// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;
@@ -123,6 +124,10 @@ impl View {
             Record::Cluster { provider } => {
                 self.provider.get_or_insert(*provider);
                 self.is_loading_images = *provider != Provider::Existing && self.plan.network.attach.is_none();
+                for node in self.nodes.values_mut().filter(|_| self.plan.network.attach.is_none()) {
+                    node.pod_wait
+                        .get_or_insert_with(|| "waiting for the pod to be created".to_owned());
+                }
             }
             Record::Milestone(Milestone::ImagesLoaded | Milestone::ObjectsApplied) => self.is_loading_images = false,
             Record::StepSent(sent) => _ = self.plan.add_step(sent),
@@ -228,8 +233,12 @@ impl View {
     /// for, or their heights and the active faults.
     pub(crate) fn frame(&self) -> Vec<String> {
         let phase = phase_name(self.phase.unwrap_or(Phase::Preparing));
-        let step = |(step, began): (&usize, &Ms)| format!("  {} ({})", self.step_name(*step), self.format_age(*began));
-        let (clock, steps) = (self.clock(), self.steps.iter().map(step).join(""));
+        let describe = |(index, began): (&usize, &Ms)| {
+            let label = self.plan.steps.get(*index).map(|step| label(&self.plan, step));
+            let (number, age) = (self.step_number(*index), self.format_age(*began));
+            format!("  {number}: {} ({age})", label.unwrap_or_default())
+        };
+        let (clock, steps) = (self.clock(), self.steps.iter().map(describe).join(""));
         let mut lines = vec![format!("{}  {phase}  {clock}{steps}", self.plan.title())];
         if self.is_starting() {
             lines.extend(self.waits().iter().map(|wait| format!("  {wait}")));
@@ -316,7 +325,9 @@ impl NodeView {
             Record::PodWaiting { reason, .. } => self.pod_wait.clone_from(reason),
             Record::Upgrade { to, state, .. } if *state == UpgradeState::Replaced => self.version = Some(to.clone()),
             Record::Node { event, .. } => match event {
-                NodeEvent::Started { .. } => (self.state, self.changed) = (NodeState::Starting, at),
+                NodeEvent::Started { .. } => {
+                    (self.state, self.changed, self.pod_wait) = (NodeState::Starting, at, None)
+                }
                 NodeEvent::Exited { .. } => (self.state, self.changed) = (NodeState::Down, at),
                 NodeEvent::Wiped => (self.height, self.changed) = (0, at),
                 NodeEvent::Damaged { .. } => {}

@@ -1,8 +1,9 @@
 //! Generates the chaos schedule from the seed. The same seed always gives the same faults at the same times.
 //!
-//! A fault starts in each 10 ms tick with a fixed probability. All arithmetic is in integers, so the schedule does not
-//! depend on the platform or on library versions. A fault reserves its nodes until they have had time to catch up after
-//! its end. Faults are generated in start order, so it suffices to check the [`Budget`] at each start.
+//! The duration is divided into one equal slot for each requested fault. A fault is due at a random time in its slot,
+//! and waits until the [`Budget`] has room for it. It reserves its nodes until they have had time to catch up after its
+//! end. Faults are generated in start order, so it suffices to check the budget at each start. All arithmetic is in
+//! integers, so the schedule does not depend on the platform or on library versions.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,7 @@ const RESTART_TIME: Ms = Ms(1_500);
 /// How long the schedule generator assumes that the kubelet takes to restart a container. The kubelet's back-off grows
 /// with each restart, and would exceed this time after [`MAX_KUBELET_RESTARTS`] restarts.
 const KUBELET_RESTART_TIME: Ms = Ms::secs(20);
-const MAX_KUBELET_RESTARTS: usize = 3;
+pub(super) const MAX_KUBELET_RESTARTS: usize = 3;
 /// On average, one in this many generated faults targets several nodes, if the [`Budget`] allows it.
 const MULTI_NODE_ODDS: u64 = 4;
 
@@ -39,8 +40,8 @@ const TWIN_DURATION_FACTOR: u64 = 5;
 pub(super) struct ScheduleParams {
     /// The latest start time of a fault, measured from network readiness.
     pub(super) duration: Ms,
-    /// The mean interval between the starts of consecutive faults; at least [`TICK`].
-    pub(super) every: Ms,
+    /// The mean interval between the starts of consecutive faults; `None` for [`Self::sustainable_interval`].
+    pub(super) every: Option<Ms>,
     /// The minimum and maximum fault duration.
     pub(super) fault_duration: (Ms, Ms),
     /// The fault kinds to choose from, each with its relative probability (weight). At least one weight is nonzero.
@@ -56,6 +57,26 @@ pub(super) struct ScheduleParams {
     pub(super) budget: Budget,
     /// The indices of the validators that may get a twin.
     pub(super) twinned: BTreeSet<usize>,
+}
+
+impl ScheduleParams {
+    /// Returns the number of faults that the scenario asks for; at least 1.
+    pub(super) fn requested_faults(&self, plan: &Plan) -> usize {
+        let every = self.every.unwrap_or_else(|| self.sustainable_interval(plan));
+        (self.duration.0 / every.0).max(1) as usize
+    }
+
+    /// Returns the interval at which all faults fit with any seed, even if the budget allows only one at a time.
+    pub(super) fn sustainable_interval(&self, plan: &Plan) -> Ms {
+        let longest = |(kind, _): &(&str, u64)| match *kind {
+            "kill" if plan.has_attached_nodes() => KUBELET_RESTART_TIME,
+            "restart" => RESTART_TIME,
+            // Faults of other kinds run during a twin.
+            "twin" if self.kinds.len() == 1 => self.fault_duration.1 * TWIN_DURATION_FACTOR,
+            _ => self.fault_duration.1,
+        };
+        self.kinds.iter().map(longest).fold(TICK, Ms::max) + self.margin
+    }
 }
 
 /// The limits on how many nodes the faults of a chaos schedule may affect at the same time.
@@ -135,79 +156,161 @@ struct Reservation {
     until: Ms,
 }
 
-/// Generates a chaos schedule from the plan's seed. Skips a fault that would exceed the [`Budget`] at its start time.
-/// `validate` gets the ID and the TOML of a fault, and returns the fault if it is valid.
+/// A generated chaos schedule.
+pub(super) struct Generated {
+    /// The faults in start order. There are fewer than requested if the others do not fit the [`Budget`].
+    pub(super) faults: Vec<ScheduledFault>,
+    /// The kinds of [`ScheduleParams::kinds`] that no fault has.
+    pub(super) unused_kinds: Vec<&'static str>,
+}
+
+/// Generates a chaos schedule from the plan's seed. `validate` gets the ID and the TOML of a fault, and returns the
+/// fault if it is valid.
 pub(super) fn generate_schedule(
     plan: &Plan,
-    draw: &ScheduleParams,
+    params: &ScheduleParams,
     validate: impl Fn(&str, &str) -> Option<Fault>,
-) -> Vec<ScheduledFault> {
-    let net = net_of(plan, plan.network.consensus);
-    // A separate stream, so that the steps' `pick`s do not affect the schedule.
-    let mut rng = SeededRng::new(plan.seed, "[chaos]");
-    let mut active: Vec<Reservation> = Vec::new();
-    let mut schedule: Vec<ScheduledFault> = Vec::new();
-    // The number of restarts by the kubelet that the schedule has for each node.
-    let mut restarts = vec![0; plan.network.nodes.len()];
-    let mut at = Ms(0);
-    while at < draw.duration {
-        at = at + TICK;
-        if rng.below(draw.every.0) >= TICK.0 {
-            continue;
-        }
-        active.retain(|active| active.until > at);
-        // A skipped fault consumes as many random numbers as a scheduled one, so later faults depend less on earlier
-        // ones.
-        let kind = rng.weighted(&draw.kinds).expect("a weight is nonzero");
-        let drawn = Drawn::new(plan, draw, kind, &mut rng);
-        let several = rng.below(MULTI_NODE_ODDS) == 0;
-        let target_count = if several {
-            2 + rng.below(draw.nodes.len() as u64)
-        } else {
-            1
+) -> Generated {
+    let generate = |allows_several_targets| {
+        let generator = Generator {
+            plan,
+            params,
+            validate: &validate,
+            allows_several_targets,
+            net: net_of(plan, plan.network.consensus),
+            // A separate stream, so that the steps' `pick`s do not affect the schedule.
+            rng: SeededRng::new(plan.seed, "[chaos]"),
+            reservations: Vec::new(),
+            restarts: vec![0; plan.network.nodes.len()],
+            schedule: Generated {
+                faults: Vec::new(),
+                unused_kinds: params.kinds.iter().map(|(kind, _)| *kind).collect(),
+            },
         };
-        let order = rng.shuffled(&draw.nodes);
-        let id = format!("chaos-{}", schedule.len() + 1);
-        let mut largest = None;
-        let mut chosen = BTreeSet::new();
-        for node in order {
-            if chosen.len() as u64 >= target_count {
-                break;
-            }
-            if restarts[node] >= MAX_KUBELET_RESTARTS || kind == "twin" && !draw.twinned.contains(&node) {
-                continue;
-            }
-            let mut more = chosen.clone();
-            more.insert(node);
-            let Some(fault) = validate(&id, &drawn.to_toml(plan, &more)) else {
-                continue;
-            };
-            if fits_budget(
-                plan,
-                &net,
-                draw.budget,
-                &active,
-                &reserved_nodes(plan, &fault, &more),
-                &fault,
-            ) {
-                chosen = more;
-                largest = Some(fault);
-            }
-        }
-        let Some(fault) = largest else { continue };
-        if fault.duration == FaultDuration::UntilKubeletRestart {
-            for node in &chosen {
-                restarts[*node] += 1;
-            }
-        }
-        active.push(Reservation {
-            effects: quorum_effects(plan, &fault),
-            nodes: reserved_nodes(plan, &fault, &chosen),
-            until: at + active_time(&fault) + draw.margin,
-        });
-        schedule.push(ScheduledFault { at, fault });
+        generator.run()
+    };
+    let is_complete = |schedule: &Generated| schedule.faults.len() == params.requested_faults(plan);
+    let schedule = generate(true);
+    if is_complete(&schedule) {
+        return schedule;
     }
-    schedule
+    // Faults with several targets may have taken the room of the missing ones.
+    Some(generate(false)).filter(is_complete).unwrap_or(schedule)
+}
+
+/// The state while a schedule is generated.
+struct Generator<'a> {
+    plan: &'a Plan,
+    params: &'a ScheduleParams,
+    validate: &'a dyn Fn(&str, &str) -> Option<Fault>,
+    allows_several_targets: bool,
+    net: NetworkModel,
+    rng: SeededRng,
+    /// The reservations that have not expired, ordered by their end.
+    reservations: Vec<Reservation>,
+    /// The number of restarts by the kubelet that the schedule has for each node.
+    restarts: Vec<usize>,
+    schedule: Generated,
+}
+
+/// A fault that fits the budget at its start time.
+struct Placement {
+    kind: &'static str,
+    targets: BTreeSet<usize>,
+    scheduled: ScheduledFault,
+}
+
+impl Generator<'_> {
+    fn run(mut self) -> Generated {
+        let count = self.params.requested_faults(self.plan);
+        let slot = self.params.duration.0 / count as u64;
+        for index in 0..count {
+            let due = Ms((slot * index as u64 + self.rng.below(slot)) / TICK.0 * TICK.0);
+            let earliest = self.schedule.faults.last().map_or(due, |last| due.max(last.at));
+            self.reservations.retain(|reservation| reservation.until > earliest);
+            let mut kinds = self.draw_kinds(count - index).into_iter();
+            match kinds.find_map(|kind| self.place(kind, earliest)) {
+                Some(placement) if placement.scheduled.at <= self.params.duration => self.add(placement),
+                _ => break,
+            }
+        }
+        self.schedule
+    }
+
+    /// Returns all kinds in the order in which to try them for the next of the `remaining` faults.
+    fn draw_kinds(&mut self, remaining: usize) -> Vec<&'static str> {
+        let (mut weights, mut kinds) = (self.params.kinds.clone(), Vec::new());
+        while let Some(kind) = self.rng.weighted(&weights) {
+            weights.retain(|(other, _)| *other != kind);
+            kinds.push(kind);
+        }
+        let unused = &self.schedule.unused_kinds;
+        if remaining <= unused.len() {
+            kinds.sort_by_key(|kind| !unused.contains(kind));
+        }
+        // Waiting for the end of a twin would hold up the faults that are meant to run during it.
+        let is_reserved = |node| self.reservations.iter().any(|held| held.nodes.contains(&node));
+        let mut twins = self.plan.twins();
+        if twins.all(|(twin, validator)| is_reserved(twin) || !self.params.twinned.contains(&validator)) {
+            kinds.sort_by_key(|kind| *kind == "twin");
+        }
+        kinds
+    }
+
+    /// Draws a fault of this `kind`, and finds its first possible start from `earliest` on. Returns `None` if it does
+    /// not fit the budget even without other faults.
+    fn place(&mut self, kind: &'static str, earliest: Ms) -> Option<Placement> {
+        let (plan, params) = (self.plan, self.params);
+        let drawn = Drawn::new(plan, params, kind, &mut self.rng);
+        let target_count = match self.allows_several_targets && self.rng.one_in(MULTI_NODE_ODDS) {
+            true => 2 + self.rng.below(params.nodes.len() as u64) as usize,
+            false => 1,
+        };
+        let mut candidates = self.rng.shuffled(&params.nodes);
+        candidates.retain(|node| self.restarts[*node] < MAX_KUBELET_RESTARTS);
+        candidates.retain(|node| kind != "twin" || params.twinned.contains(node));
+        let id = format!("chaos-{}", self.schedule.faults.len() + 1);
+        let ends = self.reservations.iter().map(|reservation| reservation.until);
+        std::iter::once(earliest).chain(ends).find_map(|at| {
+            let active = &self.reservations[self.reservations.partition_point(|held| held.until <= at)..];
+            let (mut targets, mut largest) = (BTreeSet::new(), None);
+            for node in &candidates {
+                if targets.len() == target_count {
+                    break;
+                }
+                let more = &targets | &[*node].into();
+                let Some(fault) = (self.validate)(&id, &drawn.to_toml(plan, &more)) else {
+                    continue;
+                };
+                let nodes = reserved_nodes(plan, &fault, &more);
+                if fits_budget(plan, &self.net, params.budget, active, &nodes, &fault) {
+                    (targets, largest) = (more, Some(fault));
+                }
+            }
+            Some(Placement {
+                kind,
+                targets,
+                scheduled: ScheduledFault { at, fault: largest? },
+            })
+        })
+    }
+
+    fn add(&mut self, placement: Placement) {
+        let ScheduledFault { at, fault } = &placement.scheduled;
+        if fault.duration == FaultDuration::UntilKubeletRestart {
+            for node in &placement.targets {
+                self.restarts[*node] += 1;
+            }
+        }
+        self.reservations.push(Reservation {
+            effects: quorum_effects(self.plan, fault),
+            nodes: reserved_nodes(self.plan, fault, &placement.targets),
+            until: *at + active_time(fault) + self.params.margin,
+        });
+        self.reservations.sort_by_key(|reservation| reservation.until);
+        self.schedule.unused_kinds.retain(|kind| *kind != placement.kind);
+        self.schedule.faults.push(placement.scheduled);
+    }
 }
 
 /// Returns the worst moments of a chaos schedule, each as the combined effects of its faults on the quorum.

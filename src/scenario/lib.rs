@@ -7,11 +7,13 @@
 pub mod explore;
 pub mod fault_text;
 pub mod quorum_analysis;
+pub mod reference;
 pub mod script;
 
 mod chaos;
 mod compose;
 mod diag;
+mod editor;
 mod extension;
 mod fault_draft;
 mod fault_type;
@@ -29,6 +31,7 @@ use std::path::{Path, PathBuf};
 pub use compose::default_name;
 pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
+pub use editor::editor_schema;
 
 pub use options::Options;
 use toml::de::{DeTable, DeValue};
@@ -404,36 +407,6 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
     let problem = Problem::new(code::MATRIX, &(0..0), message).label("several runs");
     let text = runs.last().map_or("", |run| run.text.as_str());
     Err(Diagnostics::new(name, text, vec![problem.help("remove `[matrix]`")]))
-}
-
-/// Returns the JSON Schema that editors use to validate scenario files: [`schema`], but for files that may have
-/// parameters in their values, several outcomes, and required keys in another file.
-#[must_use]
-pub fn editor_schema() -> serde_json::Value {
-    let mut schema = schema();
-    if let Some(root) = schema.as_object_mut() {
-        root.retain(|key, _| key != "required" && key != "oneOf");
-    }
-    relax_table(&mut schema);
-    for (name, table) in schema["$defs"].as_object_mut().into_iter().flatten() {
-        relax_table(table);
-        if let ("Network" | "NamedNetwork" | "Group", Some(keys)) = (name.as_str(), table.as_object_mut()) {
-            keys.remove("required");
-        }
-    }
-    schema
-}
-
-fn relax_table(table: &mut serde_json::Value) {
-    let properties = table.get_mut("properties").and_then(serde_json::Value::as_object_mut);
-    for (key, strict) in properties.into_iter().flatten() {
-        let description = strict.as_object_mut().and_then(|keys| keys.remove("description"));
-        let alternative = match key.as_str() {
-            "outcome" => serde_json::json!({ "type": "array", "items": strict }),
-            _ => serde_json::json!({ "type": "string", "pattern": r"params\." }),
-        };
-        *strict = serde_json::json!({ "anyOf": [strict, alternative], "description": description });
-    }
 }
 
 /// Returns the JSON Schema of a scenario after its base files and its parameters have been applied.

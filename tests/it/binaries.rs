@@ -239,7 +239,7 @@ fn a_failed_download_is_an_infrastructure_error_and_is_not_cached() {
         (page, "200 OK", 0, page, "download", "it is not a binary"),
     ] {
         host.write_download(&format!("{}/file", server.url), expected);
-        let run = host.spawn("run --run-dir run");
+        let run = host.spawn("run --dir run");
         server.respond("/file", status, body.len() + missing, body);
         host.expect_of(run, 96, message);
         let report: serde_json::Value =

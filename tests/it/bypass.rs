@@ -20,7 +20,7 @@ fn run(route: &str, fault: &str, expected: Verdict) -> String {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("scenario.toml"), with_hang_guards(&scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
-    command.args(["run", "scenario.toml", "--run-dir", "run"]);
+    command.args(["run", "scenario.toml", "--dir", "run"]);
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
     let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));

@@ -599,7 +599,7 @@ fn each_misbehavior_is_detected_without_false_positives() {
     // The largest network needs two CPUs. With less, starvation excuses its findings and those of its neighbors.
     let jobs = (std::thread::available_parallelism().unwrap().get() / 2).clamp(1, 3);
     let child = support::trialnet(dir.path())
-        .args(["run", "--jobs", &jobs.to_string(), "--seed", "7", "--run-dir", "runs"])
+        .args(["run", "--jobs", &jobs.to_string(), "--seed", "7", "--dir", "runs"])
         .args(&files)
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(dir.path().join("err")).unwrap())
@@ -777,7 +777,7 @@ fn pausing_trialnet_makes_the_run_inconclusive() {
     };
     std::fs::write(dir.path().join("run.toml"), case.scenario(case.name, false)).unwrap();
     let child = support::trialnet(dir.path())
-        .args(["run", "run.toml", "--run-dir", "runs/stood-still"])
+        .args(["run", "run.toml", "--dir", "runs/stood-still"])
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()

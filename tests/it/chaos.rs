@@ -57,7 +57,7 @@ struct ChaosRun {
 
 fn start_chaos_run(dir: &Path, seed: u64) -> ChaosRun {
     let run_path = dir.join(format!("run-{seed}"));
-    let mut command = trialnet(dir, &["run", "chaos.toml", "--seed", &seed.to_string(), "--run-dir"]);
+    let mut command = trialnet(dir, &["run", "chaos.toml", "--seed", &seed.to_string(), "--dir"]);
     command.arg(&run_path);
     ChaosRun {
         seed,
@@ -190,7 +190,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     // crashes.
     let fails = |again: u32| {
         let run_path = format!("again-{again}");
-        let output = trialnet(dir.path(), &["run", file, "--run-dir", &run_path]).output();
+        let output = trialnet(dir.path(), &["run", file, "--dir", &run_path]).output();
         output.unwrap().status.code() == Some(100)
     };
     assert!((0..5).any(fails), "{text}");

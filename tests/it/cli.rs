@@ -57,6 +57,21 @@ fn list_explain_and_plan_match_the_snapshots() {
 }
 
 #[test]
+fn init_links_a_schema_that_git_ignores() {
+    let dir = tempfile::tempdir().unwrap();
+    let tests = dir.path().join("tests");
+    std::fs::create_dir(&tests).unwrap();
+    assert_eq!(call(dir.path(), &["init", "tests/a.toml"]).status.code(), Some(0));
+    let read = |path: &str| std::fs::read_to_string(tests.join(path)).unwrap();
+    let scenario = read("a.toml");
+    let link = scenario.lines().next().unwrap().strip_prefix("#:schema ").unwrap();
+    let schema: serde_json::Value = serde_json::from_str(&read(link)).unwrap();
+    assert!(jsonschema::is_valid(&schema, &toml::from_str(&scenario).unwrap()));
+    assert!(schema == trialnet_scenario::editor_schema());
+    assert_eq!(read(".trialnet/.gitignore"), "*\n");
+}
+
+#[test]
 fn invalid_and_missing_files_are_reported() {
     let arguments = [
         "validate",
@@ -109,7 +124,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
         "2",
         "--jobs",
         "2",
-        "--run-dir",
+        "--dir",
         "runs",
         "--seed",
         "3",
@@ -157,7 +172,7 @@ fn until_fail_stops_at_the_first_failure() {
     let text = "format = 2\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
                 \"validator\"\n[[steps]]\nexpect.height = { equals = 1_000_000 }\n";
     std::fs::write(dir.path().join("fails.toml"), text).unwrap();
-    let output = call(dir.path(), &["run", "fails.toml", "--until-fail", "--run-dir", "runs"]);
+    let output = call(dir.path(), &["run", "fails.toml", "--until-fail", "--dir", "runs"]);
     let output_text = transcript(&output);
     assert_eq!(output.status.code(), Some(100), "{output_text}");
     assert!(output_text.contains("fails  0 of 1 passed (0 %)"), "{output_text}");
@@ -185,7 +200,7 @@ fn init_writes_a_valid_scenario_and_never_overwrites() {
 fn the_scenario_written_by_init_passes() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(call(dir.path(), &["init"]).status.code(), Some(0));
-    let output = call(dir.path(), &["run", "scenario.toml", "--run-dir", "evidence"]);
+    let output = call(dir.path(), &["run", "scenario.toml", "--dir", "evidence"]);
     assert_eq!(output.status.code(), Some(0), "{}", transcript(&output));
 }
 
@@ -237,7 +252,7 @@ fn nothing_starts_if_any_file_is_invalid() {
     let dir = tempfile::tempdir().unwrap();
     let run_dir = dir.path().join("runs");
     let (good, bad) = ("scenarios/quickstart.toml", "fixtures/invalid/corrupt.toml");
-    let output = call(root(), &["run", good, bad, "--run-dir", run_dir.to_str().unwrap()]);
+    let output = call(root(), &["run", good, bad, "--dir", run_dir.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(94), "{}", transcript(&output));
     assert!(!run_dir.exists(), "{}", transcript(&output));
 }
@@ -269,7 +284,7 @@ fn keep_controls_whether_node_homes_are_removed() {
         let run_dir = dir.path().join(format!("{file}-{keep}"));
         let output = call(
             dir.path(),
-            &["run", file, "--keep", keep, "--run-dir", run_dir.to_str().unwrap()],
+            &["run", file, "--keep", keep, "--dir", run_dir.to_str().unwrap()],
         );
         assert_eq!(output.status.code(), Some(code), "{}", transcript(&output));
         let home = run_dir.join("homes/validator-0");

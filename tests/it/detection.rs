@@ -122,11 +122,7 @@ fn run(steps: &str, tamper: &str) -> FinishedRun {
 fn run_text(scenario: &str, tamper: &str) -> FinishedRun {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("turned.toml"), scenario).unwrap();
-    let output = trialnet(
-        dir.path(),
-        &["run", "turned.toml", "--verbose", "--run-dir", "run"],
-        tamper,
-    );
+    let output = trialnet(dir.path(), &["run", "turned.toml", "--verbose", "--dir", "run"], tamper);
     let (stdout, stderr) = (utf8(&output.stdout), utf8(&output.stderr));
     let read = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{stderr}"));
     let verdict = serde_json::from_slice(&read).unwrap();

@@ -25,7 +25,7 @@ fn write_scenario(dir: &Path, before: &str, steps: &str) {
 /// Runs the scenario in `dir` with `command`, and returns `verdict.json` and the summary.
 fn run(mut command: Command, dir: &Path) -> (serde_json::Value, String) {
     let output = command
-        .args(["run", "scenario/host.toml", "--run-dir", "disk/run"])
+        .args(["run", "scenario/host.toml", "--dir", "disk/run"])
         .output()
         .unwrap();
     let summary = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -74,7 +74,7 @@ fn a_full_file_system_is_named_in_the_first_line() {
         );
         // The mount disappears with its namespace.
         let script = format!(
-            "mkdir disk && mount -t tmpfs -o {options} tmpfs disk && \"$0\" run scenario/host.toml --run-dir disk/run"
+            "mkdir disk && mount -t tmpfs -o {options} tmpfs disk && \"$0\" run scenario/host.toml --dir disk/run"
         );
         let mut command = Command::new("unshare");
         support::isolate(&mut command, dir.path()).current_dir(dir.path());

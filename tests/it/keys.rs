@@ -104,7 +104,7 @@ fn two_runs_with_one_seed_have_different_keys() {
         let step = "run.command = ['sh', '-c', 'echo {{ nodes[0].keys.consensus.public }} > key']";
         let text = with_hang_guards(&scenario("chain = 'devnode'", step));
         fs::write(dir.path().join("keys.toml"), text).unwrap();
-        let arguments = ["run", "keys.toml", "--seed", "1", "--run-dir", "run"];
+        let arguments = ["run", "keys.toml", "--seed", "1", "--dir", "run"];
         let output = support::trialnet(dir.path()).args(arguments).output().unwrap();
         let printed = String::from_utf8_lossy(&output.stderr);
         let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("{printed}"));

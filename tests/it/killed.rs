@@ -117,7 +117,7 @@ impl TestRun {
         let child = support::trialnet(dir.path())
             .arg("run")
             .arg(&file)
-            .arg("--run-dir")
+            .arg("--dir")
             .arg(dir.path().join("run"))
             .stdout(Stdio::null())
             .stderr(stderr)

@@ -59,7 +59,7 @@ impl Run {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("watched.toml"), SCENARIO).unwrap();
         let child = trialnet(dir.path())
-            .args(["run", "watched.toml", "--verbose", "--run-dir", "run"])
+            .args(["run", "watched.toml", "--verbose", "--dir", "run"])
             .args(arguments)
             .spawn()
             .unwrap();
@@ -140,7 +140,10 @@ fn watch_follows_a_run_and_heals_its_fault() {
         let text = fs::read_to_string(&records).ok()?;
         text.contains("\"state\":\"verified\"").then_some(())
     });
-    let mut watching = trialnet(run.dir.path()).args(["watch", "run"]).spawn().unwrap();
+    let mut watching = trialnet(run.dir.path())
+        .args(["report", "run", "--serve"])
+        .spawn()
+        .unwrap();
     let (url, _rest) = read_url(watching.stdout.take().unwrap());
     let origin = url[..url.trim_end_matches('/').rfind('/').unwrap()].to_owned();
     // The successful heal below proves that none of these requests healed the fault.

@@ -35,7 +35,7 @@ fn run(dir: &Path, flags: &[&str], files: &[PathBuf]) -> Child {
     support::trialnet(dir)
         .arg("run")
         .args(flags)
-        .arg("--run-dir")
+        .arg("--dir")
         .arg(dir.join("runs"))
         .args(files)
         .stdout(Stdio::piped())

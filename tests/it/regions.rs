@@ -44,7 +44,7 @@ fn blocks_take_longer_between_regions() {
     let dir = tempfile::tempdir().unwrap();
     let run_dir = dir.path().join("run");
     let output = support::trialnet(dir.path())
-        .args(["run", "scenarios/cometbft/regions.toml", "--run-dir"])
+        .args(["run", "scenarios/cometbft/regions.toml", "--dir"])
         .arg(&run_dir)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()

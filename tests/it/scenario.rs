@@ -341,6 +341,40 @@ fn the_checked_in_schema_is_current_and_accepts_valid_files() {
 }
 
 #[test]
+fn the_editor_schema_reports_a_misspelled_key_once_and_in_its_table() {
+    let validator = jsonschema::validator_for(&trialnet_scenario::editor_schema()).unwrap();
+    for (text, table) in [
+        ("steps = [{ wait = '1s' }, { wait = '1s', typo = 1 }]", "/steps/1"),
+        ("steps = [{ kill = { typo = 1 } }]", "/steps/0/kill"),
+        ("steps = [{ expect.typo = {} }]", "/steps/0/expect"),
+        ("steps = [{ expect.height = { typo = 1 } }]", "/steps/0/expect/height"),
+        ("network.groups.validator.typo = 1", "/network/groups/validator"),
+        (
+            "networks.hub.groups.validator.typo = 1",
+            "/networks/hub/groups/validator",
+        ),
+        (
+            "chaos.schedule = [{ at = '1s', pause.typo = 1 }]",
+            "/chaos/schedule/0/pause",
+        ),
+        ("outcome = { verdict = 'passed', typo = 1 }", "/outcome"),
+        ("outcome = [{ verdict = 'passed', typo = 1 }]", "/outcome/0"),
+        ("params.size.typo = 1", "/params/size"),
+        ("network.chain.queries.height.typo = 1", "/network/chain/queries/height"),
+    ] {
+        let document: serde_json::Value = toml::from_str(text).unwrap();
+        let errors = validator.iter_errors(&document);
+        let errors: Vec<_> = errors
+            .map(|error| format!("{}: {error}", error.instance_path()))
+            .collect();
+        let expected = format!("{table}: Additional properties are not allowed ('typo' was unexpected)");
+        assert_eq!(errors, [expected], "{text}");
+    }
+    let with_parameters = "network.groups.v.count = '{{ params.a }}'\nchaos.schedule = '{{ params.b }}'";
+    assert!(validator.is_valid(&toml::from_str(with_parameters).unwrap()));
+}
+
+#[test]
 fn the_definition_schema_is_current_and_accepts_the_shipped_definitions() {
     let schema = trialnet_scenario::definition_schema();
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());

@@ -67,14 +67,14 @@ impl Sandbox {
         let file = self.path().join(format!("{name}.toml"));
         fs::write(&file, support::with_hang_guards(&scenario(name))).unwrap();
         let dir = self.path().join(format!("run-{name}"));
-        let text = self.run_ok(&["up", file.to_str().unwrap(), "--run-dir", dir.to_str().unwrap()]);
+        let text = self.run_ok(&["up", file.to_str().unwrap(), "--dir", dir.to_str().unwrap()]);
         assert!(text.contains("trialnet down"), "{text}");
         dir
     }
 
     #[track_caller]
     fn status(&self, name: &str) -> Value {
-        serde_json::from_str(&self.run_ok(&["status", name, "--output", "json"])).unwrap()
+        serde_json::from_str(&self.run_ok(&["status", name, "--json"])).unwrap()
     }
 
     /// Polls the status until `condition` holds, and returns that status.
@@ -284,7 +284,7 @@ fn a_failed_run_is_held_after_its_command_has_injected_a_fault() {
         file.to_str().unwrap(),
         "--hold",
         "on-failure",
-        "--run-dir",
+        "--dir",
         dir.to_str().unwrap(),
     ]);
     assert!(code == Some(100) && text.contains("trialnet exec"), "{text}");

@@ -27,7 +27,7 @@ fn run_to_verdict(scenario: &str, verdict: Verdict) -> Report {
     let elsewhere = ["CMTHOME", "GETH_DATADIR"].map(|name| (name, dir.path().join("elsewhere")));
     let output = command
         .envs(elsewhere)
-        .args(["run", "scenario.toml", "--run-dir", "run"])
+        .args(["run", "scenario.toml", "--dir", "run"])
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);

@@ -29,7 +29,7 @@ fn run(dir: &Path, name: &str, text: &str, exit_code: i32) -> String {
     )
     .unwrap();
     let output = support::trialnet(dir)
-        .args(["run", "child.toml", "--run-dir", name])
+        .args(["run", "child.toml", "--dir", name])
         .env("API_TOKEN", TOKEN)
         .output()
         .unwrap();

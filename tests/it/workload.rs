@@ -31,7 +31,7 @@ fn assert_run_gives(scenario: &str, verdict: Verdict) {
     let dir = tempfile::tempdir().unwrap();
     fs_err::copy("fixtures/key-value-node.py", dir.path().join("node.py")).unwrap();
     fs_err::write(dir.path().join("workload.toml"), scenario).unwrap();
-    let args = ["run", "workload.toml", "--run-dir", "run"];
+    let args = ["run", "workload.toml", "--dir", "run"];
     let output = support::trialnet(dir.path()).args(args).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let report = fs_err::read(dir.path().join("run/verdict.json")).expect(&printed);

@@ -32,7 +32,7 @@ func Up(t testing.TB, scenario string) *Network {
 	backend := cmp.Or(os.Getenv("TRIALNET_BACKEND"), "local")
 	// With --owner, the network is removed even if the test binary is killed.
 	owner := strconv.Itoa(os.Getpid())
-	up := exec.Command("trialnet", "up", scenario, "--backend", backend, "--owner", owner, "--output", "json")
+	up := exec.Command("trialnet", "up", scenario, "--backend", backend, "--owner", owner, "--json")
 	up.Stderr = os.Stderr
 	status, err := up.Output()
 	network := &Network{t: t}

@@ -50,7 +50,7 @@ class Network:
 def network():
     backend = os.environ.get("TRIALNET_BACKEND", "local")
     # With --owner, the network is removed even if pytest is killed.
-    command = ["trialnet", "up", SCENARIO, "--backend", backend, "--owner", str(os.getpid()), "--output", "json"]
+    command = ["trialnet", "up", SCENARIO, "--backend", backend, "--owner", str(os.getpid()), "--json"]
     up = subprocess.run(command, stdout=subprocess.PIPE, text=True)
     assert up.returncode == 0, up.stdout
     network = Network(json.loads(up.stdout)["control"])

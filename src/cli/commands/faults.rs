@@ -1,20 +1,23 @@
-//! `trialnet faults`: lists the faults that a backend supports, and how each is injected and verified. If a cluster is
-//! reachable, the list also shows which faults that cluster supports.
+//! `trialnet faults`: lists the faults that a backend supports. If a cluster is reachable, the list also shows which
+//! faults that cluster supports. The JSON and `trialnet explain` say how each is injected and verified.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use clap::Args;
+use itertools::Itertools;
 use serde::Serialize;
 use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
-use trialnet_model::capability::{Need, NodeKind, UnmetNeed, need};
+use trialnet_model::capability::{Need, NodeKind, need};
 use trialnet_model::error::InfraError;
 use trialnet_model::{
     BackendKind, Disruption, Fault, Impairment, KubeNodeAction, PacketAnomaly, ProcessAction, VolumeCondition,
 };
 use trialnet_report::ui::{Ui, paint};
-use trialnet_scenario::fault_text;
+use trialnet_scenario::{fault_text, reference};
 
+use super::context::{format_definitions, format_paragraph};
 use super::options::{Backend, ReadClusterArgs};
 use crate::error::CommandError;
 use crate::exit;
@@ -349,7 +352,7 @@ pub(super) async fn run(args: &FaultsArgs, ui: &Ui) -> Result<u8, CommandError> 
     ui.out(&if args.json {
         json(backend, cluster)
     } else {
-        render(backend, cluster)
+        render(backend, cluster, ui.width())
     });
     Ok(exit::PASSED)
 }
@@ -364,8 +367,8 @@ fn fault_support(backend: BackendKind, cluster: Option<&ClusterCapabilities>) ->
             .map(|support| support.clone().map_err(|error| error.to_string()))
             .transpose();
         let support = match (unsupported, details) {
-            (Some(UnmetNeed { need, reason }), _) => Support::Unsupported {
-                unsupported: format!("needs {} to {}, but {reason}", need.capability.describe(), need.purpose),
+            (Some(unmet), _) => Support::Unsupported {
+                unsupported: unmet.reason.to_owned(),
             },
             (None, Err(unsupported)) => Support::Unsupported { unsupported },
             (None, Ok(details)) => Support::Supported {
@@ -387,40 +390,79 @@ fn json(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
     serde_json::to_string_pretty(&supported).expect("the catalog contains only strings")
 }
 
-/// Renders the `trialnet faults` listing as colored text.
-fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>) -> String {
-    let mut text = match (backend, cluster) {
-        (BackendKind::Kubernetes, Some(cluster)) => {
-            format!("on the kubernetes backend, in the cluster {}\n", cluster.context)
-        }
-        (BackendKind::Kubernetes, None) => {
-            "on the kubernetes backend; no cluster is reachable, so this shows what most clusters support\n".to_owned()
-        }
-        _ => "on the local backend\n".to_owned(),
+/// Renders the `trialnet faults` listing as colored text: each supported fault with a summary, and then the others,
+/// grouped by the reason.
+fn render(backend: BackendKind, cluster: Option<&ClusterCapabilities>, width: usize) -> String {
+    let title = match (backend, cluster) {
+        (BackendKind::Kubernetes, Some(cluster)) => format!("Faults in the cluster {}:", cluster.context),
+        (BackendKind::Kubernetes, None) => "Faults in most Kubernetes clusters (none is reachable):".to_owned(),
+        _ => "Faults on the local backend:".to_owned(),
     };
+    // Each supported keyword with its summary and its first example.
+    let mut supported: Vec<(&str, &str, &str)> = Vec::new();
+    let mut unsupported: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for FaultSupport { step, support } in fault_support(backend, cluster) {
-        let step = paint::bold(step);
-        let entry = match support {
-            Support::Unsupported { unsupported } => {
-                format!("\n{step}\n    {} {unsupported}\n", paint::warn("unsupported:"))
-            }
-            Support::Supported {
-                mechanism,
-                verification,
-                cluster: details,
-            } => {
-                let details = details.map_or_else(String::new, |details| format!("    cluster    {details}\n"));
-                format!("\n{step}\n    mechanism  {mechanism}\n    check      {verification}\n{details}")
-            }
+        let keyword = keyword_of(step);
+        // Options such as `wipe` are documented with their faults.
+        let Some(key) = reference::key(&format!("steps.{keyword}")) else {
+            continue;
         };
-        text.push_str(&entry);
+        let first = supported.iter().find(|(other, ..)| *other == keyword);
+        match (support, first) {
+            (Support::Supported { .. }, Some(_)) => {}
+            (Support::Supported { .. }, None) => supported.push((keyword, first_sentence(&key.description), step)),
+            (Support::Unsupported { unsupported: reason }, first) => {
+                let name = first.map_or(Some(keyword.to_owned()), |(.., first)| name_variant(first, step));
+                unsupported.entry(reason).or_default().extend(name);
+            }
+        }
     }
-    text.push_str(
-        "\nFaults on processes, links, disks and cluster nodes revert automatically if trialnet stops renewing \
-         them, for example after a crash. A devnode misbehaves until it is healed or exits. Faults from `inject` stay \
-         active until `heal`. Changes to data are never reverted.",
-    );
-    text
+    let rows = supported.iter().map(|(keyword, summary, _)| (keyword, summary));
+    let mut sections = vec![format!(
+        "{title}\n{}",
+        format_definitions(&rows.sorted().collect_vec(), width)
+    )];
+    for (reason, names) in unsupported {
+        let heading = format_paragraph(&format!("Not available, because {reason}:"), 0, width);
+        let names = format_paragraph(&names.iter().unique().join(", "), 2, width);
+        sections.push(format!("{}\n{names}", paint::warn(&heading)));
+    }
+    let hint = "`trialnet explain FAULT` shows a fault's keys, its mechanism and an example.";
+    sections.push(format_paragraph(hint, 0, width));
+    sections.join("\n\n")
+}
+
+fn keyword_of(step: &str) -> &str {
+    step.split([' ', ',']).next().unwrap_or(step)
+}
+
+fn first_sentence(text: &str) -> &str {
+    text.split(". ").next().unwrap_or(text).trim_end_matches('.')
+}
+
+/// Names the example `step` by the key that the fault's `first` example lacks, as in `kill (method = "delete")`.
+fn name_variant(first: &str, step: &str) -> Option<String> {
+    let keyword = keyword_of(step);
+    let keys_of = |step: &str| step.parse::<toml::Table>().ok()?.get(keyword)?.as_table().cloned();
+    let usual = keys_of(first)?;
+    let (key, value) = keys_of(step)?.into_iter().find(|(key, _)| !usual.contains_key(key))?;
+    Some(format!("{keyword} ({key} = {value})"))
+}
+
+/// Returns how the fault with this `keyword` is injected on each backend and verified, as headings with their texts.
+/// Returns nothing for another keyword.
+pub(super) fn describe_mechanism(keyword: &str) -> Vec<(&'static str, &'static str)> {
+    let Some(entry) = catalog().into_iter().find(|entry| keyword_of(entry.step) == keyword) else {
+        return Vec::new();
+    };
+    let [local, kubernetes] = entry
+        .mechanism
+        .map(|text| if text.is_empty() { "not available" } else { text });
+    vec![
+        ("local", local),
+        ("kubernetes", kubernetes),
+        ("verification", entry.verification),
+    ]
 }
 
 #[cfg(test)]
@@ -431,25 +473,23 @@ mod tests {
     fn renders_catalog_for_each_backend() {
         for (name, backend) in [("local", BackendKind::Local), ("kubernetes", BackendKind::Kubernetes)] {
             let (ui, captured) = Ui::memory();
-            ui.out(&render(backend, None));
+            ui.out(&render(backend, None, 80));
+            assert!(captured.out().lines().all(|line| line.chars().count() <= 80));
             insta::assert_snapshot!(name, captured.out());
         }
     }
 
     #[test]
-    fn json_matches_text() {
+    fn json_has_the_mechanism_or_the_reason_of_each_entry() {
         for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-            let (text, supported) = (render(backend, None), json(backend, None));
+            let (text, supported) = (render(backend, None, 200), json(backend, None));
             let supported: Vec<serde_json::Value> = serde_json::from_str(&supported).unwrap();
             assert_eq!(supported.len(), catalog().len());
             for entry in &supported {
                 let field = |key: &str| entry[key].as_str();
-                assert!(text.contains(field("step").unwrap()), "{entry}");
                 match (field("mechanism"), field("verification"), field("unsupported")) {
-                    (Some(mechanism), Some(verification), None) => {
-                        assert!(text.contains(mechanism) && text.contains(verification), "{entry}")
-                    }
-                    (None, None, Some(unsupported)) => assert!(text.contains(unsupported), "{entry}"),
+                    (Some(_), Some(_), None) => {}
+                    (None, None, Some(reason)) => assert_eq!(text.matches(reason).count(), 1, "{entry}"),
                     _ => panic!("{entry}"),
                 }
             }
@@ -470,7 +510,7 @@ mod tests {
             api_outages: Ok("docker has the-plane".to_owned()),
         };
         let (ui, captured) = Ui::memory();
-        ui.out(&render(BackendKind::Kubernetes, Some(&cluster)));
+        ui.out(&render(BackendKind::Kubernetes, Some(&cluster), 80));
         let text = captured.out();
         assert!(text.contains("in the cluster kind-small"), "{text}");
         let supported = json(BackendKind::Kubernetes, Some(&cluster));

@@ -1,23 +1,21 @@
-//! `trialnet schema`, `explain`, `init`, `completions` and `man`: commands that output built-in text.
+//! `trialnet schema`, `init`, `completions` and `man`: commands that output built-in text.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, CommandFactory, ValueHint};
 use trialnet_chain::Registry;
-use trialnet_model::codes;
+use trialnet_model::error::with_causes;
+use trialnet_report::run_dir::{HOME, RunDirError, create_git_ignored};
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;
-use crate::error::{CommandError, Result, UsageContext};
+use crate::error::{Result, UsageContext};
 use crate::exit;
 
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ExplainArgs {
-    /// The error or finding code to explain, for example safety/fork.
-    code: Option<String>,
-}
+/// The file in [`HOME`] to which `init` writes the schema for editors.
+const SCHEMA_FILE: &str = "scenario.schema.json";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InitArgs {
@@ -68,31 +66,26 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     Ok(exit::PASSED)
 }
 
-/// Explains an error or finding code, or lists all codes if none is given.
-pub(super) fn explain(args: &ExplainArgs, ui: &Ui) -> Result {
-    let Some(requested) = &args.code else {
-        codes::all().for_each(|(code, title, _)| ui.out(&format!("{code:<32} {title}")));
-        return Ok(exit::PASSED);
-    };
-    let (code, title, text) = codes::find(requested).ok_or_else(|| {
-        let similarity = |code: &str| strsim::jaro_winkler(code, requested);
-        let closest = codes::all().max_by(|a, b| similarity(a.0).total_cmp(&similarity(b.0)));
-        let closest = closest.map_or("", |(code, _, _)| code);
-        CommandError::usage(format!("unknown code {requested}; did you mean {closest}?"))
-            .with_help("`trialnet explain` lists all codes")
-    })?;
-    ui.out(&format!("{}: {title}\n\n{text}", paint::bold(code)));
-    Ok(exit::PASSED)
-}
-
-/// Writes a starter scenario.
+/// Writes a starter scenario, and beside it the schema that its first line names for editors.
 pub(super) fn init(args: &InitArgs, ui: &Ui) -> Result {
+    let text = format!("#:schema ./{HOME}/{SCHEMA_FILE}\n\n{}", args.template);
     let file = fs_err::OpenOptions::new().write(true).create_new(true).open(&args.file);
-    file.and_then(|mut file| file.write_all(args.template.as_bytes()))
+    file.and_then(|mut file| file.write_all(text.as_bytes()))
         .usage_error("choose a file that does not exist")?;
+    // The scenario runs without it.
+    if let Err(error) = write_schema(&args.file.with_file_name(HOME)) {
+        let (warning, error) = (paint::warn("warning:"), with_causes(&error));
+        ui.err(&format!("{warning} cannot write the schema for editors: {error}"));
+    }
     let file = args.file.display();
     ui.out(&format!("wrote {file}; run it with: trialnet run {file}"));
     Ok(exit::PASSED)
+}
+
+fn write_schema(dir: &Path) -> std::result::Result<(), RunDirError> {
+    create_git_ignored(dir)?;
+    let schema = format!("{:#}\n", trialnet_scenario::editor_schema());
+    Ok(fs_err::write(dir.join(SCHEMA_FILE), schema)?)
 }
 
 /// Prints the completion script of a shell.

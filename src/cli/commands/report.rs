@@ -9,6 +9,8 @@ use trialnet_report::run_dir::LATEST;
 use trialnet_report::ui::Ui;
 use trialnet_report::{page, suite};
 
+use super::context::Context;
+use super::watch;
 use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
 
@@ -23,10 +25,29 @@ pub(crate) struct ReportArgs {
     /// FILE ends in .html.
     #[arg(long, short, alias = "out", value_name = "FILE", value_hint = ValueHint::FilePath)]
     output: Option<PathBuf>,
+
+    /// Serve the live report of a run in progress on localhost and print its URL; without PORT, use any free port.
+    #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
+    #[arg(conflicts_with = "output")]
+    pub(super) serve: Option<u16>,
+}
+
+/// Serves the live report with `--serve`, and otherwise writes the report.
+pub(super) async fn run(args: &ReportArgs, context: Context<'_>) -> Result {
+    match (args.serve, args.run_dirs.as_slice()) {
+        (None, _) => write(args, context.ui),
+        (Some(port), [run_dir]) => Box::pin(watch::serve_until_end(run_dir, port, context)).await,
+        (Some(_), _) => Err(CommandError::usage("--serve takes one run directory")),
+    }
 }
 
 /// Writes the report or comparison to a file and prints the path. Without `--output`, a comparison goes to stdout.
-pub(super) fn run(ReportArgs { run_dirs, output: out }: &ReportArgs, ui: &Ui) -> Result {
+fn write(
+    ReportArgs {
+        run_dirs, output: out, ..
+    }: &ReportArgs,
+    ui: &Ui,
+) -> Result {
     if let [dir] = run_dirs.as_slice()
         && dir.join(suite::INDEX).is_file()
     {

@@ -18,7 +18,7 @@ use super::context::{Context, print_json};
 use super::load::{LoadArgs, reject_scenario};
 use super::options::{Backend, ClusterArgs};
 use super::run::{link_latest_at_start, print_leftovers};
-use super::status::{Output, render_with_commands};
+use super::status::render_with_commands;
 use crate::control::RunHandle;
 use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};
 use crate::detached::{self, Detached, Detachment};
@@ -47,8 +47,8 @@ pub(crate) struct UpArgs {
     seed: Option<u64>,
 
     /// The run directory, which must be new or empty [default: under .trialnet/runs].
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    run_dir: Option<PathBuf>,
+    #[arg(long, alias = "run-dir", value_name = "DIR", value_hint = ValueHint::DirPath)]
+    dir: Option<PathBuf>,
 
     /// How long the session lasts. It then ends as with `trialnet down`.
     #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
@@ -64,9 +64,9 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "RESOURCE[=NODES]", value_parser = parse_prepared)]
     prepare: Vec<PreparedNodes>,
 
-    /// Output format.
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
-    output: Output,
+    /// Print the response of the control API as JSON.
+    #[arg(long)]
+    json: bool,
 
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -112,9 +112,9 @@ pub(crate) struct InjectArgs {
     #[arg(long, value_name = "NAME")]
     network: Option<String>,
 
-    /// Output format.
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
-    output: Output,
+    /// Print the response of the control API as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -142,9 +142,9 @@ pub(crate) struct DownArgs {
     #[arg(long)]
     now: bool,
 
-    /// Output format.
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
-    output: Output,
+    /// Print the response of the control API as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// Connects to the run that the arguments `[NAME] VALUE` select, and returns it with the value.
@@ -161,7 +161,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
-    let options = context.run_options(args.run_dir.clone(), args.cluster.flags());
+    let options = context.run_options(args.dir.clone(), args.cluster.flags());
     let detachment = Detachment {
         mode: Mode::Session,
         lifetime: args.lifetime,
@@ -183,9 +183,9 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     match detached {
         Detached::Ready(run) | Detached::Held(run, _) => {
             let status = run.status().await?;
-            match args.output {
-                Output::Text => ui.out(&render_with_commands(&status)),
-                Output::Json => print_json(ui, &status),
+            match args.json {
+                false => ui.out(&render_with_commands(&status)),
+                true => print_json(ui, &status),
             }
             Ok(exit::PASSED)
         }
@@ -208,8 +208,8 @@ pub(super) async fn inject(args: &InjectArgs, Context { ui, .. }: Context<'_>) -
     for warning in &result.warnings {
         ui.err(&format!("{} {warning}", paint::warn("warning:")));
     }
-    match args.output {
-        Output::Text => {
+    match args.json {
+        false => {
             let line = format!(
                 "{} {}: {}",
                 result.id.as_deref().unwrap_or("step"),
@@ -218,7 +218,7 @@ pub(super) async fn inject(args: &InjectArgs, Context { ui, .. }: Context<'_>) -
             );
             ui.out(line.trim_end_matches(": "));
         }
-        Output::Json => print_json(ui, &result),
+        true => print_json(ui, &result),
     }
     Ok(result.exit_code)
 }
@@ -272,9 +272,9 @@ async fn end_run(run: &RunHandle, args: &DownArgs, Context { ui, cancel, .. }: C
         run.interrupt().await
     };
     let result = show_progress(run, ui, finish, |_| u64::MAX).await?;
-    match args.output {
-        Output::Text => ui.out(&result.summary),
-        Output::Json => print_json(ui, &result),
+    match args.json {
+        false => ui.out(&result.summary),
+        true => print_json(ui, &result),
     }
     print_leftovers(&result.leftovers, ui);
     Ok(result.exit_code)

@@ -1,6 +1,6 @@
 //! `trialnet status` and `env`: describe a running network.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use trialnet_report::describe::{format_seconds, keyword, table_with_header};
 use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
@@ -15,31 +15,22 @@ use crate::exit;
 /// The maximum length of each part of a finding, in characters.
 const FINDING_WIDTH: usize = 200;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum Output {
-    /// Human-readable text.
-    #[default]
-    Text,
-    /// The JSON response of the control API.
-    Json,
-}
-
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Scenario name or run ID [default: the only running network].
     name: Option<String>,
 
-    /// Output format.
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
-    output: Output,
+    /// Print the response of the control API as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// Prints the nodes, active faults and findings of a run.
 pub(super) async fn run(args: &StatusArgs, Context { ui, .. }: Context<'_>) -> Result {
     let status = RunHandle::find(args.name.as_deref()).await?.status().await?;
-    match args.output {
-        Output::Text => ui.out(&render(&status)),
-        Output::Json => print_json(ui, &status),
+    match args.json {
+        false => ui.out(&render(&status)),
+        true => print_json(ui, &status),
     }
     Ok(exit::PASSED)
 }
@@ -47,8 +38,8 @@ pub(super) async fn run(args: &StatusArgs, Context { ui, .. }: Context<'_>) -> R
 /// Prints the environment of a `run` step, for `eval "$(trialnet env)"`.
 pub(super) async fn print_env(args: &StatusArgs, ui: &Ui) -> Result {
     let env = RunHandle::find(args.name.as_deref()).await?.env().await?;
-    match args.output {
-        Output::Text => {
+    match args.json {
+        false => {
             for (name, value) in &env {
                 ui.out(&format!(
                     "export {name}={}",
@@ -56,7 +47,7 @@ pub(super) async fn print_env(args: &StatusArgs, ui: &Ui) -> Result {
                 ));
             }
         }
-        Output::Json => print_json(ui, &env),
+        true => print_json(ui, &env),
     }
     Ok(exit::PASSED)
 }

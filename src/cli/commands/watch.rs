@@ -1,8 +1,7 @@
-//! `trialnet watch` and `trialnet run --serve`: serve the live report of a run.
+//! `trialnet report --serve` and `trialnet run --serve`: serve the live report of a run.
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, ValueHint};
 use futures::future::BoxFuture;
 use trialnet_report::run_dir::{RunDirError, relative_path};
 use trialnet_report::stored_run::{RunProgress, StoredRun};
@@ -14,27 +13,16 @@ use crate::control::RunHandle;
 use crate::error::{CommandError, Result};
 use crate::exit;
 
-#[derive(Clone, Debug, Args)]
-pub(crate) struct WatchArgs {
-    /// The directory of a run in progress.
-    #[arg(value_name = "RUN_DIR", value_hint = ValueHint::DirPath)]
-    run_dir: PathBuf,
-
-    /// The localhost port to serve on [default: any free port].
-    #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
-    port: u16,
-}
-
 /// Serves a run's live report until the run ends or the command is interrupted. Prints the verdict, but does not use it
 /// as the exit code.
-pub(super) async fn run(args: &WatchArgs, Context { ui, cancel, .. }: Context<'_>) -> Result {
-    let mut message = ended_message(&args.run_dir)?;
+pub(super) async fn serve_until_end(run_dir: &Path, port: u16, Context { ui, cancel, .. }: Context<'_>) -> Result {
+    let mut message = ended_message(run_dir)?;
     if message.is_none() {
-        let server = live::serve(&args.run_dir, args.port, heal).await;
+        let server = live::serve(run_dir, port, heal).await;
         let server = server.map_err(|error| CommandError::wrap(exit::USAGE, &error).with_help(error.help()))?;
         ui.out(&server.url);
         if let Some(finished) = cancel.stop.run_until_cancelled(server.finished()).await {
-            message = (finished.and_then(|()| ended_message(&args.run_dir))).map_err(CommandError::during_run)?;
+            message = (finished.and_then(|()| ended_message(run_dir))).map_err(CommandError::during_run)?;
         }
     }
     if let Some(message) = message {

@@ -1,8 +1,8 @@
 //! Runs the `[chaos]` schedule concurrently with the steps.
 
 use tokio::time::Instant;
-use trialnet_model::ScheduledFault;
 use trialnet_model::record::FaultState;
+use trialnet_model::{Ms, ScheduledFault};
 
 use crate::faults::Outcome;
 use crate::network::Network;
@@ -10,13 +10,20 @@ use crate::network::Network;
 /// Injects each fault of the chaos schedule at its scheduled offset from now, and returns when all have ended.
 ///
 /// Each fault is verified before the next is injected, except for restarts, which run concurrently. A fault that
-/// would take down more nodes than the chain tolerates is recorded as skipped.
+/// would take down more nodes than the chain tolerates is recorded as skipped. In a generated schedule, it first waits
+/// for the earlier faults' targets to catch up, for at most `recovery` beyond the schedule's last start.
 pub(crate) async fn run_chaos(network: &Network) {
     let Some(chaos) = &network.plan.chaos else { return };
     let mut ready = Instant::now();
+    let last_start = chaos.schedule.last().map_or(Ms(0), |last| last.at);
     let mut restarts = Vec::new();
     for ScheduledFault { at, fault } in &chaos.schedule {
         tokio::time::sleep_until(ready + at.duration()).await;
+        // The generator's `margin` is only an estimate of the time that nodes take to catch up.
+        if chaos.margin > Ms(0) {
+            let deadline = ready + (last_start + chaos.recovery).duration();
+            let _ = tokio::time::timeout_at(deadline, wait_for_budget(network, fault.id.clone())).await;
+        }
         let id = fault.id.clone();
         let targets = fault.targets.nodes().to_vec();
         if let Some(reason) = network
@@ -45,6 +52,15 @@ pub(crate) async fn run_chaos(network: &Network) {
         .engine
         .wait_for(|judge| judge.view().is_chaos_idle().then_some(()))
         .await;
+}
+
+/// Waits until the chaos fault `id` fits the budget, or until only the faults of steps can be in its way.
+async fn wait_for_budget(network: &Network, id: String) {
+    let has_room = network.engine.wait_for(move |judge| {
+        let view = judge.view();
+        (view.has_chaos_settled() || view.budget_conflict(&id).is_none()).then_some(())
+    });
+    has_room.await;
 }
 
 /// Waits for the injection of a chaos fault or a repeated fault, and returns whether it succeeded. A failure is only

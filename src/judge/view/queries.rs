@@ -132,6 +132,13 @@ impl View {
         self.txs.commits_of(&self.nodes, node)
     }
 
+    /// Whether every chaos fault so far has ended, and its targets have caught up or run out of time to do so.
+    #[must_use]
+    pub fn has_chaos_settled(&self) -> bool {
+        let mut tracks = (0..self.faults.len()).map(|at| &self.faults[at]);
+        !tracks.any(|tracked| tracked.step.is_none() && tracked.may_be_in_effect(self.run.now))
+    }
+
     /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
     #[must_use]
     pub fn budget_conflict(&self, id: &str) -> Option<String> {

@@ -40,7 +40,7 @@ needs! {
         "let trialnet create the pod";
     TWIN: Supervisor, "copy a validator's files and start a second process with them",
         "let trialnet create the pod";
-    PROXIES: LinkProxies, "inject link faults without privileges",
+    PROXIES: LinkProxies, "route the links through proxies",
         "remove `link_faults`";
     PACKETS: NodeAgent, "act on individual packets",
         "delay the link or cut both directions";
@@ -48,13 +48,13 @@ needs! {
         "use `isolate`";
     REMOUNT: NodeAgent, "remount the volume of one node",
         "use `disk_errors`";
-    CLUSTER_NODE: OwnClusterNode, "avoid disrupting other workloads",
+    CLUSTER_NODE: OwnClusterNode, "give each target a cluster node of its own",
         "target the node itself with `kill` or `pause`";
-    REMOVE_POD: Pod, "have the API server remove a node",
+    REMOVE_POD: Pod, "remove a pod",
         "use `method = \"process\"`";
     CONTAINER: Pod, "detect the replacement of a container",
         "remove `on_restart`";
-    STRESS: Pod, "confine a stressor to one node",
+    STRESS: Pod, "confine its load to one container",
         "use `pause` or `delay`";
     CLUSTER: Pod, "use a Kubernetes cluster",
         "remove this key";
@@ -77,5 +77,5 @@ needs! {
     FUSE: Linux, "mount a FUSE file system for one node",
         "use a Linux host";
     VDSO: LinuxX86, "patch the vDSO of a process",
-        "use such a host";
+        "use a Linux host on x86-64";
 }

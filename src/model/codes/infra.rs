@@ -164,7 +164,7 @@ infra_codes! {
     RunDirectory = "infra/run-directory", "the run directory is unusable or could not be fully written",
         "The finding has the operating system's error, usually missing permissions or a full disk. A run without \
          complete records cannot be verified, so it does not pass; findings about the chain remain valid. If \
-         necessary, choose another --run-dir.";
+         necessary, choose another --dir.";
     TooManyNodes = "infra/too-many-nodes", "the network has more nodes than one loopback address range holds",
         "The local backend runs up to 254 nodes.";
     TornDown = "infra/torn-down", "a request was made during the teardown",
@@ -196,7 +196,7 @@ infra_codes! {
     DiskFull = "infra/disk-full", "a file system ran out of space or inodes",
         "The file system of the run directory or of a node's data is full, and no `disk_fill` step filled it. Missed \
          deadlines, exits and failed commands from then on are not attributed to the chain. Free some space, or \
-         choose another --run-dir; on Kubernetes, raise `storage`.";
+         choose another --dir; on Kubernetes, raise `storage`.";
     OutOfFileDescriptors = "infra/out-of-file-descriptors", "trialnet or the host reached its limit of open files",
         "Missed deadlines, exits and failed commands from then on are not attributed to the chain. Raise the limit \
          with `ulimit -n`. A node that fails at its own limit is a failure of the chain.";

@@ -11,7 +11,7 @@ pub(super) const CODES: &[Code] = &[
     (
         "run-dir/exists",
         "the directory for a new run is not empty",
-        "Trialnet never overwrites an earlier run. Pass another --run-dir, or remove the directory.",
+        "Trialnet never overwrites an earlier run. Pass another --dir, or remove the directory.",
     ),
     (
         "run-dir/no-plan",
@@ -44,6 +44,6 @@ pub(super) const CODES: &[Code] = &[
     (
         "run-dir/io",
         "the run directory cannot be read or written",
-        "Check permissions and free disk space, or pass another --run-dir.",
+        "Check permissions and free disk space, or pass another --dir.",
     ),
 ];

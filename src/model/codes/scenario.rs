@@ -328,10 +328,11 @@ codes! {
          `input`. On a Cosmos SDK chain, it can send a `message` that the account `from` signs. Removing a key that is \
          not a validator halts every CometBFT node; removing the last validator halts any chain.";
     CHAOS = "scenario/chaos", "a chaos schedule cannot be generated or executed",
-        "`[chaos]` either generates a schedule from the seed, which requires `duration` and `every`, or takes an \
-         explicit `[[chaos.schedule]]`, which cannot be combined with the generator's keys. Each scheduled fault is \
-         exactly one of kill, pause, stop, restart, partition, isolate, delay and packet_loss; it starts at `at`, \
-         names its nodes and must end on its own. An empty schedule is rejected because it would test nothing.";
+        "`[chaos]` either generates a schedule from the seed, which requires `duration`, or takes an explicit \
+         `[[chaos.schedule]]`, which cannot be combined with the generator's keys. Each scheduled fault starts at \
+         `at`, names its nodes and must end on its own. An empty schedule is rejected because it would test nothing. \
+         A generated schedule gets a warning if the budget has no room for `duration` / `every` faults, or if it lacks \
+         one of its `kinds`.";
     RUN_TIMEOUT = "scenario/run-timeout", "the steps take longer than the run timeout",
         "Either the steps' waits and `for` windows add up to more than `timeouts.run` (10m by default), so the run \
          could never finish, or a `within` deadline falls after that timeout, so the run could time out first (a \

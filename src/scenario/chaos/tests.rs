@@ -41,6 +41,69 @@ fn generate(seed: u64, powers: &[u64], keys: &str) -> Option<(Plan, Vec<Schedule
     generate_on(&groups, seed, keys)
 }
 
+/// Returns the schedule of four validators of `chain` with only these `keys` of `[chaos]`, and the warnings.
+fn generate_with_warnings(chain: &str, seed: u64, keys: &str) -> (Vec<ScheduledFault>, Vec<crate::Problem>) {
+    let text = format!(
+        "format = 2\nname = 't'\nsteps = [{{ wait = '1s' }}]\n[network]\nchain = '{chain}'\n\
+         groups.validator = {{ role = 'validator', count = 4 }}\n[chaos]\n{keys}"
+    );
+    let options = Options {
+        seed: Some(seed),
+        backend: BackendKind::Local,
+    };
+    let run = load_all_text("t", &text, &options).unwrap().remove(0);
+    let schedule = run.plan.into_first().chaos.unwrap().schedule;
+    (schedule, run.warnings.problems().to_vec())
+}
+
+#[test]
+fn every_seed_gives_the_requested_number_of_faults_and_each_listed_kind() {
+    let keys = "duration = '30s'\nevery = '6s'\nkinds = { kill = 100, pause = 1, partition = 1, delay = 1 }";
+    for seed in 0..20 {
+        let (schedule, warnings) = generate_with_warnings("devnode", seed, keys);
+        let kinds: BTreeSet<&str> = schedule.iter().map(|timed| timed.fault.keyword()).collect();
+        assert_eq!((schedule.len(), kinds.len(), warnings.len()), (5, 4, 0), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_defaults_follow_the_block_time() {
+    for (chain, count, seconds) in [("devnode", 10, 2..=3), ("cometbft", 4, 6..=10)] {
+        let (schedule, warnings) = generate_with_warnings(chain, 1, "duration = '1m'\nkinds = 'pause'");
+        assert_eq!((schedule.len(), warnings.len()), (count, 0), "{chain}");
+        let range = Ms::secs(*seconds.start())..=Ms::secs(*seconds.end());
+        assert!(schedule.iter().all(|timed| range.contains(&active_time(&timed.fault))));
+    }
+}
+
+#[test]
+fn the_edit_that_a_warning_suggests_gives_what_was_asked_for() {
+    for (keys, message) in [
+        (
+            "duration = '30s'\nevery = '3s'\nkinds = 'kill'",
+            "asks for 10 faults in 30s",
+        ),
+        (
+            "duration = '12s'\nkinds = ['kill', 'pause', 'stop']",
+            "the chaos schedule never injects `",
+        ),
+    ] {
+        for seed in 0..10 {
+            let (_, warnings) = generate_with_warnings("devnode", seed, keys);
+            assert!(
+                warnings.len() == 1 && warnings[0].message.contains(message),
+                "{warnings:?}"
+            );
+            let help = warnings[0].help.as_deref().unwrap();
+            let edit = help.split('`').find(|part| part.contains(" = ")).unwrap();
+            let mut keys: toml::Table = keys.parse().unwrap();
+            keys.extend(edit.parse::<toml::Table>().unwrap());
+            let (_, warnings) = generate_with_warnings("devnode", seed, &keys.to_string());
+            assert!(warnings.is_empty(), "{warnings:?}");
+        }
+    }
+}
+
 #[test]
 fn every_kind_can_be_generated() {
     // The devnode's definition has no key files.

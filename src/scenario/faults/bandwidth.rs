@@ -19,7 +19,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
-    examples: &[r#"rate = "1mbit", nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"rate = "1mbit", nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<Bandwidth>()
 });

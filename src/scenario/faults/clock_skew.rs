@@ -20,7 +20,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
-    examples: &[r#"offset = "10s", nodes = ["validator-0"], for = "10s""#],
+    examples: &[r#"offset = "10s", nodes = "validator-0", for = "10s""#],
     variants: &[r#"offset = "-2s""#, r#"offset = "8s""#, r#"offset = "-8s""#],
     ..FaultType::new::<Skew>()
 });

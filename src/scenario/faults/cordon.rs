@@ -10,7 +10,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
-    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<Cordon>()
 });

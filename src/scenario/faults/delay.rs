@@ -26,7 +26,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
-    examples: &[r#"latency = "100ms", nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"latency = "100ms", nodes = "validator-0", for = "5s""#],
     variants: &[r#"latency = "20ms", jitter = "20ms""#, r#"latency = "300ms""#],
     ..FaultType::new::<Delay>()
 });

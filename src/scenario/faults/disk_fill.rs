@@ -14,7 +14,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
-    examples: &[r#"percent = 100, nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"percent = 100, nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<DiskFill>()
 });

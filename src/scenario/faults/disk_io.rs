@@ -29,14 +29,14 @@ keywords!(impl DiskOperation, DiskError);
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
-    examples: &[r#"latency = "50ms", operations = ["sync"], nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"latency = "50ms", operations = ["sync"], nodes = "validator-0", for = "5s""#],
     variants: &[r#"latency = "5ms""#],
     ..FaultType::new::<DiskDelay>()
 });
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
-    examples: &[r#"percent = 20, nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"percent = 20, nodes = "validator-0", for = "5s""#],
     variants: &[
         r#"operations = ["sync"]"#,
         r#"operations = ["write"], error = "ENOSPC""#

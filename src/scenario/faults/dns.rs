@@ -16,7 +16,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
-    examples: &[r#"answer = "servfail", nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"answer = "servfail", nodes = "validator-0", for = "5s""#],
     ..FaultType::new::<Dns>()
 });
 

@@ -12,7 +12,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "wipe", "unsafe_double_sign", "expect_blocked"],
-    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<Drain>()
 });

@@ -32,8 +32,8 @@ inventory::submit!(FaultType {
         "times"
     ],
     examples: &[
-        r#"nodes = ["validator-0"], for = "5s""#,
-        r#"nodes = ["validator-0"], method = "delete""#
+        r#"nodes = "validator-0", for = "5s""#,
+        r#"nodes = "validator-0", method = "delete""#
     ],
     ..FaultType::new::<Kill>()
 });

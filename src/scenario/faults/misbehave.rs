@@ -16,7 +16,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
-    examples: &[r#"behavior = "silent", nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"behavior = "silent", nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<Misbehave>()
 });

@@ -15,7 +15,7 @@ keywords!(impl Outage);
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
-    examples: &[r#"method = "stop", nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"method = "stop", nodes = "validator-0", for = "5s""#],
     in_schedules: false,
     ..FaultType::new::<NodeFailure>()
 });

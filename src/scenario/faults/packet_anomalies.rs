@@ -27,7 +27,7 @@ macro_rules! register {
     ($table:ident, $anomaly:ident, $verb:literal) => {
         inventory::submit!(FaultType {
             shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
-            examples: &[r#"percent = 10, nodes = ["validator-0"], for = "5s""#],
+            examples: &[r#"percent = 10, nodes = "validator-0", for = "5s""#],
             ..FaultType::new::<$table>()
         });
 

@@ -14,7 +14,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "between", "for", "every", "times", "on_restart"],
-    examples: &[r#"percent = 10, nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"percent = 10, nodes = "validator-0", for = "5s""#],
     ..FaultType::new::<PacketLoss>()
 });
 

@@ -9,7 +9,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
-    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"nodes = "validator-0", for = "5s""#],
     ..FaultType::new::<Pause>()
 });
 

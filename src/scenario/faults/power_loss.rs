@@ -15,7 +15,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times"],
-    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"nodes = "validator-0", for = "5s""#],
     variants: &["torn = true"],
     ..FaultType::new::<PowerLoss>()
 });

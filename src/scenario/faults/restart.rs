@@ -9,7 +9,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "wipe", "unsafe_double_sign"],
-    examples: &[r#"nodes = ["validator-0"]"#],
+    examples: &[r#"nodes = "validator-0""#],
     transient: true,
     ..FaultType::new::<Restart>()
 });

@@ -9,7 +9,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "wipe", "unsafe_double_sign", "every", "times"],
-    examples: &[r#"nodes = ["validator-0"], for = "5s""#],
+    examples: &[r#"nodes = "validator-0", for = "5s""#],
     ..FaultType::new::<Stop>()
 });
 

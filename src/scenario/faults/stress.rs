@@ -19,8 +19,8 @@ tables! {
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for", "every", "times", "on_restart"],
     examples: &[
-        r#"cpu = 2, nodes = ["validator-0"], for = "5s""#,
-        r#"cpu = 2, memory = "128Mi", nodes = ["validator-0"], for = "5s""#
+        r#"cpu = 2, nodes = "validator-0", for = "5s""#,
+        r#"cpu = 2, memory = "128Mi", nodes = "validator-0", for = "5s""#
     ],
     in_schedules: false,
     ..FaultType::new::<Stress>()

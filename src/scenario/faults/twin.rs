@@ -26,7 +26,7 @@ tables! {
 
 inventory::submit!(FaultType {
     shared_keys: &["nodes", "pick", "for"],
-    examples: &[r#"nodes = ["validator-0"], unsafe_double_sign = true, for = "30s""#],
+    examples: &[r#"nodes = "validator-0", unsafe_double_sign = true, for = "30s""#],
     ..FaultType::new::<Twin>()
 });
 

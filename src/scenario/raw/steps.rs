@@ -1,15 +1,18 @@
 //! The keys of `[[steps]]`, `[load]` and `[chaos]`, except for faults and expectations.
 
+use serde_json::{Value, json};
+use toml::de::DeValue;
 use trialnet_model::Ms;
 use trialnet_model::upgrade::{OnFailure, Strategy};
 
 use super::expect::Expect;
 use super::expect::PredicateKeys;
 use super::objects::{Apply, Patch};
-use super::read::At;
+use super::read::{At, Input, Read};
 use super::run::Run;
-use super::table::{keywords, tables};
-use super::value::{Config, Named, Selectors, UpgradeHeight};
+use super::table::{Definitions, keywords, tables};
+use super::value::{Config, Named, NodeCount, Selectors, UpgradeHeight};
+use crate::diag::Problem;
 use crate::fault_type::AnyFault;
 
 tables! {
@@ -120,26 +123,26 @@ tables! {
         ..predicate: PredicateKeys,
     }
 
-    /// A chaos schedule: faults that run concurrently with the steps, either generated from the seed (`every`,
-    /// `duration`) or listed in `schedule`. Times are relative to when the network is ready, and the run continues
-    /// until the last fault ends. A fault that would exceed `budget` when it is due is skipped, and the reason is
-    /// recorded.
+    /// The faults are either generated from the seed for a `duration`, or listed in `schedule`. Times are relative to
+    /// when the network is ready, and the run continues until the last fault ends. A generated fault waits for earlier
+    /// ones to make room in `budget`. A fault that would still exceed it is skipped, and the reason is recorded.
     Chaos "`chaos`" {
         /// How long after the network is ready new faults may start.
         duration: Ms,
-        /// Mean interval between the starts of consecutive faults, at least 50ms.
+        /// Mean interval between the starts of faults, at least 50ms. The schedule has `duration` / `every` faults; a
+        /// warning says if `budget` has no room for them. Default: the longest `for` plus `margin`.
         every: Ms,
-        /// Minimum and maximum duration of each fault. Default: ["500ms", "3s"].
+        /// Minimum and maximum duration of each fault. Default: 6 and 10 block times, but at least ["2s", "3s"].
         r#for: Vec<At<Ms>>,
-        /// Fault kinds with their weights, for example { kill = 2, pause = 1 }. A kind is any fault that `schedule`
-        /// accepts, or "one_way" for a one-way partition. Default: equal weights for `kill`, `pause`, `stop`, `restart`,
-        /// `isolate`, `partition` and `delay`.
-        kinds: Named<u64>,
+        /// The kinds of fault: a name, a list of names, or a table of weights such as { kill = 2, pause = 1 }. A kind
+        /// is any fault that `schedule` accepts, or "one_way" for a one-way partition. Each occurs at least once if
+        /// there are enough faults. Default: `kill`, `pause`, `stop`, `restart`, `isolate`, `partition` and `delay`.
+        kinds: Kinds,
         /// Nodes that generated faults may target. Default: all nodes that start with the network.
         nodes: Selectors,
         /// How many nodes may have a fault at the same time: "f" (default) for as many as can fail without halting the
-        /// chain, or a count such as "1". Even with a count, the faults may halt the chain only if `allow_halt = true`.
-        budget: String,
+        /// chain, or a count such as 1. Even with a count, the faults may halt the chain only if `allow_halt = true`.
+        budget: NodeCount,
         /// Allows the scheduled faults to halt the chain. `budget` must then be a node count.
         allow_halt: bool,
         /// Confirms that validators may double-sign. Required if `kinds` lists `twin`.
@@ -149,7 +152,7 @@ tables! {
         /// Minimum and maximum percentage of packets that a `packet_loss` drops, from 1 to 90. Default: [5, 20].
         percent: Vec<At<u64>>,
         /// Time that targets get to catch up after a fault ends. When generating the schedule, trialnet counts them
-        /// against `budget` for this long. Default: 3s.
+        /// against `budget` for this long. Default: 3 block times, but at least 3s.
         margin: Ms,
         /// Timeout for a fault's targets to catch up after it ends. Default: `timeouts.settle`.
         recovery: Ms,
@@ -392,6 +395,26 @@ tables! {
         id: String = required,
         /// Maximum time to wait for the background step. Default: `timeouts.run`.
         within: Ms,
+    }
+}
+
+/// The `kinds` of `[chaos]` with their weights. A kind in a list has the weight 1.
+pub(crate) struct Kinds(pub(crate) Vec<(At<String>, At<u64>)>);
+
+impl Read for Kinds {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        let names: Vec<At<String>> = match from.value {
+            DeValue::Table(_) => return Named::read(from, out).map(|weights| Self(weights.0)),
+            DeValue::Array(_) => Vec::read(from, out)?,
+            DeValue::String(_) => vec![At::new(&from.at, String::read(from, out)?)],
+            _ => return from.wrong_type("a list or a table", "write `kinds = [\"kill\", \"pause\"]`", out),
+        };
+        Some(Self(names.iter().map(|name| (name.clone(), name.with(1))).collect()))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        let name = String::schema(definitions);
+        json!({ "anyOf": [name, { "type": "array", "items": name }, Named::<u64>::schema(definitions)] })
     }
 }
 

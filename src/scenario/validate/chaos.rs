@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, ScheduledFault, Targets};
+use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, Plan, ScheduledFault, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use super::context::{CheckedSteps, StepContext};
@@ -16,19 +16,15 @@ use super::timeline::Timeline;
 use super::twins::{chaos_twin_validators, require_key_files, require_unsafe_double_sign};
 use super::values::MAX_DURATION;
 use crate::chaos;
-use crate::chaos::{Budget, Drawn, ScheduleParams};
+use crate::chaos::{Budget, Drawn, Generated, MAX_KUBELET_RESTARTS, ScheduleParams};
 use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::{AnyFault, ParsedFault};
 use crate::random::SeededRng;
-use crate::raw::{self, At, OptionalKey as _};
+use crate::raw::{self, At, OptionalKey as _, write_duration};
 use crate::source::Source;
 
-/// Default minimum and maximum duration of a generated fault.
-const DEFAULT_DURATION: (Ms, Ms) = (Ms(500), Ms(3_000));
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);
-/// The default of `chaos.margin`: how long after a fault ends its targets still count against `chaos.budget`.
-const DEFAULT_MARGIN: Ms = Ms(3_000);
 
 /// The keys of `[chaos]` that apply only to a generated schedule, and so cannot be combined with `schedule`.
 const GENERATOR_KEYS: [&str; 9] = [
@@ -68,9 +64,9 @@ pub(super) fn validate_chaos(steps: &CheckedSteps<'_>, raw: &At<raw::Chaos>, out
     };
     let schedule = schedule.filter(|_| out.error_count() == found)?;
     if schedule.is_empty() {
-        let message = "the chaos schedule is empty: this seed generates no fault that `budget` allows";
-        let help = "increase `duration`, reduce `every`, or add nodes; the budget only allows faults that the \
-                    chain tolerates";
+        let message = "the chaos schedule is empty: every fault would exceed `budget`";
+        let help = "add validators, so that the chain tolerates a fault, or set `budget = 1` and \
+                    `allow_halt = true`";
         return reject_chaos(&raw.key, message, help, out);
     }
     if let Some(step) = ctx.api_outage_step() {
@@ -110,20 +106,20 @@ fn generated_schedule(
     chaos: &mut Chaos,
     out: &mut Reporter<'_>,
 ) -> Option<Vec<ScheduledFault>> {
-    for (key, example) in [("duration", "duration = \"30s\""), ("every", "every = \"2s\"")] {
-        if !raw.present.has(key) {
-            let message = format!("missing key `{key}` in `chaos`");
-            let help = format!("add, for example, `{example}`, or provide an explicit `schedule`");
-            let label = format!("`{key}` is missing");
-            out.report(code::MISSING_KEY, &raw.key, message, &label, help);
-        }
+    if !raw.present.has("duration") {
+        let help = "add, for example, `duration = \"1m\"`, or provide an explicit `schedule`";
+        let message = "missing key `duration` in `chaos`";
+        out.report(code::MISSING_KEY, &raw.key, message, "`duration` is missing", help);
     }
     let duration = out.duration_in_range(raw.duration.as_ref(), Ms::secs(1), MAX_DURATION);
     let every = out.duration_in_range(raw.every.as_ref(), Ms(50), MAX_DURATION);
-    let lasts = validate_range(raw.r#for.as_ref(), (Ms(100), Ms::secs(3600)), DEFAULT_DURATION, out);
+    // A failed proposer costs a BFT chain about five block times, and the fault must outlast that to see a block.
+    let blocks = |count, at_least| (ctx.plan.network.block_time * count).max(Ms::secs(at_least));
+    let default_duration = (blocks(6, 2), blocks(10, 3));
+    let lasts = validate_range(raw.r#for.as_ref(), (Ms(100), Ms::secs(3600)), default_duration, out);
     let latency = validate_range(raw.latency.as_ref(), (Ms(1), Ms::secs(60)), DEFAULT_LATENCY, out);
     let percent = validate_range(raw.percent.as_ref(), (1, 90), DEFAULT_PERCENT, out);
-    let margin = out.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), DEFAULT_MARGIN);
+    let margin = out.duration_or(&raw.margin, Ms(0)..=Ms::secs(600), blocks(3, 3));
     let twinned = check_generated_twins(ctx.net, raw, out);
     let budget = validate_budget(raw, chaos.allow_halt, out);
     let nodes = match &raw.nodes {
@@ -132,7 +128,7 @@ fn generated_schedule(
     };
     let mut draw = ScheduleParams {
         duration: duration?,
-        every: every?,
+        every,
         fault_duration: lasts?,
         kinds: Vec::new(),
         nodes: nodes?.into_iter().collect(),
@@ -142,6 +138,9 @@ fn generated_schedule(
         twinned: twinned?,
         budget: budget?,
     };
+    if every.is_none() && raw.present.has("every") {
+        return None;
+    }
     // Checked first, because generating a long schedule takes time.
     if draw.duration > ctx.plan.timeouts.run {
         report_long_schedule(ctx, raw, draw.duration, out);
@@ -149,9 +148,76 @@ fn generated_schedule(
     }
     (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
     draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
-    Some(chaos::generate_schedule(ctx.plan, &draw, |id, text| {
+    let schedule = chaos::generate_schedule(ctx.plan, &draw, |id, text| {
         validate_generated(ctx, timeline, id, text, out).ok()
-    }))
+    });
+    if !schedule.faults.is_empty() {
+        warn_of_missing_faults(ctx.plan, raw, &draw, &schedule, out);
+        warn_of_unused_kinds(ctx.plan, raw, &draw, &schedule, out);
+    }
+    Some(schedule.faults)
+}
+
+/// Warns if the schedule has fewer faults than `duration` and `every` ask for.
+fn warn_of_missing_faults(
+    plan: &Plan,
+    raw: &At<raw::Chaos>,
+    draw: &ScheduleParams,
+    schedule: &Generated,
+    out: &mut Reporter<'_>,
+) {
+    let (requested, generated) = (draw.requested_faults(plan), schedule.faults.len());
+    if generated == requested {
+        return;
+    }
+    let sustainable = draw.sustainable_interval(plan);
+    let help = if draw.every.is_some_and(|every| every < sustainable) {
+        format!(
+            "a fault occupies its targets for up to {sustainable}, including a `margin` of {} to catch up; write \
+             `every = \"{}\"`, shorten `for`, or add validators",
+            draw.margin,
+            write_duration(sustainable)
+        )
+    } else if plan.has_attached_nodes() {
+        format!("an attached pod is killed at most {MAX_KUBELET_RESTARTS} times; shorten `duration`, or add `kinds`")
+    } else {
+        "increase `every` or `budget`".to_owned()
+    };
+    let message = format!(
+        "`[chaos]` asks for {requested} faults in {}, but the budget has room for only {generated}",
+        draw.duration
+    );
+    let at = raw.every.as_ref().map_or(&raw.key, |every| &every.at);
+    out.warn(Problem::new(code::CHAOS, at, message).label("too frequent").help(help));
+}
+
+/// Warns of the kinds that the schedule lacks. A short schedule need not have all of the default kinds.
+fn warn_of_unused_kinds(
+    plan: &Plan,
+    raw: &At<raw::Chaos>,
+    draw: &ScheduleParams,
+    schedule: &Generated,
+    out: &mut Reporter<'_>,
+) {
+    let (generated, kinds) = (schedule.faults.len(), draw.kinds.len());
+    let is_short = generated < kinds.max(draw.requested_faults(plan));
+    if schedule.unused_kinds.is_empty() || is_short && raw.kinds.is_none() {
+        return;
+    }
+    let help = if is_short {
+        let enough = draw.sustainable_interval(plan).max(draw.every.unwrap_or_default()) * kinds as u64;
+        let enough = write_duration(enough);
+        format!("the schedule is too short for {kinds} kinds; they all fit in `duration = \"{enough}\"`")
+    } else {
+        "such a fault would exceed the budget on every target; add validators, or list only the other `kinds`"
+            .to_owned()
+    };
+    let message = format!(
+        "the chaos schedule never injects `{}`",
+        schedule.unused_kinds.join("`, `")
+    );
+    let at = raw.kinds.as_ref().map_or(&raw.key, |kinds| &kinds.at);
+    out.warn(Problem::new(code::CHAOS, at, message).label("unused kinds").help(help));
 }
 
 /// Validates the TOML `text` of a generated fault. The problems have no valid location, so they are not reported.
@@ -181,12 +247,7 @@ fn check_generated_twins(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut R
         let Some(key) = raw.unsafe_double_sign.key_span() else {
             return Some(validators);
         };
-        return reject_chaos(
-            key,
-            "`unsafe_double_sign` has no effect",
-            "add `twin = 1` to `kinds`",
-            out,
-        );
+        return reject_chaos(key, "`unsafe_double_sign` has no effect", "add `twin` to `kinds`", out);
     };
     require_unsafe_double_sign(raw.unsafe_double_sign.value() == Some(true), key, out)?;
     require_key_files(net, key, out)?;
@@ -206,7 +267,7 @@ fn check_generated_twins(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut R
     )
 }
 
-/// Validates a `[min, max]` pair within `limits`. Returns `default` if it is absent.
+/// Validates a `[min, max]` pair within `limits`, or one value that is both. Returns `default` if it is absent.
 fn validate_range<T: Copy + PartialOrd + Display>(
     range: Option<&At<Vec<At<T>>>>,
     limits: (T, T),
@@ -215,8 +276,8 @@ fn validate_range<T: Copy + PartialOrd + Display>(
 ) -> Option<(T, T)> {
     let Some(range) = range else { return Some(default) };
     let name = out.text(&range.key);
-    let [least, most] = range.as_slice() else {
-        let message = format!("expected two values in `{name}`, found {}", range.len());
+    let ([least, most] | [least @ most]) = range.as_slice() else {
+        let message = format!("expected one or two values in `{name}`, found {}", range.len());
         let help = format!(
             "list the minimum and the maximum; the defaults are {} and {}",
             default.0, default.1
@@ -322,7 +383,7 @@ fn validate_budget(raw: &At<raw::Chaos>, allow_halt: bool, out: &mut Reporter<'_
     }
     if allow_halt && max_nodes.is_none() {
         let message = "`allow_halt = true` requires a numeric `budget`, because \"f\" never halts the chain";
-        let help = "set the maximum number of concurrent targets: `budget = \"3\"`";
+        let help = "set the maximum number of concurrent targets: `budget = 3`";
         return reject_chaos(at, message, help, out);
     }
     Some(Budget { max_nodes, allow_halt })

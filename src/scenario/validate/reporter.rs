@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::capability::{Need, NodeKind, UnmetNeed};
+use trialnet_model::capability::{Need, NodeKind};
 use trialnet_model::codes::scenario as code;
 
 use crate::diag::{Problem, Severity, Span};
@@ -92,18 +92,17 @@ impl<'a> Reporter<'a> {
 
     /// Rejects the `feature` at `at` unless nodes of this `kind` meet its `needs`. `feature` begins the message.
     pub(crate) fn require_of_kind(&mut self, kind: NodeKind, needs: &[Need], feature: &str, at: &Span) -> Option<()> {
-        let Err(UnmetNeed { need, reason }) = kind.check(needs) else {
+        let Err(unmet) = kind.check(needs) else {
             return Some(());
         };
         let (label, other_backend) = match kind {
-            NodeKind::LocalProcess => ("not supported on the local backend", ", or use the kubernetes backend"),
-            NodeKind::OwnPod => ("not supported on the kubernetes backend", ", or use the local backend"),
+            NodeKind::LocalProcess => ("not supported on the local backend", ", or pass `--backend kubernetes`"),
+            NodeKind::OwnPod => ("not supported on the kubernetes backend", ", or pass `--backend local`"),
             NodeKind::DeployedPod => ("not supported with `deploy`", ""),
             NodeKind::AttachedPod => ("not supported with `attach`", ""),
         };
-        let message = format!("{feature} needs {} to {}", need.capability.describe(), need.purpose);
-        let help = format!("{reason}; {}{other_backend}", need.alternative);
-        self.reject(code::UNSUPPORTED, at, message, label, help)
+        let help = format!("{}{other_backend}", unmet.need.alternative);
+        self.reject(code::UNSUPPORTED, at, format!("{feature} {unmet}"), label, help)
     }
 
     /// Records `problem` as a warning, which does not keep the scenario from running.

@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn generated_twins_stay_below_a_third_and_opposite_their_validators() {
-        let chaos = "[chaos]\nduration = '20s'\nevery = '500ms'\nkinds = { twin = 1, partition = 1 }\n\
+        let chaos = "[chaos]\nduration = '20s'\nfor = ['1s', '2s']\nkinds = ['twin', 'partition']\n\
                      unsafe_double_sign = true\n[[steps]]\nwait = '1s'";
         for validators in 4..=10 {
             let plan = plan(validators, validators as u64, chaos);

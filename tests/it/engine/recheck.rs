@@ -212,6 +212,42 @@ async fn chaos_restarts_respect_the_fault_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_generated_fault_waits_for_earlier_ones_but_not_for_a_step() {
+    let pause = |at, id: &str, node: &str| {
+        let Action::Fault(fault) = fault(id, sample::PAUSE, &[node], FaultDuration::For(Ms(1_500))) else {
+            unreachable!("it is a fault")
+        };
+        ScheduledFault { at: Ms(at), fault }
+    };
+    let chaos = Chaos {
+        schedule: vec![
+            pause(1_000, "chaos-1", "validator-1"),
+            pause(1_200, "chaos-2", "validator-2"),
+        ],
+        recovery: Ms::secs(20),
+        allow_halt: false,
+        max_targets: None,
+        margin: Ms(100),
+    };
+    let held = fault(
+        "held",
+        sample::PAUSE,
+        &["validator-3"],
+        FaultDuration::For(Ms::secs(10)),
+    );
+    for (steps, expected) in [
+        (vec![("", progress(2))], &FULL_LIFECYCLE[..]),
+        (vec![("held", held), ("", progress(2))], &[FaultState::Skipped][..]),
+    ] {
+        let mut plan = plan(steps);
+        plan.chaos = Some(chaos.clone());
+        let ended = run(plan, Tamper::None).await;
+        assert_eq!(ended.states("chaos-1"), expected);
+        assert_eq!(ended.states("chaos-2"), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_chaos_fault_on_unobservable_targets_is_an_infra_error() {
     // These faults are verified by comparison with the target's state before the injection.
     for (kind, duration, backend) in [

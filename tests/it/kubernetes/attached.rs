@@ -165,7 +165,7 @@ pub(super) fn command(dir: &Path, scenario: &str, kubeconfig: &Path) -> Command 
     command
         .args(["run", "--verbose", "--wait", "--backend", "kubernetes"])
         .arg(&file)
-        .arg("--run-dir")
+        .arg("--dir")
         .arg(dir.join("run"))
         .env("KUBECONFIG", kubeconfig);
     command
@@ -208,7 +208,7 @@ async fn run_during_rollout(invariants: &str) -> (Value, String) {
     let mut child = trialnet(dir.path())
         .args(["run", "--backend", "kubernetes"])
         .arg(&file)
-        .arg("--run-dir")
+        .arg("--dir")
         .arg(dir.path().join("run"))
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -62,7 +62,7 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
         .collect();
     let start = Instant::now();
     let child = trialnet(dir.path())
-        .args(["run", "--wait", "--jobs", "10", "--backend", "kubernetes", "--run-dir"])
+        .args(["run", "--wait", "--jobs", "10", "--backend", "kubernetes", "--dir"])
         .arg(dir.path().join("runs"))
         .args(&files)
         .stdout(std::process::Stdio::piped())

@@ -32,7 +32,7 @@ impl Run {
         let log = fs::File::create(dir.path().join("said")).unwrap();
         let mut command = trialnet(dir.path());
         command
-            .args(["run", "--backend", "kubernetes", "--create", "--run-dir", "run"])
+            .args(["run", "--backend", "kubernetes", "--create", "--dir", "run"])
             .arg(&file)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())

@@ -98,7 +98,7 @@ impl Run {
         command
             .args(["run", "--verbose", "--backend", "kubernetes"])
             .arg(&file)
-            .arg("--run-dir")
+            .arg("--dir")
             .arg(dir.path().join("run"))
             .stdout(output("out"))
             .stderr(output("err"));

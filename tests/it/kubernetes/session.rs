@@ -61,7 +61,7 @@ impl Session {
 
     #[track_caller]
     fn status(&self) -> Value {
-        serde_json::from_str(&self.run_ok(&["status", &self.name, "--output", "json"])).unwrap()
+        serde_json::from_str(&self.run_ok(&["status", &self.name, "--json"])).unwrap()
     }
 }
 

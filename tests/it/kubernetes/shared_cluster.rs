@@ -308,7 +308,7 @@ fn a_killed_ci_job_leaves_nothing() {
     fs::write(cluster.path("scenario.toml"), long_scenario("killed")).unwrap();
     // When the shell exits, the kernel kills all processes of its PID namespace.
     let script = format!(
-        "\"$0\" {RUN} --run-dir run & \
+        "\"$0\" {RUN} --dir run & \
          until grep -qs '\"ready\"' run/records.jsonl; do kill -0 $! || exit 1; sleep 1; done"
     );
     let mut unshare = tool("unshare");

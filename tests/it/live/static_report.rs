@@ -85,7 +85,7 @@ fn the_report_of_a_failed_run_renders_on_a_phone() {
     browser.resize(400, 800);
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("upgraded.toml"), SCENARIO).unwrap();
-    let arguments = ["run", "upgraded.toml", "--run-dir", "run"];
+    let arguments = ["run", "upgraded.toml", "--dir", "run"];
     let output = trialnet(dir.path()).args(arguments).output().unwrap();
     assert_eq!(output.status.code(), Some(100), "{output:?}");
     let mut page = Page { browser, dir };

@@ -125,7 +125,7 @@ pub(super) fn generate_scenario(rng: &mut SeededRng, pods: bool) -> (String, Opt
     }
     text += "[timeouts]\nsettle = \"20s\"\n[invariants]\nmax_stall = \"6s\"\nmax_lag = 5\n";
     if !lies && !small && rng.once_in(8) {
-        text += "[chaos]\nduration = \"12s\"\nevery = \"2s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \
+        text += "[chaos]\nduration = \"16s\"\nevery = \"4s\"\nfor = [\"500ms\", \"2s\"]\nmargin = \"2s\"\nrecovery = \
              \"20s\"\nkinds = { kill = 2, pause = 1, stop = 1, isolate = 1 }\n";
         text += "[[steps]]\nexpect.progress = { blocks = 10, within = \"60s\" }\n";
         if late {

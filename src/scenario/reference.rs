@@ -1,0 +1,275 @@
+//! The documentation of the scenario language by key, for `trialnet explain`. It is read from the JSON schema.
+
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+use crate::fault_type::FaultType;
+
+/// The part of a path that stands for a name that the user chooses, such as that of a group.
+const ANY_NAME: &str = "NAME";
+/// The tables that repeat the keys of `network` and of a step.
+const REPEATING_TABLES: [&str; 2] = ["networks.NAME.", "chaos.schedule."];
+/// The longest line of an example. TOML cannot wrap an inline table, so a longer one is written as dotted keys.
+const EXAMPLE_WIDTH: usize = 76;
+
+/// The examples by path, except those of the faults.
+static EXAMPLES: LazyLock<toml::Table> =
+    LazyLock::new(|| (include_str!("reference/examples.toml").parse()).expect("the unit tests parse the examples"));
+
+/// A key of the scenario language.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    /// The dotted path from the top level, such as `steps.kill.nodes` or `network.groups.NAME.count`.
+    pub path: String,
+    /// The type of the value in words, such as "list of strings".
+    pub value_type: String,
+    /// Whether the key's table must have it.
+    pub required: bool,
+    /// The key's documentation.
+    pub description: String,
+    /// The documentation of the table that is the key's value; empty if there is none, or if it is the same.
+    pub details: String,
+    /// The keywords that the key accepts, each with its documentation.
+    pub keywords: Vec<(String, String)>,
+}
+
+/// Returns all keys. A table precedes its keys.
+#[must_use]
+pub fn keys() -> &'static [Key] {
+    static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+        let (schema, mut keys) = (crate::schema(), Vec::new());
+        collect_keys("", &schema, &schema["$defs"], &mut keys);
+        keys
+    });
+    &KEYS
+}
+
+/// Returns the key with exactly this [`Key::path`].
+#[must_use]
+pub fn key(path: &str) -> Option<&'static Key> {
+    keys().iter().find(|key| key.path == path)
+}
+
+/// Returns the keys whose paths end with the dotted `name`, which may leave out or fill in each `NAME`.
+#[must_use]
+pub fn search(name: &str) -> Vec<&'static Key> {
+    let wanted = || name.rsplit('.');
+    let matches = |key: &&Key| {
+        let (mut parts, mut fixed) = (
+            key.path.rsplit('.'),
+            key.path.rsplit('.').filter(|part| *part != ANY_NAME),
+        );
+        wanted().all(|word| fixed.next() == Some(word))
+            || wanted().all(|word| parts.next().is_some_and(|part| part == word || part == ANY_NAME))
+    };
+    let is_repeated = |key: &&Key| REPEATING_TABLES.iter().any(|table| key.path.starts_with(table));
+    let (repeated, original): (Vec<_>, Vec<_>) = keys().iter().filter(matches).partition(is_repeated);
+    if original.is_empty() { repeated } else { original }
+}
+
+impl Key {
+    /// Returns the path as users write it: without `steps.` for the keys of a step.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.path.strip_prefix("steps.").unwrap_or(&self.path)
+    }
+
+    /// Returns the last part of the path.
+    #[must_use]
+    pub fn last_name(&self) -> &str {
+        self.path.rsplit('.').next().unwrap_or_default()
+    }
+
+    /// Returns the key of the table that contains this key; `None` at the top level.
+    #[must_use]
+    pub fn parent(&self) -> Option<&'static Self> {
+        let (parent, _) = self.path.rsplit_once('.')?;
+        key(parent.strip_suffix(".NAME").unwrap_or(parent))
+    }
+
+    /// Returns the keys of the table that is this key's value.
+    #[must_use]
+    pub fn children(&self) -> Vec<&'static Self> {
+        let below = keys().iter().filter(|key| key.path.starts_with(&self.path));
+        below.filter(|key| key.parent() == Some(self)).collect()
+    }
+
+    /// Returns the key's example as TOML, or else that of the nearest table that contains the key.
+    #[must_use]
+    pub fn example(&self) -> Option<String> {
+        self.own_example().or_else(|| self.parent()?.example())
+    }
+
+    fn own_example(&self) -> Option<String> {
+        if let Some(fault) = self.path.strip_prefix("steps.").and_then(FaultType::find) {
+            let steps = fault.examples.iter().map(|keys| format_fault_step(fault.keyword, keys));
+            return Some(steps.collect::<Vec<_>>().join("\n\n"));
+        }
+        Some(EXAMPLES.get(&self.path)?.as_str()?.trim_end().to_owned())
+    }
+}
+
+fn format_fault_step(keyword: &str, keys: &str) -> String {
+    let table = format!("{{ {keys} }}");
+    let mut lines = vec![format!("{keyword} = {table}")];
+    if lines[0].len() > EXAMPLE_WIDTH
+        && let Ok(toml_edit::Value::InlineTable(table)) = table.parse()
+    {
+        let dotted = |(key, value)| format_assignment(&format!("{keyword}.{key}"), value);
+        lines = table.iter().map(dotted).collect();
+    }
+    format!("[[steps]]\n{}", lines.join("\n"))
+}
+
+/// Formats `key = value`, with one line for each element of a long list.
+fn format_assignment(key: &str, value: &toml_edit::Value) -> String {
+    let format = |value: &toml_edit::Value| value.to_string().trim().to_owned();
+    let line = format!("{key} = {}", format(value));
+    match value.as_array() {
+        Some(list) if line.len() > EXAMPLE_WIDTH => {
+            let elements: Vec<String> = list.iter().map(format).collect();
+            format!("{key} = [\n    {},\n]", elements.join(",\n    "))
+        }
+        _ => line,
+    }
+}
+
+/// Returns the definition that `schema` refers to, or `schema` itself if it is no reference.
+pub(crate) fn resolve<'a>(schema: &'a Value, definitions: &'a Value) -> &'a Value {
+    let name = schema["$ref"].as_str().and_then(|path| path.strip_prefix("#/$defs/"));
+    name.map_or(schema, |name| &definitions[name])
+}
+
+fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec<Key>) {
+    for (name, value) in table["properties"].as_object().into_iter().flatten() {
+        let path = format!("{prefix}{name}");
+        let inner = find_table(&path, value, definitions);
+        let (description, details) = (describe(value), inner.as_ref().map(|(_, table)| describe(table)));
+        let choices = list_choices(value).chain(list_choices(&value["items"]));
+        let keywords = choices.filter_map(|choice| Some((choice["const"].as_str()?.to_owned(), describe(choice))));
+        keys.push(Key {
+            value_type: describe_type(value),
+            required: (table["required"].as_array()).is_some_and(|required| required.contains(&name.as_str().into())),
+            details: details.filter(|details| *details != description).unwrap_or_default(),
+            description,
+            keywords: keywords.collect(),
+            path,
+        });
+        if let Some((path, table)) = inner.filter(|_| !REPEATING_TABLES.contains(&prefix)) {
+            collect_keys(&format!("{path}."), table, definitions, keys);
+        }
+    }
+}
+
+/// Returns the table with fixed keys that the value at `path` can be or contain, and the path of that table.
+fn find_table<'a>(path: &str, value: &'a Value, definitions: &'a Value) -> Option<(String, &'a Value)> {
+    if value.get("$ref").is_some() {
+        Some((path.to_owned(), resolve(value, definitions)))
+    } else if let Some(entry) = value.get("additionalProperties") {
+        find_table(&format!("{path}.{ANY_NAME}"), entry, definitions)
+    } else {
+        let mut inner = value.get("items").into_iter().chain(list_choices(value));
+        inner.find_map(|inner| find_table(path, inner, definitions))
+    }
+}
+
+fn list_choices(value: &Value) -> impl Iterator<Item = &Value> {
+    value["anyOf"]
+        .as_array()
+        .or(value["oneOf"].as_array())
+        .into_iter()
+        .flatten()
+}
+
+fn describe(value: &Value) -> String {
+    value["description"].as_str().unwrap_or_default().to_owned()
+}
+
+fn describe_type(value: &Value) -> String {
+    let mut choices: Vec<String> = list_choices(value).map(describe_type).collect();
+    choices.dedup();
+    if value.get("items").is_some() {
+        "list".to_owned()
+    } else if !choices.is_empty() {
+        choices.join(" or ")
+    } else if value.get("$ref").is_some() || value["type"] == "object" {
+        "table".to_owned()
+    } else if value.get("const").is_some() || value.get("enum").is_some() {
+        "string".to_owned()
+    } else if let Some(example) = value["examples"].get(0) {
+        format!("string such as {example}")
+    } else {
+        value["type"].as_str().unwrap_or("any value").to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::BackendKind;
+
+    use super::*;
+    use crate::{Options, load_all_text};
+
+    #[test]
+    fn every_step_and_expectation_has_its_own_example() {
+        for table in ["steps", "steps.expect"] {
+            for child in key(table).unwrap().children() {
+                let example = child.own_example().unwrap_or_default();
+                assert!(example.contains(child.name()), "{}: {example}", child.path);
+            }
+        }
+    }
+
+    /// Completes an example with four devnode validators and a step, unless it has its own network or steps.
+    fn complete(example: &str) -> String {
+        let mut text = "format = 2\nname = 'example'\n".to_owned();
+        if !example.contains("[network") {
+            text += "network = { chain = 'devnode', groups.validator = { role = 'validator', count = 4 } }\n";
+        }
+        if !example.contains("[[steps]]") {
+            text += "steps = [{ wait = '1s' }]\n";
+        }
+        text + example
+    }
+
+    #[test]
+    fn the_examples_are_valid_and_have_no_warnings() {
+        let options = Options {
+            seed: Some(1),
+            backend: BackendKind::Kubernetes,
+        };
+        let mut problems = Vec::new();
+        for path in EXAMPLES.keys() {
+            let example = key(path).expect(path).example().unwrap();
+            assert!(example.lines().all(|line| line.len() <= EXAMPLE_WIDTH), "{path}");
+            let found = load_all_text(path, &complete(&example), &options).map(|mut runs| runs.remove(0).warnings);
+            let (Ok(found) | Err(found)) = found;
+            problems.extend((!found.is_empty()).then(|| found.to_string()));
+        }
+        assert!(problems.is_empty(), "{}", problems.join("\n"));
+    }
+
+    #[test]
+    fn the_examples_of_the_faults_are_the_validated_ones() {
+        for (action, fault) in crate::fault_text::examples() {
+            let shown = key(&format!("steps.{}", fault.keyword)).unwrap().example().unwrap();
+            let steps = &shown.parse::<toml::Table>().unwrap()["steps"];
+            let action = toml::Value::Table(action.parse().unwrap());
+            assert!(steps.as_array().unwrap().contains(&action), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_key_is_found_by_the_end_of_its_path() {
+        for (name, path) in [
+            ("progress", "steps.expect.progress"),
+            ("kill.nodes", "steps.kill.nodes"),
+            ("groups.count", "network.groups.NAME.count"),
+            ("network.groups.validator.count", "network.groups.NAME.count"),
+        ] {
+            assert_eq!(search(name), [key(path).unwrap()], "{name}");
+        }
+        assert!(search("gress").is_empty());
+    }
+}
