@@ -215,12 +215,13 @@ pub struct StepReport {
     pub ended_ms: Option<i64>,
     /// The last observation, or the reason for the failure.
     pub observed: String,
-    /// For an expectation that counts across a restart or the replacement of a pod: how much of it fell inside.
+    /// For a restart or the replacement of a pod, and for an expectation that counts across one: how much of the step
+    /// fell inside the outage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<OverlapReport>,
 }
 
-/// The part of an expectation that fell inside faults whose end the scenario does not choose.
+/// The part of a step that fell inside faults whose end the scenario does not choose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlapReport {
     /// The nodes that the faults took down.

@@ -11,8 +11,10 @@ use crate::describe::{
 };
 use crate::ui::paint;
 
-/// The columns of a line besides its text: the indentation, the mark, and the time with the spaces before it.
-const FRAME: usize = 4 + 8;
+/// The columns before a line's text: the indentation and the mark.
+const MARK: usize = 4;
+/// The columns of the time after a line's text, with the spaces before it.
+const TIME: usize = 8;
 /// The least width of the text column, if the terminal has room for it.
 const MIN_TEXT: usize = 46;
 
@@ -29,7 +31,7 @@ pub(crate) struct StepLines {
 impl StepLines {
     /// Creates the formatter for lines of at most `width` columns.
     pub(crate) fn new(plan: &Plan, width: usize) -> Self {
-        let max_text = width.saturating_sub(FRAME).max(1);
+        let max_text = width.saturating_sub(MARK + TIME).max(1);
         let longest = plan.steps.iter().map(|step| label(plan, step).chars().count()).max();
         Self {
             max_text,
@@ -67,7 +69,7 @@ impl StepLines {
         let has_passed = report.verdict == Verdict::Passed;
         if let Some(text) = describe_chaos(plan, report) {
             let state = if has_passed { StepEnd::Ok } else { StepEnd::NotReached };
-            lines.push(self.format(state, &text, &format!(" (seed {})", report.seed), None));
+            lines.push(self.format(state, &format!("{text}; seed {}", report.seed), "", None));
         }
         if let Some(text) = describe_closing_checks(report).filter(|_| has_passed) {
             lines.push(self.format(StepEnd::Ok, &text, "", report.timings.get("settle").copied()));
@@ -83,11 +85,9 @@ impl StepLines {
             StepEnd::Inconclusive => paint::warn("?"),
             StepEnd::NotReached => paint::dim("-"),
         };
-        let room = self
-            .max_text
-            .saturating_sub(note.chars().count())
-            .max(self.max_text / 4);
-        let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), self.max_text, 1).concat();
+        let max_text = self.max_text + if time_ms.is_none() { TIME } else { 0 };
+        let room = max_text.saturating_sub(note.chars().count()).max(max_text / 4);
+        let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), max_text, 1).concat();
         match time_ms.map(format_seconds) {
             Some(time) => {
                 let width = self.padded_text;
@@ -135,6 +135,10 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
     match (&step.name, &step.action) {
         (Some(name), _) => name.clone(),
         (None, Action::Heal { faults }) => format!("heal {}", faults.iter().map(fault_name).join(", ")),
+        (None, Action::Load(load)) => {
+            let kind = if load.checked { "checked load" } else { "load" };
+            format!("{kind} of {} tx/s{}", load.rate, prefixed(" for ", load.duration))
+        }
         (None, Action::Expect(expect)) => {
             let subject = match &expect.condition {
                 Condition::Halt { of } => format!("halt caused by {}", fault_name(of)),
@@ -153,8 +157,11 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
     }
 }
 
-/// Says how much of an expectation fell inside a fault: `3 while validator-1 was down`.
+/// Says how much of a step fell inside a fault: `3 while validator-1 was down`.
 pub(crate) fn describe_overlap(step: &Step, OverlapReport { nodes, blocks }: &OverlapReport) -> String {
+    if let Action::Fault(_) = step.action {
+        return format!("{} meanwhile", count(blocks, "block"));
+    }
     let counts_blocks =
         matches!(&step.action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
     let blocks = match counts_blocks && step.name.is_none() {
@@ -165,7 +172,7 @@ pub(crate) fn describe_overlap(step: &Step, OverlapReport { nodes, blocks }: &Ov
     format!("{blocks} while {} {verb} down", format_node_names(nodes))
 }
 
-/// Counts the faults that the chaos schedule has injected: `chaos: 3 × kill, 2 × pause`; `None` without a schedule.
+/// Counts the faults that the chaos schedule has injected: `chaos, 5 of 5 faults: 3 kill, 2 pause`.
 fn describe_chaos(plan: &Plan, report: &Report) -> Option<String> {
     let schedule = &plan.chaos.as_ref()?.schedule;
     let is_scheduled = |id: &str| schedule.iter().any(|entry| entry.fault.id == id);
@@ -178,10 +185,7 @@ fn describe_chaos(plan: &Plan, report: &Report) -> Option<String> {
     let total: usize = kinds.iter().map(|(number, _)| number).sum();
     let kinds = kinds.iter().map(|(number, kind)| format!("{number} {kind}")).join(", ");
     let kinds = prefixed(": ", (total > 0).then_some(kinds));
-    Some(format!(
-        "chaos injected {total} of {}{kinds}",
-        count(schedule.len(), "fault")
-    ))
+    Some(format!("chaos, {total} of {}{kinds}", count(schedule.len(), "fault")))
 }
 
 /// Describes the recovery and the closing audit, as far as they have held on all nodes.

@@ -178,6 +178,18 @@ fn an_expectation_counts_across_a_fault_that_kubernetes_ends() {
 }
 
 #[test]
+fn the_step_of_a_restart_reports_the_blocks_during_it() {
+    let mut plan = plan(4);
+    let restart = Disruption::Process(trialnet_model::ProcessAction::Restart);
+    let step = plan.with_fault("again", restart, &[3], FaultDuration::Immediate);
+    let mut sim = Sim::up(&plan);
+    sim.began(step);
+    sim.fault("again", FaultState::Planned);
+    sim.run(600);
+    assert_eq!(sim.judge.step_report(&plan.steps[step]).overlap.unwrap().blocks, 3);
+}
+
+#[test]
 fn a_chain_that_stays_halted_after_a_fault_that_kubernetes_ends_fails() {
     let mut sim = left_to_kubernetes(None);
     sim.live = false;

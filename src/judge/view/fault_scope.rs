@@ -31,7 +31,7 @@ pub(crate) struct FaultScope {
     pub(crate) blocks: u64,
 }
 
-/// The faults that an expectation counts across, and how much of it fell inside them.
+/// The faults that a step injects or counts across, and how much of it fell inside them.
 #[derive(Clone, Debug)]
 pub(crate) struct Overlap {
     /// The IDs of the faults.
@@ -67,6 +67,10 @@ impl FaultScopes {
             }
             Action::Run(command) => (command.window, None),
             Action::Resource(check) => (check.window, None),
+            // Most of such an outage falls inside the fault's own step, which waits for the replacement.
+            Action::Fault(fault) if faults.repetitions(&fault.id).any(is_open_ended) => {
+                return self.begin_overlap(chain, step, vec![fault.id.clone()]);
+            }
             _ => return,
         };
         if !matches!(window, Window::Within(_)) {
@@ -86,21 +90,17 @@ impl FaultScopes {
             let is_demanded = during.as_ref() == Some(&tracked.fault.id);
             tracked.step.is_some() && tracked.repeat_of.is_none() && !tracked.impact.upgrades && !is_demanded
         });
-        let (open_ended, chosen): (Vec<_>, Vec<_>) =
-            from_steps.partition(|tracked| tracked.auto_restarts || tracked.fault.duration == FaultDuration::Immediate);
+        let (open_ended, chosen): (Vec<_>, Vec<_>) = from_steps.partition(|tracked| is_open_ended(tracked));
         let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault.id, accumulates);
 
         let overlapping = open_ended
             .iter()
             .filter(|tracked| tracked.is_declared() || tracked.verified.is_some() && is_active(tracked));
-        let overlap = Overlap {
-            ids: overlapping.map(|tracked| tracked.fault.id.clone()).collect(),
-            cursor: chain.heights.quorum,
-            blocks: 0,
-        };
-        if !overlap.ids.is_empty() {
-            self.overlaps.insert(step, overlap);
-        }
+        self.begin_overlap(
+            chain,
+            step,
+            overlapping.map(|tracked| tracked.fault.id.clone()).collect(),
+        );
 
         // The fault of `during` counts even if it has ended already. Losing that race must not turn into a pass.
         let ids: Vec<String> = chosen
@@ -121,13 +121,20 @@ impl FaultScopes {
         self.by_step.insert(step, scope);
     }
 
+    fn begin_overlap(&mut self, chain: &Chain, step: usize, ids: Vec<String>) {
+        if !ids.is_empty() {
+            let cursor = chain.heights.quorum;
+            self.overlaps.insert(step, Overlap { ids, cursor, blocks: 0 });
+        }
+    }
+
     /// Updates the number of blocks committed during the faults of each pending expectation.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults, steps: &Steps) {
         let q = chain.heights.quorum;
-        // A restart is verified only once its targets are back.
-        let is_down = |tracked: &FaultTrack| match tracked.fault.duration {
-            FaultDuration::Immediate => tracked.is_declared() && tracked.verified.is_none(),
-            _ => tracked.is_active(run.now),
+        // These faults are verified only once their targets are replaced or back.
+        let is_down = |tracked: &FaultTrack| match tracked.verified {
+            None => tracked.is_declared(),
+            Some(_) => tracked.auto_restarts && tracked.is_active(run.now),
         };
         for (_, overlap) in self.overlaps.iter_mut().filter(|(step, _)| steps[**step].is_running()) {
             if overlap.ids.iter().flat_map(|id| faults.repetitions(id)).any(is_down) {
@@ -188,6 +195,11 @@ impl FaultScopes {
         let ended = scope.ids.iter().find(|id| faults.has_ended(run, id, scope.accumulates));
         ended.map(String::as_str)
     }
+}
+
+/// Whether the scenario cannot choose when a fault ends.
+fn is_open_ended(tracked: &FaultTrack) -> bool {
+    tracked.auto_restarts || tracked.fault.duration == FaultDuration::Immediate
 }
 
 /// Returns the highest height that the chain may reach if this fault halts it, allowing for blocks already in
