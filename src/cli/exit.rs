@@ -2,9 +2,10 @@
 //!
 //! The codes 4, 96 and 100 have the same meaning as in cargo-nextest.
 
+use trialnet_model::ScenarioPlan;
 use trialnet_model::error::InfraCode;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_report::suite::{RunResult, Status};
+use trialnet_report::outcome::effective_verdict;
 
 /// Every scenario passed, or the command succeeded.
 pub const PASSED: u8 = 0;
@@ -60,16 +61,12 @@ pub fn for_report(report: &Report) -> u8 {
     }
 }
 
-/// Returns the exit code of a run whose scenario may have an `outcome`.
+/// Returns the exit code of a run of `plan`, which may have an `outcome`.
 #[must_use]
-pub fn for_result(result: &RunResult) -> u8 {
-    let report = &result.last.report;
-    match result.status() {
-        Status::Passed | Status::ExpectedFailure | Status::Flaky => PASSED,
-        Status::Failed => SCENARIO_FAILED,
-        // The expected failure was found before an interruption.
-        Status::Error if code(report.verdict) == SCENARIO_FAILED => INTERRUPTED,
-        Status::Error => for_report(report),
+pub fn for_outcome(plan: &ScenarioPlan, report: &Report) -> u8 {
+    match effective_verdict(plan, report) {
+        verdict if verdict == report.verdict => for_report(report),
+        verdict => code(verdict),
     }
 }
 

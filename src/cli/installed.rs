@@ -38,12 +38,9 @@ pub(crate) fn use_installed_versions(
     let mut pinned = load_all_text(name, &text, options)?;
     // Diagnostics and steps refer to the file as it was written.
     for (run, written) in pinned.iter_mut().zip(runs) {
+        run.keep_lines_of(&written);
         if run.warnings.problems().len() == written.warnings.problems().len() {
             run.warnings = written.warnings;
-        }
-        let steps = run.plan.networks_mut().iter_mut().flat_map(|plan| &mut plan.steps);
-        for (step, original) in steps.zip(written.plan.networks().iter().flat_map(|plan| &plan.steps)) {
-            step.line = original.line;
         }
     }
     Ok(pinned)

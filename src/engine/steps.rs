@@ -170,7 +170,12 @@ impl StepRunner {
                 let runner = self.clone();
                 let step = step.clone();
                 let id = step.id.clone().unwrap_or_else(|| format!("step-{}", step.index + 1));
-                let task = tokio::spawn(Box::pin(async move { runner.run_step(&step).await }));
+                let mut running = Box::pin(async move { runner.run_step(&step).await });
+                // The step must begin before the next one, which could otherwise heal a fault that it has to see.
+                let task = match futures::future::poll_immediate(&mut running).await {
+                    Some(result) => tokio::spawn(async { result }),
+                    None => tokio::spawn(running),
+                };
                 background.insert(id, AbortOnDropHandle::new(task));
             } else {
                 Box::pin(self.run_step(step)).await?;

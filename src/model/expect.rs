@@ -168,6 +168,24 @@ pub enum Condition {
     },
 }
 
+impl Condition {
+    /// Returns whether the condition can become true merely because a fault ends. If it is awaited under a fault, it
+    /// must then be met before the scenario ends that fault.
+    #[must_use]
+    pub const fn is_restored_by_revert(&self) -> bool {
+        matches!(
+            self,
+            Self::Height(_)
+                | Self::Progress { .. }
+                | Self::Finality(_)
+                | Self::Lag(_)
+                | Self::Peers(_)
+                | Self::Tx { .. }
+                | Self::Value(..)
+        )
+    }
+}
+
 /// What an `expect.finality` requires. Only blocks above the highest head at the start of the step count, because the
 /// votes that were cast before can still finalize older ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

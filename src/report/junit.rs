@@ -13,7 +13,7 @@ use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdi
 
 use crate::describe::{elapsed, keyword, step_result, strip_controls};
 use crate::finding;
-use crate::outcome::check_outcome;
+use crate::outcome::{check_outcome, effective_verdict};
 
 /// Maximum number of findings described in one JUnit test case.
 const MAX_FINDINGS: usize = 20;
@@ -54,10 +54,7 @@ pub(crate) fn suites(plan: &ScenarioPlan, report: &Report) -> Vec<TestSuite> {
             suites = vec![empty_suite(report)];
             TestCaseStatus::success()
         }
-        Err(mismatch) if report.verdict == Verdict::Passed => {
-            non_success(Class::ExpectationFailed, "outcome", &mismatch.to_string())
-        }
-        Err(mismatch) => non_success(report.verdict, "outcome", &mismatch.to_string()),
+        Err(mismatch) => non_success(effective_verdict(plan, report), "outcome", &mismatch.to_string()),
     };
     let mut case = TestCase::new(format!("outcome: {}", outcome.verdict), status);
     case.set_classname(report.scenario.as_str());
@@ -81,9 +78,13 @@ pub(crate) fn flaky_case<'a>(scenario: &str, note: &str, retried: impl Iterator<
     case
 }
 
-/// Returns the suite of a run that has no result.
-pub(crate) fn skipped_suite(scenario: &str) -> TestSuite {
-    let mut case = TestCase::new("verdict", skipped("not run"));
+/// Returns the suite of a run that has no report, because of `error` or because it was not started.
+pub(crate) fn suite_without_report(scenario: &str, error: Option<&str>) -> TestSuite {
+    let status = error.map_or_else(
+        || skipped("not run"),
+        |error| non_success(Class::Infrastructure, "not run", error),
+    );
+    let mut case = TestCase::new("verdict", status);
     case.set_classname(scenario);
     let mut suite = TestSuite::new(scenario);
     suite.add_test_case(case);

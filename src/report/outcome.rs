@@ -1,7 +1,7 @@
 //! Compares the report of a run with the `[outcome]` that its scenario expects.
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::verdict::{Finding, Report, StepEnd, Verdict};
+use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
 use trialnet_model::{Outcome, ScenarioPlan};
 
 use crate::describe::prefixed;
@@ -21,6 +21,10 @@ pub enum OutcomeMismatch {
     /// The step with this number (counted from 1) and title did not succeed, and no finding refers to that step.
     #[error("step {0} ({1}) did not succeed, and no finding explains why")]
     Step(usize, String),
+    /// The run has the expected verdict, but also this infrastructure error or interruption. The rest of the run might
+    /// have had a result that the `outcome` does not allow.
+    #[error("the failure is expected, but the run is incomplete because of {0}")]
+    Incomplete(FindingCode, Class),
 }
 
 /// Checks a report against the scenario's `outcome`. A scenario without an `outcome` has to pass.
@@ -41,8 +45,30 @@ pub fn check_outcome(plan: &ScenarioPlan, report: &Report) -> Result<(), Outcome
         if let Some(mismatch) = outcome.and_then(|outcome| find_mismatch(outcome, own)) {
             return Err(mismatch);
         }
+        let is_allowed = |code: &FindingCode| {
+            let allowed = outcome.and_then(|outcome| outcome.allowed_codes.as_ref());
+            allowed.is_some_and(|codes| codes.contains(&code.to_string()))
+        };
+        let is_disruption = |finding: &&Finding| {
+            matches!(finding.class, Class::Infrastructure | Class::Interrupted) && finding.class != own.verdict
+        };
+        if let Some(other) = (own.findings.iter().filter(is_disruption)).find(|other| !is_allowed(&other.code)) {
+            return Err(OutcomeMismatch::Incomplete(other.code, other.class));
+        }
     }
     Ok(())
+}
+
+/// Returns the verdict by which a run counts: [`Verdict::Passed`] if it has its expected result, and otherwise the
+/// reason why not. An unexpected pass is a failed expectation.
+#[must_use]
+pub fn effective_verdict(plan: &ScenarioPlan, report: &Report) -> Verdict {
+    match check_outcome(plan, report) {
+        Ok(()) => Verdict::Passed,
+        Err(OutcomeMismatch::Incomplete(_, class)) => class,
+        Err(_) if report.verdict == Verdict::Passed => Verdict::ExpectationFailed,
+        Err(_) => report.verdict,
+    }
 }
 
 fn check_verdict(outcome: Option<&Outcome>, report: &Report) -> Result<(), OutcomeMismatch> {

@@ -16,7 +16,7 @@ const MARK: usize = 4;
 /// The columns of the time after a line's text, with the spaces before it.
 const TIME: usize = 8;
 /// The least width of the text column, if the terminal has room for it.
-const MIN_TEXT: usize = 46;
+const MIN_TEXT: usize = 52;
 
 /// Formats the lines of one network, and remembers which steps it has shown.
 pub(crate) struct StepLines {
@@ -135,13 +135,14 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
     match (&step.name, &step.action) {
         (Some(name), _) => name.clone(),
         (None, Action::Heal { faults }) => format!("heal {}", faults.iter().map(fault_name).join(", ")),
+        (None, Action::Join { id, .. }) => format!("wait for {id} to end"),
         (None, Action::Load(load)) => {
             let kind = if load.checked { "checked load" } else { "load" };
             format!("{kind} of {} tx/s{}", load.rate, prefixed(" for ", load.duration))
         }
         (None, Action::Expect(expect)) => {
             let subject = match &expect.condition {
-                Condition::Halt { of } => format!("halt caused by {}", fault_name(of)),
+                Condition::Halt { of } => format!("halt (caused by {})", fault_name(of)),
                 Condition::Recovery { of } => format!("recovery from {}", fault_name(of)),
                 other => describe_condition(other),
             };
@@ -162,14 +163,14 @@ pub(crate) fn describe_overlap(step: &Step, OverlapReport { nodes, blocks }: &Ov
     if let Action::Fault(_) = step.action {
         return format!("{} meanwhile", count(blocks, "block"));
     }
+    let (names, verb) = (format_node_names(nodes), if nodes.len() == 1 { "was" } else { "were" });
     let counts_blocks =
         matches!(&step.action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
-    let blocks = match counts_blocks && step.name.is_none() {
-        true => blocks.to_string(),
-        false => count(blocks, "block"),
-    };
-    let verb = if nodes.len() == 1 { "was" } else { "were" };
-    format!("{blocks} while {} {verb} down", format_node_names(nodes))
+    match blocks {
+        0 if counts_blocks => format!("all after {names} {verb} back"),
+        _ if counts_blocks && step.name.is_none() => format!("{blocks} while {names} {verb} down"),
+        _ => format!("{} while {names} {verb} down", count(blocks, "block")),
+    }
 }
 
 /// Counts the faults that the chaos schedule has injected: `chaos, 5 of 5 faults: 3 kill, 2 pause`.

@@ -8,10 +8,10 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trialnet_model::ScenarioPlan;
-use trialnet_model::verdict::{Class, Report, Verdict};
+use trialnet_model::verdict::{Report, Verdict};
 
 use crate::describe::{count, format_seconds, prefixed, wrap};
-use crate::outcome::{OutcomeMismatch, check_outcome};
+use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{JUNIT, short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
 use crate::ui::annotation::Annotation;
@@ -37,7 +37,7 @@ pub struct Attempt {
 /// The result of a run, after any retries.
 #[derive(Clone, Debug)]
 pub struct RunResult {
-    /// The scenario's name, with the number of the repetition if there are several.
+    /// The scenario's name, with its file or the number of the repetition if they are needed to tell runs apart.
     pub name: String,
     /// The scenario file.
     pub file: PathBuf,
@@ -96,16 +96,13 @@ impl RunResult {
     /// Returns how the run counts.
     #[must_use]
     pub fn status(&self) -> Status {
-        let Report { verdict, findings, .. } = &self.last.report;
-        let was_interrupted = findings.iter().any(|finding| finding.class == Class::Interrupted);
-        match check_outcome(&self.plan, &self.last.report) {
-            // The rest of the run might have had a finding that the `outcome` does not allow.
-            Ok(()) if was_interrupted => Status::Error,
-            Ok(()) if !self.retried.is_empty() => Status::Flaky,
-            Ok(()) if *verdict == Verdict::Passed => Status::Passed,
-            Ok(()) => Status::ExpectedFailure,
-            Err(_) if *verdict == Verdict::Passed || finding::blames_chain(*verdict) => Status::Failed,
-            Err(_) => Status::Error,
+        let report = &self.last.report;
+        match effective_verdict(&self.plan, report) {
+            Verdict::Passed if !self.retried.is_empty() => Status::Flaky,
+            Verdict::Passed if report.verdict == Verdict::Passed => Status::Passed,
+            Verdict::Passed => Status::ExpectedFailure,
+            verdict if finding::blames_chain(verdict) => Status::Failed,
+            _ => Status::Error,
         }
     }
 
@@ -122,6 +119,7 @@ impl RunResult {
         let text = match (self.plan.outcome(), self.mismatch()) {
             (Some(_), Some(_)) if verdict == Verdict::Passed => "passed unexpectedly".to_owned(),
             (Some(_), None) if verdict != Verdict::Passed => "failed as expected".to_owned(),
+            (_, Some(OutcomeMismatch::Incomplete(_, class))) => class.to_string(),
             _ => verdict.to_string(),
         };
         let firsts = self
@@ -157,7 +155,7 @@ impl RunResult {
         let code = self.last.report.findings.first().map(|finding| finding.code);
         let note = match self.status() {
             Status::Passed => String::new(),
-            Status::Flaky => format!(": {}", self.describe_verdict()),
+            Status::Flaky | Status::Error if !self.retried.is_empty() => format!(": {}", self.describe_verdict()),
             _ => format!(": {}{}", self.describe_verdict(), prefixed(": ", code)),
         };
         self.format_with_label(&self.status().label(), position, &note, width)
@@ -225,8 +223,17 @@ pub struct Suite {
     pub dir: PathBuf,
     /// The runs that have ended.
     pub results: Vec<RunResult>,
-    /// The names of the runs that were selected, but have no result.
-    pub not_run: Vec<String>,
+    /// The runs that were selected, but have no result.
+    pub not_run: Vec<NotRun>,
+}
+
+/// A run without a report.
+#[derive(Clone, Debug, Serialize)]
+pub struct NotRun {
+    /// The run's name, as in [`RunResult::name`].
+    pub name: String,
+    /// The error that prevented a report; `None` if the suite ended before the run's turn.
+    pub error: Option<String>,
 }
 
 impl Suite {
@@ -302,6 +309,9 @@ impl Suite {
     fn junit(&self) -> Result<String, quick_junit::SerializeError> {
         let of_result = |result: &RunResult| {
             let mut suites = junit::suites(&result.plan, &result.last.report);
+            for suite in &mut suites {
+                suite.name = suite.name.replacen(result.plan.name(), &result.name, 1).into();
+            }
             if result.status() == Status::Flaky {
                 let retried = result.retried.iter().map(|attempt| &attempt.report);
                 suites[0].add_test_case(junit::flaky_case(
@@ -312,7 +322,10 @@ impl Suite {
             }
             suites
         };
-        let not_run = self.not_run.iter().map(|name| junit::skipped_suite(name));
+        let not_run = self
+            .not_run
+            .iter()
+            .map(|run| junit::suite_without_report(&run.name, run.error.as_deref()));
         junit::xml(self.results.iter().flat_map(of_result).chain(not_run))
     }
 
@@ -409,14 +422,26 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_interrupted_run_does_not_satisfy_an_outcome() {
-        let mut result = expecting_fork(sample::violated());
-        result
-            .last
-            .report
-            .findings
-            .extend(with_verdict(Verdict::Interrupted).findings);
-        assert_eq!(result.status(), Status::Error);
+    fn an_incomplete_run_does_not_satisfy_an_outcome() {
+        for verdict in [Verdict::Interrupted, Verdict::Infrastructure] {
+            let mut result = expecting_fork(sample::violated());
+            result.last.report.findings.extend(with_verdict(verdict).findings);
+            assert_eq!(effective_verdict(&result.plan, &result.last.report), verdict);
+            assert_eq!(result.status(), Status::Error);
+            assert!(junit::suites(&result.plan, &result.last.report)[0].errors > 0);
+        }
+    }
+
+    #[test]
+    fn a_run_that_could_not_start_is_an_error() {
+        let (name, error) = ("a".to_owned(), Some("the disk is full".to_owned()));
+        let suite = Suite {
+            dir: "out".into(),
+            results: vec![result(sample::passed())],
+            not_run: vec![NotRun { name, error }],
+        };
+        assert!(suite.junit().unwrap().contains(r#"<error message="the disk is full""#));
+        assert!(suite.format_totals(Duration::ZERO, 80).contains("NOT PASSED"));
     }
 
     #[test]

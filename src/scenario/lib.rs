@@ -37,7 +37,7 @@ pub use options::Options;
 use toml::de::{DeTable, DeValue};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Plan, ScenarioPlan};
+use trialnet_model::{BackendKind, Plan, ScenarioPlan};
 
 use crate::compose::bases::Paths;
 use crate::diag::{label_problems, merge_problems};
@@ -53,6 +53,16 @@ pub struct LoadedScenario {
     pub text: String,
     /// The warnings about the scenario file. Each run of a `[matrix]` carries the warnings of all runs.
     pub warnings: Diagnostics,
+}
+
+impl LoadedScenario {
+    /// Gives the steps the line numbers that they have in `original`, from whose text this scenario was compiled again.
+    pub fn keep_lines_of(&mut self, original: &Self) {
+        let steps = self.plan.networks_mut().iter_mut().flat_map(|plan| &mut plan.steps);
+        for (step, original) in steps.zip(original.plan.networks().iter().flat_map(|plan| &plan.steps)) {
+            step.line = original.line;
+        }
+    }
 }
 
 /// Reads and validates a scenario file that has a single run.
@@ -96,11 +106,8 @@ pub fn load_with_params(
     };
     let mut runs = load_all_text(&name, &standalone, options)?;
     for (run, written) in runs.iter_mut().zip(written) {
+        run.keep_lines_of(&written);
         run.warnings = written.warnings;
-        let steps = run.plan.networks_mut().iter_mut().flat_map(|plan| &mut plan.steps);
-        for (step, original) in steps.zip(written.plan.networks().iter().flat_map(|plan| &plan.steps)) {
-            step.line = original.line;
-        }
     }
     Ok(runs)
 }
@@ -270,7 +277,7 @@ pub fn is_definition(file: &Path, text: &str) -> bool {
 }
 
 /// Returns the files that the scenario in `file` or its services extend, and that are not meant to run: they have no
-/// `name`, and lack either a chain or anything to do.
+/// `name`, and are not valid by themselves.
 #[must_use]
 pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
     let read = |file: &Path| read_source(file).ok()?.parse::<toml::Table>().ok();
@@ -282,13 +289,13 @@ pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
         .filter_map(|service| service.get("extends"));
     let names = of_services.chain(root.get("extends"));
     let paths = names.filter_map(|name| file.with_file_name(name.as_str()?).canonicalize().ok());
-    let can_run = |keys: toml::Table| {
-        let has = |key: &str| keys.contains_key(key);
-        let has_chain =
-            has("extends") || has("networks") || keys.get("network").is_some_and(|own| own.get("chain").is_some());
-        has("name") || has_chain && (has("steps") || has("chaos"))
+    let is_valid = |base: &Path, backend| load_all(base, &Options { seed: Some(0), backend }).is_ok();
+    let is_incomplete = |base: &PathBuf| {
+        read(base).is_some_and(|keys| !keys.contains_key("name"))
+            && !is_valid(base, BackendKind::Local)
+            && !is_valid(base, BackendKind::Kubernetes)
     };
-    paths.filter(|base| !read(base).is_none_or(can_run)).collect()
+    paths.filter(is_incomplete).collect()
 }
 
 /// Returns the names of the runs of `file`, whose content is `text`, if it has a readable `[matrix]`. Does no other

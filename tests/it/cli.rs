@@ -170,7 +170,7 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
 fn until_fail_stops_at_the_first_failure() {
     let dir = tempfile::tempdir().unwrap();
     let text = "format = 2\nname = \"fails\"\n[network]\nchain = \"devnode\"\n[network.groups.v]\nrole = \
-                \"validator\"\n[[steps]]\nexpect.height = { equals = 1_000_000 }\n";
+                \"validator\"\n[[steps]]\nexpect.height = { at_least = 1_000_000, within = '1s' }\n";
     std::fs::write(dir.path().join("fails.toml"), text).unwrap();
     let output = call(dir.path(), &["run", "fails.toml", "--until-fail", "--dir", "runs"]);
     let output_text = transcript(&output);
@@ -373,7 +373,7 @@ fn a_verbose_run_prints_every_event_and_check() {
 /// Writes a suite with a pass, an expected failure, a service that fails at its first start, and a real failure.
 fn write_mixed_suite(dir: &Path) {
     let network = "[network]\nchain = 'devnode'\nvalidators = 1\n";
-    let failure = "[[steps]]\nexpect.height = { equals = 1_000_000 }\n";
+    let failure = "[[steps]]\nexpect.height = { at_least = 1_000_000, within = '1s' }\n";
     let outcome = "[outcome]\nverdict = 'expectation-failed'\n";
     let service = "[services.faucet]\nbinary = './once.sh'\nready = { log = 'ready' }\n";
     for (name, rest) in [

@@ -375,6 +375,23 @@ async fn a_background_step_is_joined() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_background_expectation_begins_before_the_next_step_heals_its_fault() {
+    let heal = Action::Heal {
+        faults: vec!["down".to_owned()],
+    };
+    let mut plan = plan(vec![
+        (
+            "down",
+            fault("down", sample::KILL, &["validator-3"], FaultDuration::UntilHealed),
+        ),
+        ("blocks", progress(10)),
+        ("", heal),
+    ]);
+    plan.steps[1].background = true;
+    run(plan, Tamper::None).await.assert_verdict(Verdict::Inconclusive);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_join_fails_on_timeout() {
     let mut plan = plan(vec![
         ("long", Action::Wait(Ms::secs(20))),

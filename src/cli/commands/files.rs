@@ -108,6 +108,27 @@ mod tests {
     }
 
     #[test]
+    fn a_base_is_skipped_only_if_it_cannot_run() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(
+            temp.path().join("child.toml"),
+            "extends = 'base.toml'\nnetwork.validators = 4",
+        )
+        .unwrap();
+        for (nodes, expected) in [
+            ("", &["child.toml"][..]),
+            ("validators = 1", &["base.toml", "child.toml"]),
+        ] {
+            fs::write(
+                temp.path().join("base.toml"),
+                format!("[network]\nchain = 'devnode'\n{nodes}"),
+            )
+            .unwrap();
+            assert_eq!(expanded(&temp, &[""]), expected);
+        }
+    }
+
+    #[test]
     fn error_names_missing_path() {
         let error = expand(&[PathBuf::from("no/such.toml")]).unwrap_err();
         assert_eq!(error.to_string(), "no such file or directory: no/such.toml");

@@ -42,7 +42,7 @@ pub(super) fn run(JudgeArgs { run_dir, json }: &JudgeArgs, ui: &Ui) -> Result {
     if let Some(note) = mismatch_note(&report, stored.as_ref()) {
         ui.err(&format!("{} {note}", paint::warn("note:")));
     }
-    Ok(exit::for_report(&report))
+    Ok(exit::for_outcome(&run.plan, &report))
 }
 
 /// Returns a note if the recomputed report differs from the stored one, or if none was stored.

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::io::Write as _;
 use std::num::NonZeroUsize;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
+use futures::FutureExt as _;
 use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
@@ -14,9 +16,9 @@ use trialnet_model::record::Event;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{ScenarioPlan, env};
 use trialnet_report::compare::RunMetrics;
-use trialnet_report::describe::count;
+use trialnet_report::describe::{count, prefixed};
 use trialnet_report::run_dir::{self, RunDirAllocator, relative_path};
-use trialnet_report::suite::{Attempt, RunResult, Suite};
+use trialnet_report::suite::{Attempt, NotRun, RunResult, Suite};
 use trialnet_report::summary::{Layout, format_leftovers};
 use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
@@ -63,7 +65,7 @@ pub(crate) struct RunArgs {
 
     /// Run a scenario again, up to N times, after an infrastructure error or an inconclusive result (exit codes 96 and
     /// 102). A run that then succeeds is reported as flaky. A failure of the chain is never retried.
-    #[arg(long, value_name = "N", default_value = "0")]
+    #[arg(long, value_name = "N", default_value = "0", conflicts_with = "hold")]
     retries: usize,
 
     /// Where the networks run.
@@ -156,8 +158,8 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     let mut options = run_options(args, context)?;
     // Validate all files first, so that a typo in the last one is reported before the first one runs.
     let mut runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
-    // Every shard gets the layout of a suite, even if it has only one run.
-    let is_suite = runs.len() > 1 || args.repetitions() > 1 || args.retries > 0;
+    // The layout of the directory must not depend on how many runs a shard gets, or on whether a run is retried.
+    let is_suite = runs.len() > 1 || args.repetitions() > 1 || args.retries > 0 || args.shard.is_some();
     if let Some(shard) = args.shard {
         let total = count(runs.len(), "run");
         runs = shard.select(runs);
@@ -165,26 +167,30 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     }
     Box::pin(ensure_named_cluster(args, &mut options, &runs, context)).await?;
     append_markdown(args, markdown::HEADER)?;
-    let (exit_code, results) = match runs.first() {
-        None => (exit::PASSED, Vec::new()),
-        Some(_) if is_suite => Box::pin(run_suite(args, &runs, &options, ui)).await?,
+    let (exit_code, results, not_run) = match runs.first() {
+        _ if is_suite => {
+            let (exit_code, suite) = Box::pin(run_suite(args, &runs, &options, ui)).await?;
+            (exit_code, suite.results, suite.not_run)
+        }
         Some(only) => {
             options.run_dir.clone_from(&args.dir);
-            let result = Box::pin(run_once(
-                QueuedRun::new(only.clone(), None),
-                options,
-                args.clone(),
-                false,
-                ui.clone(),
-            ))
-            .await?;
+            let queued = QueuedRun::new(only.clone(), &runs, None);
+            let result = Box::pin(run_once(queued, options, args.clone(), false, ui.clone())).await?;
             publish_result(args, &result, ui);
-            (exit::for_result(&result), vec![result])
+            (
+                exit::for_outcome(&result.plan, &result.last.report),
+                vec![result],
+                Vec::new(),
+            )
         }
+        None => (exit::PASSED, Vec::new(), Vec::new()),
     };
     if args.json {
         let runs: Vec<_> = results.iter().map(RunResult::to_json).collect();
-        print_json(json_ui, &json!({ "exit_code": exit_code, "runs": runs }));
+        print_json(
+            json_ui,
+            &json!({ "exit_code": exit_code, "runs": runs, "not_run": not_run }),
+        );
     }
     Ok(exit_code)
 }
@@ -200,7 +206,7 @@ impl RunArgs {
 /// A run that waits for its next attempt.
 #[derive(Clone)]
 struct QueuedRun {
-    /// The scenario's name, with the number of the repetition if there are several.
+    /// See [`RunResult::name`].
     name: String,
     file: PathBuf,
     loaded: LoadedScenario,
@@ -208,10 +214,13 @@ struct QueuedRun {
 }
 
 impl QueuedRun {
-    fn new((file, loaded): FileRun, repetition: Option<usize>) -> Self {
-        let number = repetition.map(|number| format!(" #{number}"));
+    /// Queues one of the runs `all`.
+    fn new((file, loaded): FileRun, all: &[FileRun], repetition: Option<usize>) -> Self {
+        let name = loaded.plan.name();
+        let is_ambiguous = (all.iter()).any(|(other, run)| run.plan.name() == name && *other != file);
+        let place = prefixed(" in ", is_ambiguous.then(|| file.display()));
         Self {
-            name: loaded.plan.name().to_owned() + &number.unwrap_or_default(),
+            name: format!("{name}{place}{}", prefixed(" #", repetition)),
             file,
             loaded,
             retried: Vec::new(),
@@ -220,13 +229,16 @@ impl QueuedRun {
 }
 
 /// Runs `runs` with their repetitions and retries, and prints a line for each. Returns the worst exit code.
-async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &Ui) -> Result<(u8, Vec<RunResult>)> {
+async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &Ui) -> Result<(u8, Suite)> {
     let (started, mut times) = (Instant::now(), args.repetitions());
     let mut suite = create_suite(args)?;
     let mut run_dirs = RunDirAllocator::new(&suite.dir);
     let total = runs.len().checked_mul(times).filter(|_| times < usize::MAX);
     let number = (times > 1).then_some(1);
-    let mut waiting: VecDeque<_> = runs.iter().map(|run| QueuedRun::new(run.clone(), number)).collect();
+    let mut waiting: VecDeque<_> = runs
+        .iter()
+        .map(|run| QueuedRun::new(run.clone(), runs, number))
+        .collect();
     let (mut repetition, mut worst, mut running) = (1, exit::PASSED, JoinSet::new());
     let is_cancelled = || options.cancel.stop.is_cancelled();
     loop {
@@ -236,11 +248,13 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &
                 repetition += 1;
                 let reloaded = runs
                     .iter()
-                    .map(|run| Ok(QueuedRun::new(reload(run, args)?, Some(repetition))));
+                    .map(|run| Ok(QueuedRun::new(reload(run, args)?, runs, Some(repetition))));
                 match reloaded.collect() {
                     Ok(reloaded) => waiting = reloaded,
                     Err(diagnostics) => {
                         print_diagnostics(&diagnostics, ui);
+                        let (name, error) = (format!("repetition {repetition}"), Some(diagnostics.summary()));
+                        suite.not_run.push(NotRun { name, error });
                         (worst, times) = (exit::worst([worst, exit::SCENARIO_INVALID]), repetition);
                     }
                 }
@@ -255,17 +269,27 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &
                 ..options.clone()
             };
             let attempt = Box::pin(run_once(queued.clone(), options, args.clone(), true, ui.clone()));
-            running.spawn(async move { (attempt.await, queued) });
+            let panicked = |_| Err(CommandError::new(exit::INTERNAL_ERROR, "the run has panicked"));
+            running.spawn(async move {
+                (
+                    AssertUnwindSafe(attempt).catch_unwind().await.unwrap_or_else(panicked),
+                    queued,
+                )
+            });
         }
         let exit_code = match running.join_next().await {
             None => break,
             Some(Err(_panic)) => exit::INTERNAL_ERROR,
             Some(Ok((Err(error), queued))) => {
-                suite.not_run.push(queued.name);
+                let (name, message) = (queued.name, Some(error.to_string()));
+                suite.not_run.push(NotRun { name, error: message });
                 error.print(ui)
             }
             Some(Ok((Ok(result), mut queued))) => {
-                let (exit_code, position) = (exit::for_result(&result), format_position(&suite, total));
+                let (exit_code, position) = (
+                    exit::for_outcome(&result.plan, &result.last.report),
+                    format_position(&suite, total),
+                );
                 if exit::is_retryable(exit_code) && result.retried.len() < args.retries && !is_cancelled() {
                     ui.out(&result.format_retry_line(&position, ui.width()));
                     queued.retried.push(result.last);
@@ -283,13 +307,17 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &
     if is_cancelled() && (!waiting.is_empty() || repetition < times) {
         worst = exit::worst([worst, exit::INTERRUPTED]);
     }
-    suite.not_run.extend(waiting.into_iter().map(|queued| queued.name));
+    suite.not_run.extend(
+        waiting
+            .into_iter()
+            .map(|QueuedRun { name, .. }| NotRun { name, error: None }),
+    );
     if let Err(error) = suite.write_reports() {
         worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
     print_suite(args, &suite, ui).await;
     ui.out(&format!("\n{}", suite.format_totals(started.elapsed(), ui.width())));
-    Ok((worst, suite.results))
+    Ok((worst, suite))
 }
 
 /// Creates the directory of a suite, and makes it the latest.
@@ -426,7 +454,9 @@ fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileR
     let options = run::options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
     let same = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name());
-    Ok((file.clone(), same.unwrap_or_else(|| loaded.clone())))
+    let mut reloaded = same.unwrap_or_else(|| loaded.clone());
+    reloaded.keep_lines_of(loaded);
+    Ok((file.clone(), reloaded))
 }
 
 /// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report.

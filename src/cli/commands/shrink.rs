@@ -90,6 +90,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     ui.out(&format!("written to {} {form}", output.display()));
     if smallest.confirmed {
         ui.out(&format!("confirmed: the new scenario fails with {code}"));
+        ui.out("its `outcome` expects that failure; remove the key to make it a regression test");
         return Ok(exit::PASSED);
     }
     let note = paint::warn("note:");

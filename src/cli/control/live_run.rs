@@ -297,7 +297,7 @@ impl LiveRun {
         let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir, summary::Layout::FULL);
         FinishResult {
             verdict: report.verdict,
-            exit_code: exit::for_report(&report),
+            exit_code: exit::for_outcome(&plan, &report),
             summary: strip_str(&summary).to_string(),
             report,
             run_dir,

@@ -2,7 +2,8 @@
 //!
 //! If the scenario chooses when the fault ends, the expectation must be met before then. Otherwise a chain that does not
 //! tolerate the fault could pass by recovering after the revert. The scenario cannot choose how long a restart or the
-//! replacement of a pod takes, so an expectation counts across those, unless its step names the fault in `during`.
+//! replacement of a pod takes, so an expectation counts across those, unless its step names the pod's fault in
+//! `during`.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +63,7 @@ impl FaultScopes {
     ) {
         let Step { action, during, .. } = &run.plan.steps[step];
         let (window, named) = match action {
-            Action::Expect(expect) if is_restored_by_revert(&expect.condition) || during.is_some() => {
+            Action::Expect(expect) if expect.condition.is_restored_by_revert() => {
                 (expect.window, expect.nodes.as_deref())
             }
             Action::Run(command) => (command.window, None),
@@ -207,18 +208,4 @@ fn is_open_ended(tracked: &FaultTrack) -> bool {
 fn in_flight_limit(net: &NetworkModel, tracked: &FaultTrack) -> u64 {
     let base = tracked.cut.as_ref().map_or(0, |cut| cut.base);
     base.saturating_add(in_flight_blocks(net))
-}
-
-/// Whether a condition can become true merely because a fault ends.
-const fn is_restored_by_revert(condition: &Condition) -> bool {
-    matches!(
-        condition,
-        Condition::Height(_)
-            | Condition::Progress { .. }
-            | Condition::Finality(_)
-            | Condition::Lag(_)
-            | Condition::Peers(_)
-            | Condition::Tx { .. }
-            | Condition::Value(..)
-    )
 }

@@ -3,7 +3,9 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::{Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window};
+use trialnet_model::{
+    Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
+};
 
 use super::outages::{Activity, Outage, Point};
 use super::{Analyzer, format_heal, list_names, upgrade_help};
@@ -237,7 +239,18 @@ impl<'a> Analyzer<'a> {
             since,
             awaited_fault,
         } = required;
-        let is_awaited = |outage: &Outage<'_>| awaited_fault.is_some_and(|id| outage.is_of(id));
+        // Kubernetes has `timeouts.start` to restart a node, so a longer timeout outlasts such a fault.
+        let plan = self.plan;
+        let ends_by_itself = |fault: &Fault| plan.auto_restarts(fault) && step.during.as_ref() != Some(&fault.id);
+        let window = match &step.action {
+            Action::Expect(expect) => Some(expect.window),
+            _ => None,
+        };
+        let waits_across = matches!(window, Some(Window::Within(limit)) if limit > plan.timeouts.start);
+        let is_awaited = |outage: &Outage<'_>| {
+            awaited_fault.is_some_and(|id| outage.is_of(id))
+                || waits_across && outage.fault().is_some_and(ends_by_itself)
+        };
         let outlook_at = |index| self.sums.without(Point::before(index), is_awaited);
         let outlook = self.best_outlook(step, outlook_at);
         let (code, result) = match outlook.liveness {

@@ -3,8 +3,11 @@
 //! Unlike the rest of the analysis, this estimates how long the steps take, so it gives only warnings.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
-use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, StartCondition, Step, Window};
+use trialnet_model::{
+    Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, Node, StartCondition, Step, Targets, Window,
+};
 
 use super::Analyzer;
 
@@ -12,6 +15,9 @@ use super::Analyzer;
 const TX_BLOCKS: u64 = 2;
 /// The number of epochs that a healthy chain takes at least to finalize a new block.
 const FINALITY_EPOCHS: u64 = 2;
+
+/// The number of block times that a BFT chain loses to a proposer that is down.
+const MISSED_PROPOSAL_BLOCKS: u64 = 3;
 
 /// The estimated times of a step, since the network became ready.
 #[derive(Clone, Copy)]
@@ -55,42 +61,83 @@ impl Analyzer<'_> {
         (step, expect): (&Step, &Expect),
     ) -> Option<String> {
         let Schedule { start, length } = schedule[step.index];
-        let needed = length.filter(|needed| *needed > Ms(0) && must_be_met_during(expect, fault))?;
-        let left = self.estimate_end(schedule, injection, fault, step)?.since(start);
         let id = &fault.id;
-        if left == Ms(0) {
-            return None;
+        let is_demanded = step.during.as_ref() == Some(id);
+        let names_target = (expect.nodes.iter().flatten()).any(|node| fault.targets.nodes().contains(node));
+        // Without `during`, an expectation that names a node which the fault has taken out waits for that node.
+        if names_target && !fault.impact().only_degrades() {
+            let holds_down = fault.impact().terminates_processes || fault.impact().pauses;
+            return (is_demanded && holds_down)
+                .then(|| format!("this expectation cannot be met during `{id}`, which keeps one of its nodes down"));
         }
-        if !matches!(expect.condition, Condition::Load { .. }) && self.sums.after(injection.index).liveness == MustHalt
-        {
+        let is_load = matches!(expect.condition, Condition::Load { .. });
+        let is_limited =
+            is_load || matches!(expect.window, Window::Within(_)) && expect.condition.is_restored_by_revert();
+        let length = length.filter(|length| *length > Ms(0) && is_limited)?;
+        let left = self
+            .estimate_end(schedule, injection, fault, (step, expect))?
+            .since(start);
+        if !is_load && self.sums.after(injection.index).liveness == MustHalt {
             return Some(format!(
                 "the run will be inconclusive: this expectation needs blocks while `{id}` is active, but `{id}` halts \
                  the chain"
             ));
         }
         // The block in progress when the fault was injected may not count.
-        let margin = match expect.condition {
-            Condition::Load { .. } => Ms(0),
-            _ => self.plan.network.block_time,
+        let needed = match is_load {
+            true => length,
+            false => length + self.estimate_missed_proposals(fault, length) + self.plan.network.block_time,
         };
-        (needed + margin > left).then(|| {
+        (needed > left).then(|| {
             format!(
                 "the run will probably be inconclusive: this expectation must be met while `{id}` is active and takes \
-                 about {}, but `{id}` ends after {left}",
-                needed + margin
+                 about {needed}, but `{id}` ends after {left}"
             )
         })
     }
 
-    /// Returns when the scenario ends the fault; `None` if it does not, or if the time relative to `step` is unknown.
-    fn estimate_end(&self, schedule: &[Schedule], injection: &Step, fault: &Fault, step: &Step) -> Option<Ms> {
-        let repeats = self.plan.repeats.iter().filter(|repeat| repeat.step == injection.index);
-        // Blocks add up over the repetitions.
+    /// Returns the time that a BFT chain loses to the validators that `fault` keeps down, while it makes the blocks for
+    /// which a healthy chain takes `length`.
+    fn estimate_missed_proposals(&self, fault: &Fault, length: Ms) -> Ms {
+        let network = &self.plan.network;
+        let holds_down = fault.impact().terminates_processes || fault.impact().pauses;
+        if network.consensus != ConsensusModel::Bft || !holds_down {
+            return Ms(0);
+        }
+        let power_of = |is_counted: &dyn Fn(&Node) -> bool| -> u128 {
+            let counted = network.nodes.iter().filter(|node| is_counted(node));
+            counted.map(|node| u128::from(node.power)).sum()
+        };
+        let down = match &fault.targets {
+            Targets::Nodes(names) => power_of(&|node| names.contains(&node.name)),
+            Targets::Leader { .. } => 0,
+        };
+        // Only whole turns count, because a few blocks may pass without one.
+        let blocks = u128::from(length.0 / network.block_time.0.max(1));
+        let missed = u64::try_from(blocks * down / power_of(&|_| true).max(1)).unwrap_or(0);
+        network.block_time * missed * MISSED_PROPOSAL_BLOCKS
+    }
+
+    /// Returns when the scenario ends the fault; `None` if it does not, if it does so before `step` starts, or if the
+    /// time relative to `step` is unknown.
+    fn estimate_end(
+        &self,
+        schedule: &[Schedule],
+        injection: &Step,
+        fault: &Fault,
+        (step, expect): (&Step, &Expect),
+    ) -> Option<Ms> {
+        // Only the blocks of the whole chain add up over the repetitions.
+        let accumulates = matches!(expect.condition, Condition::Progress { .. }) && expect.nodes.is_none();
+        let repeats = (self.plan.repeats.iter()).filter(|repeat| accumulates && repeat.step == injection.index);
         let mut end = match fault.duration {
             FaultDuration::For(time) => Some(schedule[injection.index].start + time * (1 + repeats.count() as u64)),
             FaultDuration::UntilHealed => None,
             FaultDuration::UntilKubeletRestart | FaultDuration::Immediate => return None,
         };
+        if end.is_some_and(|end| end <= schedule[step.index].start) {
+            return None;
+        }
         for later in &self.plan.steps[injection.index + 1..] {
             let Schedule { start, length } = schedule[later.index];
             let is_before = later.index < step.index;
@@ -149,21 +196,6 @@ impl Analyzer<'_> {
             },
             _ => None,
         }
-    }
-}
-
-/// Returns whether the judge counts only what happens during `fault` towards `expect`.
-fn must_be_met_during(expect: &Expect, fault: &Fault) -> bool {
-    // An expectation that names a node which the fault has taken out waits for that node to return.
-    let names_target = expect
-        .nodes
-        .iter()
-        .flatten()
-        .any(|node| fault.targets.nodes().contains(node));
-    match (&expect.condition, expect.window) {
-        (Condition::Load { .. }, _) => true,
-        (_, Window::Within(_)) => !names_target || fault.impact().only_degrades(),
-        _ => false,
     }
 }
 

@@ -69,11 +69,11 @@ tables! {
 
     /// Checks the height of nodes or, without `nodes`, the quorum height (the height that a quorum has reached).
     Height "`height`" {
-        /// Minimum height.
+        /// Minimum height. Without other bounds or a window, the step waits for it.
         at_least: u64,
         /// Maximum height.
         at_most: u64,
-        /// Exact height.
+        /// Exact height, for example of a halted chain.
         equals: u64,
         /// Nodes whose heights are checked. If omitted, the height that a quorum has reached is checked.
         nodes: Selectors,
@@ -244,7 +244,7 @@ tables! {
     LoadKeys "this expectation" {
         /// ID of a `load` step that runs in the background. Default: the top-level `[load]`.
         of: String,
-        /// How long to measure, from the start of this step; at least five block times.
+        /// How long to measure, such as "10s", from the start of this step; at least five block times.
         r#for: Ms = required,
     }
 

@@ -40,13 +40,13 @@ pub(crate) fn add_default_roles(root: &mut DeTable<'_>) -> bool {
     let mut is_changed = false;
     let all_groups = networks(root).filter_map(|network| as_table(network.get_mut("groups")?));
     for groups in all_groups {
-        let has_validator_group = groups.contains_key(VALIDATOR_GROUP);
+        let has_validator_group = groups.keys().any(|name| name.get_ref().starts_with(VALIDATOR_GROUP));
         for (key, group) in groups.iter_mut() {
             let Some(group) = as_table(group).filter(|group| !group.contains_key("role")) else {
                 continue;
             };
             let role = match key.get_ref().as_ref() {
-                VALIDATOR_GROUP => "validator",
+                name if name.starts_with(VALIDATOR_GROUP) => "validator",
                 "full" => "full",
                 _ if has_validator_group && !group.contains_key("power") => "full",
                 _ => "validator",

@@ -92,8 +92,8 @@ tables! {
 
     /// A group of identical nodes.
     Group "a group" {
-        /// The nodes' role in consensus. Default: "validator", but "full" for the group `full`, and for any group
-        /// without `power` beside the group `validator`.
+        /// The nodes' role in consensus. Default: "validator", but "full" for the group `full`, and for any other group
+        /// without `power` beside one whose name starts with "validator".
         role: Role,
         /// Number of nodes. Default: 1.
         count: u64,
@@ -146,7 +146,8 @@ tables! {
 
     /// The binary or image that a named version of the node software runs.
     Version "a version" {
-        /// The version string that nodes of this version report over RPC.
+        /// The version string that nodes of this version report over RPC. Default: that of the built-in version with
+        /// the same name or binary.
         reported_version: String,
         /// The binary or image of single components, by component name. The other components run the program of the
         /// network's version.

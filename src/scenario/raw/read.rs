@@ -7,7 +7,7 @@ use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
-use super::table::Definitions;
+use super::table::{Definitions, Field};
 use crate::diag::{Problem, Span, did_you_mean};
 
 /// A value with its source spans.
@@ -121,7 +121,10 @@ impl<'a, 'i> Input<'a, 'i> {
     /// Returns the entries of this value in file order. Reports a problem and returns `None` if it is not a table.
     pub(crate) fn table(&self, title: &str, out: &mut Vec<Problem>) -> Option<Vec<Self>> {
         let DeValue::Table(table) = self.value else {
-            let help = format!("write {title} as `{} = {{ key = value, … }}`", self.name);
+            let help = format!(
+                "write {title} as a table with one key for each entry: `{}.NAME = …`",
+                self.name
+            );
             return self.wrong_type("a table", &help, out);
         };
         let mut entries: Vec<Self> = table.iter().map(|(key, value)| Self::entry(key, value)).collect();
@@ -201,10 +204,10 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
     }
 }
 
-pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, key: &str, known: &[&str]) -> Problem {
+pub(crate) fn missing_key(from: &Input<'_, '_>, title: &str, Field { key, doc, .. }: &Field) -> Problem {
     Problem::new(code::MISSING_KEY, &from.key, format!("missing key `{key}` in {title}"))
         .label(format!("`{key}` is missing"))
-        .help(format!("valid keys in {title}: {}", known.join(", ")))
+        .help(format!("add `{key}`: {}", doc.trim()))
 }
 
 pub(crate) fn unknown_value(from: &Input<'_, '_>, value: &str, known: &[&str]) -> Problem {

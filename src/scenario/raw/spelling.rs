@@ -43,6 +43,11 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
         "throughput",
         r#"expect.throughput = { at_least = 10, for = "10s" }` or `expect.latency = { at_most = "2s", for = "10s" }"#,
     ),
+    (
+        &["p50", "p90", "p95", "p99"],
+        "percentile",
+        r#"expect.latency = { percentile = 95, at_most = "2s", for = "10s" }"#,
+    ),
     (&["node", "target", "targets"], "nodes", ""),
     (&["duration"], "for", ""),
     (&["timeout"], "within", ""),
@@ -50,6 +55,11 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
     (&["delay"], "latency", ""),
     (&["faults"], "kinds", ""),
     (&["groups"], "sides", ""),
+    (
+        &["full", "full_nodes", "fulls", "sentries"],
+        "groups",
+        "groups.full = { count = 2 }",
+    ),
     (&["min"], "at_least", ""),
     (&["max"], "at_most", ""),
     (&["is", "value"], "equals", ""),
@@ -68,6 +78,11 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "`log`",
         "for",
         "a line has no duration: use `within` if it must appear, or `never = true` if not",
+    ),
+    (
+        "`recovery`",
+        "nodes",
+        "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
     ),
     (
         "`restart`",

@@ -98,7 +98,7 @@ pub(crate) fn read_table(
     }
     let is_missing = |field: &&Field| field.required && !present.has(field.key) && !misspelled.contains(&field.key);
     let missing = fields.iter().filter(is_missing);
-    out.extend(missing.map(|field| missing_key(from, title, field.key, &known)));
+    out.extend(missing.map(|field| missing_key(from, title, field)));
     Some(present)
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn read_table(
 fn suggest_table(from: &Input<'_, '_>, fields: &[Field]) -> String {
     let named = |key: &str| fields.iter().find(|field| field.key == key);
     let likely = fields.iter().find(|field| field.required);
-    let likely = likely.or_else(|| ["of", "equals", "nodes"].into_iter().find_map(named));
+    let likely = likely.or_else(|| ["of", "at_least", "equals", "nodes"].into_iter().find_map(named));
     match likely.filter(|_| !from.value.is_bool()) {
         Some(field) => format!("replace the value with `{{ {} = {} }}`", field.key, to_json(from.value)),
         None => format!("write `{} = {{ key = value, … }}`", from.name),

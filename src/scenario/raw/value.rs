@@ -151,6 +151,10 @@ impl Read for Ms {
                 let help = format!("write `{} = \"{millis}ms\"` for {number} seconds", from.name);
                 (missing_unit(), help)
             }
+            DeValue::Table(_) if from.name == "wait" => {
+                let help = "write `wait = \"5s\"`, or wait for a condition with `expect.height = { at_least = 10 }`";
+                return from.wrong_type("a duration", help, out);
+            }
             _ => {
                 let help = "a duration is a string with a unit, such as \"500ms\" or \"1m30s\"";
                 return from.wrong_type("a duration", help, out);

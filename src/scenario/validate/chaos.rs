@@ -18,6 +18,7 @@ use super::values::MAX_DURATION;
 use crate::chaos;
 use crate::chaos::{Budget, Drawn, Generated, MAX_KUBELET_RESTARTS, ScheduleParams};
 use crate::diag::{Problem, Span, did_you_mean};
+use crate::fault_type::FaultType;
 use crate::fault_type::{AnyFault, ParsedFault};
 use crate::random::SeededRng;
 use crate::raw::{self, At, OptionalKey as _, write_duration};
@@ -148,6 +149,7 @@ fn generated_schedule(
     }
     (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
     draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
+    warn_of_unused_keys(raw, &draw, out);
     let schedule = chaos::generate_schedule(ctx.plan, &draw, |id, text| {
         validate_generated(ctx, timeline, id, text, out).ok()
     });
@@ -156,6 +158,27 @@ fn generated_schedule(
         warn_of_unused_kinds(ctx.plan, raw, &draw, &schedule, out);
     }
     Some(schedule.faults)
+}
+
+/// Warns of the keys that set a parameter which none of the kinds has.
+fn warn_of_unused_keys(raw: &raw::Chaos, draw: &ScheduleParams, out: &mut Reporter<'_>) {
+    let kinds = || draw.kinds.iter().map(|(name, _)| &**name);
+    let has_duration = |name| FaultType::find(name).is_none_or(|kind| !kind.transient);
+    for (key, is_used) in [
+        (raw.r#for.key_span(), kinds().any(has_duration)),
+        (raw.latency.key_span(), kinds().any(|name| name == "delay")),
+        (raw.percent.key_span(), kinds().any(|name| name == "packet_loss")),
+    ] {
+        if let Some(at) = key.filter(|_| !is_used) {
+            let name = out.text(at);
+            let problem = Problem::new(code::NO_EFFECT, at, format!("none of the `kinds` uses `{name}`"));
+            out.warn(
+                problem
+                    .label("no effect")
+                    .help(format!("remove `{name}`, or add a kind that uses it")),
+            );
+        }
+    }
 }
 
 /// Warns if the schedule has fewer faults than `duration` and `every` ask for.
@@ -489,7 +512,7 @@ fn require_schedule_support(
     } else if !ends {
         let help = "set a duration: `for = \"2s\"`";
         let message = "a scheduled fault needs a duration, because no step can heal it";
-        reject_chaos(key, message, &help, out)
+        reject_chaos(key, message, help, out)
     } else {
         Some(())
     }

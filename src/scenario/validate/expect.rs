@@ -49,6 +49,18 @@ pub(super) fn validate_expect(
         out.report(code::NO_EFFECT, &ctx.key, message, "`background` has no effect", help);
     }
 
+    if let (Condition::Height(bounds), Window::Now) = (&expect.condition, expect.window)
+        && let Some(height) = bounds.at_least.filter(|_| bounds.at_least == bounds.at_most)
+        && ctx.plan.steps.iter().all(|step| matches!(step.action, Action::Wait(_)))
+    {
+        let message = "the height is checked once, and a running chain is unlikely to be at exactly this one";
+        let help = format!("to wait for the height, write `at_least = {height}` alone");
+        out.warn(
+            Problem::new(code::WINDOW, at, message)
+                .label("does not wait")
+                .help(help),
+        );
+    }
     if let Some((message, help)) = detect_impossible(ctx, timeline, &expect) {
         return out.reject(code::BOUNDS, at, message, "same result in every run", help);
     }

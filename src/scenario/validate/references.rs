@@ -6,7 +6,7 @@ use super::context::{NamedStep, StepContext};
 use super::owner::require_own_step;
 use super::reporter::Reporter;
 use super::step_keys::ACTIONS;
-use crate::diag::{Span, did_you_mean};
+use crate::diag::{Span, did_you_mean, list};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, OptionalKey as _};
 
@@ -170,6 +170,9 @@ pub(super) fn resolve_ref(
     let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
     let help = if earlier.is_empty() {
         format!("no earlier step is {what}")
+    } else if earlier.iter().all(|known| known.starts_with("step-")) {
+        let known = list(&earlier, 6);
+        format!("add `id = \"{id}\"` to the step that you mean, or use its default ID: {known}")
     } else {
         did_you_mean(&id.value, earlier)
     };

@@ -66,6 +66,7 @@ fn groups_have_default_roles() {
         roles("groups = { old = {}, new = {}, full = {} }"),
         [validator, validator, full]
     );
+    assert_eq!(roles("groups = { validators = {}, rpc = {} }"), [validator, full]);
     assert_eq!(
         roles("validators = 1\ngroups = { sentry = {}, big = { power = 5 } }"),
         [validator, full, validator]
@@ -112,6 +113,7 @@ fn during_needs_an_active_fault_and_a_step_that_waits() {
     assert!(matches!(&plan.steps[1].action, Action::Expect(expect) if expect.window == Window::Within(Ms::secs(122))));
     for (steps, expected) in [
         ("during = 'k'\nwait = '1s'", code::NO_EFFECT),
+        ("during = 'k'\nexpect.log = { contains = 'a' }", code::NO_EFFECT),
         (
             "during = 'k'\nexpect.peers = { at_least = 1, for = '1s' }",
             code::NO_EFFECT,
@@ -128,15 +130,53 @@ fn during_needs_an_active_fault_and_a_step_that_waits() {
 }
 
 #[test]
+fn a_chaos_key_that_no_kind_uses_gets_a_warning() {
+    for key in ["for = '2s'", "latency = '50ms'", "percent = 10"] {
+        let (_, codes) = load_with_warnings(&format!("{NETWORK}[chaos]\nduration = '1m'\nkinds = 'restart'\n{key}"));
+        assert_eq!(codes, [code::NO_EFFECT], "{key}");
+    }
+}
+
+#[test]
+fn an_exact_height_of_a_running_chain_gets_a_warning() {
+    assert_eq!(
+        load_with_warnings(&scenario("expect.height = { equals = 10 }")).1,
+        [code::WINDOW]
+    );
+}
+
+#[test]
+fn a_version_with_a_built_in_binary_knows_what_it_reports() {
+    let text = scenario("upgrade = { to = 'new' }").replace("devnode", "cometbft");
+    let plan = load(&format!("versions.new.binary = 'cometbft-0.38.26'\n{text}")).unwrap();
+    assert_eq!(plan.versions["new"].reported_version.as_deref(), Some("0.38.26"));
+}
+
+#[test]
+fn progress_waits_for_deleted_pods() {
+    let delete = |node| format!("kill = {{ nodes = '{node}', method = 'delete' }}; expect.progress = {{ blocks = 5 }}");
+    load(&scenario(&[delete("validator-1"), delete("validator-2")].join(";"))).unwrap();
+}
+
+#[test]
 fn a_fault_that_will_end_before_its_expectation_gets_a_warning() {
-    let kill = "kill = { nodes = 'validator-0', for = '8s' }";
+    let kill = "kill = { nodes = 'validator-0', for = '10s' }";
     let [five, ten] = [5, 10].map(|blocks| format!("expect.progress = {{ blocks = {blocks} }}"));
     for (steps, is_too_short) in [
         (format!("{kill}; {five}"), false),
         (format!("{kill}; {ten}"), true),
+        (format!("{kill}; expect.progress = {{ blocks = 8 }}"), true),
+        (
+            format!("pause = {{ pick = 1 }}; background = true\n{ten}; heal = 'all'"),
+            true,
+        ),
+        (
+            format!("{kill}; during = 'step-1'\nexpect.progress = {{ blocks = 1, nodes = 'validator-0' }}"),
+            true,
+        ),
         (format!("{kill}; {five}; {five}"), true),
         (format!("{kill}; wait = '5s'; {five}"), true),
-        (format!("{kill}; wait = '9s'; {ten}"), false),
+        (format!("{kill}; wait = '11s'; {ten}"), false),
         (format!("{kill}; expect.recovery = {{}}; {ten}"), false),
         (format!("{kill}; expect.height = {{ at_least = 20 }}"), true),
         (
@@ -144,7 +184,7 @@ fn a_fault_that_will_end_before_its_expectation_gets_a_warning() {
             false,
         ),
         (
-            format!("{kill}; expect.throughput = {{ at_least = 1, for = '9s' }}\n[load]\nrate = 5"),
+            format!("{kill}; expect.throughput = {{ at_least = 1, for = '11s' }}\n[load]\nrate = 5"),
             true,
         ),
         (

@@ -2,7 +2,7 @@
 
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Condition, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, Ms, StartCondition, Step, Window};
 
 use super::checked::{CheckedNetwork, CheckedSettings};
 use super::context::{CheckedSteps, StepContext};
@@ -378,13 +378,14 @@ fn validate_during(
 ) -> Option<String> {
     resolve_ref(ctx, id, RefKind::Healable, out)?;
     let window = match action {
-        Action::Expect(expect) if !matches!(expect.condition, Condition::Recovery { .. }) => Some(expect.window),
+        Action::Expect(expect) if expect.condition.is_restored_by_revert() => Some(expect.window),
         Action::Run(run) => Some(run.window),
         Action::Resource(check) => Some(check.window),
         _ => None,
     };
     if !matches!(window, Some(Window::Within(_))) {
-        let message = "`during` applies only to a step that waits for its condition";
+        let message =
+            "`during` applies only to a step that waits for a condition which the end of a fault could make true";
         let help = match window {
             Some(Window::Now) => "add `within` to the expectation",
             _ => "remove `during`",

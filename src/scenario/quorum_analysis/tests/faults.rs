@@ -349,7 +349,9 @@ fn restart_ends_with_its_step() {
 fn background_expectation_sees_the_steps_until_its_join() {
     let halted = || four_validators().kill("a", &[0, 1], UNTIL_HEALED).halt("a", 5);
     let grow = || halted().progress(5, 30).background("grow");
-    grow().heal(&["a"]).join("grow", 30).assert_accepted();
+    // The `heal` lets the chain grow, but the blocks after it do not count.
+    let healed = grow().heal(&["a"]).join("grow", 30);
+    healed.assert_codes(&[(2, code::FAULT_TOO_SHORT)]);
     grow()
         .join("grow", 30)
         .heal(&["a"])
