@@ -156,7 +156,7 @@ fn timings(view: &View) -> BTreeMap<String, u64> {
     let run = &view.run;
     let spans = [
         ("prepare", run.begun, run.starting),
-        ("start", run.starting.or(run.begun), run.ready),
+        ("start", run.starting.or(run.begun), run.ready.or(run.closed)),
         ("run", run.ready, run.settling.or(run.closed).or(Some(view.run.now))),
         ("settle", run.settling, run.closed),
         ("teardown", run.closed, run.ended),

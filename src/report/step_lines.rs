@@ -136,6 +136,13 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
         (Some(name), _) => name.clone(),
         (None, Action::Heal { faults }) => format!("heal {}", faults.iter().map(fault_name).join(", ")),
         (None, Action::Join { id, .. }) => format!("wait for {id} to end"),
+        // A version such as "new" says nothing about what has run.
+        (None, Action::Upgrade(upgrade))
+            if upgrade.keys.is_none() && !upgrade.expect_version.is_empty() && upgrade.to != upgrade.expect_version =>
+        {
+            let (to, reported) = (format!(" to {}", upgrade.to), &upgrade.expect_version);
+            describe_step(step).replacen(&to, &format!("{to} ({reported})"), 1)
+        }
         (None, Action::Load(load)) => {
             let kind = if load.checked { "checked load" } else { "load" };
             format!("{kind} of {} tx/s{}", load.rate, prefixed(" for ", load.duration))

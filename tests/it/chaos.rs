@@ -191,7 +191,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     let fails = |again: u32| {
         let run_path = format!("again-{again}");
         let output = trialnet(dir.path(), &["run", file, "--dir", &run_path]).output();
-        output.unwrap().status.code() == Some(100)
+        String::from_utf8_lossy(&output.unwrap().stdout).contains("FAILED AS EXPECTED")
     };
     assert!((0..5).any(fails), "{text}");
     assert_eq!(smallest.outcome.unwrap().code.as_deref(), Some("liveness/stall"));

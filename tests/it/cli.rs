@@ -269,7 +269,7 @@ fn keep_controls_whether_node_homes_are_removed() {
     };
     let files = [
         ("passes.toml", scenario(2, ", within = \"30s\"")),
-        ("fails.toml", scenario(1_000_000, "")),
+        ("fails.toml", scenario(1_000_000, ", within = \"1s\"")),
     ];
     for (file, text) in &files {
         std::fs::write(dir.path().join(file), text).unwrap();
@@ -319,7 +319,7 @@ const FILTERS: &[(&str, &str)] = &[
     (r"\d+(\.\d+)?m?s after ready", "TIME after ready"),
     (r"\(\d+(\.\d+)?s\)", "(TIME)"),
     // The width of the numbers decides where this line wraps.
-    (r"(?m)^(  faults .*)\n {16}", "$1 "),
+    (r"(?m)^(  faults .*)\n {13}", "$1 "),
     (
         r"(up|verified|recovered|for|in) (after |in )?(\d+\.\d+s|\d+ ms)",
         "$1 ${2}TIME",

@@ -419,7 +419,8 @@ fn a_resume_without_effect_is_detected() {
 #[ignore = "starts node processes"]
 fn a_fork_is_detected_even_in_truncated_records() {
     let text = fs::read_to_string(repo_path("fixtures/scenarios/hash-mismatch.toml")).unwrap();
-    let text = text.replace("\"30s\"", "\"2m\"") + "[invariants]\nmax_stall = \"60s\"\n";
+    let text =
+        crate::support::without_outcome(&text).replace("\"30s\"", "\"2m\"") + "[invariants]\nmax_stall = \"60s\"\n";
     let result = run_text(&text, "");
     result.assert_finding(
         100,

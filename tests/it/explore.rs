@@ -78,7 +78,8 @@ fn a_bug_is_found_shrunk_and_then_known() {
         .unwrap()
         .path();
     assert_eq!(fs::read_to_string(&file).unwrap().matches("restart = ").count(), 1);
-    run_command(dir, &format!("run {}", file.display()), 100);
+    let printed = run_command(dir, &format!("run {}", file.display()), 0);
+    assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
 
     append(&dir.join("results/results.jsonl"), "{\"incomplete");
     append(

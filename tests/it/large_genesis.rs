@@ -47,7 +47,7 @@ fn assert_memory_is_bounded(pointer: &str, element: &str) {
 
     let log = File::create(dir.path().join("output")).unwrap();
     let mut command = support::trialnet(dir.path());
-    command.args(["run", "scenario.toml"]);
+    command.args(["run", "scenario.toml", "--verbose"]);
     command.stdout(log.try_clone().unwrap()).stderr(log);
     let (started, mut child, mut peak_mib) = (Instant::now(), command.spawn().unwrap(), 0_u64);
     while child.try_wait().unwrap().is_none() {

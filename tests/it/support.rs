@@ -110,6 +110,12 @@ pub(crate) fn with_hang_guards(scenario: &str) -> String {
             .unwrap_or_default()
 }
 
+/// Removes the `outcome` line of a scenario that is meant to fail, so that its exit code is that of its verdict.
+pub(crate) fn without_outcome(scenario: &str) -> String {
+    let lines = scenario.split_inclusive('\n');
+    lines.filter(|line| !line.starts_with("outcome = ")).collect()
+}
+
 /// Asserts the `verdict` field of a `verdict.json`. `output` is what the run printed.
 ///
 /// Check a run's verdict with this function before anything else about the run: `cargo xtask` reads the message to

@@ -32,7 +32,7 @@ expect.recovery = { of = "halted", within = "30s" }
 /// Replaces what differs between runs.
 const FILTERS: &[(&str, &str)] = &[
     (r"(?m) +\d+\.\ds$", "  TIME"),
-    (r"(in|since +) \d+(\.\d)?s", "$1 TIME"),
+    (r"(in|since +) (\d+m )?\d+(\.\d)?[sm]", "$1 TIME"),
     (r"heights 1-\d+", "heights 1-N"),
     (r"(at height|observed +validator-1) \d+", "$1 N"),
     (r"(?m)^( *\| ).*\n(?: *\| .*\n)*", "${1}the last lines of the log\n"),

@@ -15,7 +15,7 @@ use crate::{Chain, ChainError};
 type Programs = Result<Vec<(String, Program)>, ChainError>;
 
 impl dyn Chain + '_ {
-    /// Returns each version that a plan runs, at the start or after an upgrade, with its [programs](Self::programs).
+    /// Returns each version that a plan runs, at the start or after an upgrade, with its programs.
     /// The last element has no version, and lists the programs of the services. Attached pods have none.
     #[must_use]
     pub fn plan_programs(&self, plan: &Plan) -> Vec<(String, Programs)> {

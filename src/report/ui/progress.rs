@@ -18,7 +18,7 @@ const FIRST_POLL: u32 = 5;
 /// The number of polls between two lines about an operation, if there are no bars.
 const POLLS_PER_LINE: u32 = 50;
 /// The layout of a bar, in the template syntax of `indicatif`.
-const BAR: &str = "{msg} [{wide_bar}] {bytes} of {total_bytes}, {eta} left";
+const BAR: &str = "{wide_msg} [{bar:15}] {bytes} of {total_bytes}, {eta} left";
 
 /// The thread that shows the operations of this process. Dropping it clears the bars.
 #[derive(Debug)]

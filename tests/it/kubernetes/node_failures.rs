@@ -16,9 +16,7 @@ async fn an_unexpected_node_exit_is_a_liveness_failure() {
     let api = cluster().await;
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/scenarios/unexpected-exit.toml");
     // Startup time differs between clusters, so kill the node once the network is ready instead of at a fixed height.
-    let scenario = std::fs::read_to_string(path)
-        .unwrap()
-        .replace("name = \"unexpected-exit\"", "name = \"NAME\"")
+    let scenario = crate::support::without_outcome(&std::fs::read_to_string(path).unwrap())
         .replace("misbehave = \"crash@40\"", "")
         .replace("at_least = 50", "at_least = 100");
     let mut run = Run::start(&api, &scenario);

@@ -93,7 +93,7 @@ fn assert_verdict_reproducible(run: &Run) {
 
 fn read_scenario(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
-    std::fs::read_to_string(path).unwrap()
+    crate::support::without_outcome(&std::fs::read_to_string(path).unwrap())
 }
 
 #[tokio::test]

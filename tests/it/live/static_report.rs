@@ -23,7 +23,7 @@ expect.height = { at_least = 3, within = "60s" }
 [[steps]]
 upgrade = { to = "0.2.0", nodes = ["full-0"], gate = { blocks = 2, within = "60s" } }
 [[steps]]
-expect.height = { at_least = 1_000_000 }
+expect.height = { equals = 1_000_000 }
 "#;
 const DATA: &str = r#"<script type="application/json" id="data">"#;
 
