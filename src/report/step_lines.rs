@@ -12,11 +12,11 @@ use crate::describe::{
 use crate::ui::paint;
 
 /// The columns before a line's text: the indentation and the mark.
-const MARK: usize = 4;
+const MARK_WIDTH: usize = 4;
 /// The columns of the time after a line's text, with the spaces before it.
-const TIME: usize = 8;
+const TIME_WIDTH: usize = 8;
 /// The least width of the text column, if the terminal has room for it.
-const MIN_TEXT: usize = 52;
+const MIN_TEXT_WIDTH: usize = 52;
 
 /// Formats the lines of one network, and remembers which steps it has shown.
 pub(crate) struct StepLines {
@@ -31,11 +31,11 @@ pub(crate) struct StepLines {
 impl StepLines {
     /// Creates the formatter for lines of at most `width` columns.
     pub(crate) fn new(plan: &Plan, width: usize) -> Self {
-        let max_text = width.saturating_sub(MARK + TIME).max(1);
+        let max_text = width.saturating_sub(MARK_WIDTH + TIME_WIDTH).max(1);
         let longest = plan.steps.iter().map(|step| label(plan, step).chars().count()).max();
         Self {
             max_text,
-            padded_text: longest.unwrap_or(0).max(MIN_TEXT).min(max_text),
+            padded_text: longest.unwrap_or(0).max(MIN_TEXT_WIDTH).min(max_text),
             shown: BTreeMap::new(),
         }
     }
@@ -85,7 +85,7 @@ impl StepLines {
             StepEnd::Inconclusive => paint::warn("?"),
             StepEnd::NotReached => paint::dim("-"),
         };
-        let max_text = self.max_text + if time_ms.is_none() { TIME } else { 0 };
+        let max_text = self.max_text + if time_ms.is_none() { TIME_WIDTH } else { 0 };
         let room = max_text.saturating_sub(note.chars().count()).max(max_text / 4);
         let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), max_text, 1).concat();
         match time_ms.map(format_seconds) {

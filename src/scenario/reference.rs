@@ -22,7 +22,7 @@ static EXAMPLES: LazyLock<toml::Table> =
 pub struct Key {
     /// The dotted path from the top level, such as `steps.kill.nodes` or `network.groups.NAME.count`.
     pub path: String,
-    /// The type of the value in words, such as "list of strings".
+    /// The type of the value, such as "list of strings".
     pub value_type: String,
     /// Whether the key's table must have it.
     pub required: bool,

@@ -38,7 +38,7 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(?m)^( *\| ).*\n(?: *\| .*\n)*", "${1}the last lines of the log\n"),
 ];
 
-/// Runs the scenario `text`, checks its verdict, and returns the screen after each update.
+/// Runs the scenario `text`, checks its verdict and exit code, and returns the screen after each update.
 fn run_on_terminal(name: &str, text: &str, expected: Verdict) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let file = format!("{name}.toml");
@@ -72,8 +72,10 @@ fn run_on_terminal(name: &str, text: &str, expected: Verdict) -> Vec<String> {
         emulator.process(&bytes[..count]);
         screens.push(emulator.screen().contents());
     }
-    child.wait().unwrap();
+    let status = child.wait().unwrap();
     let last = screens.last().unwrap();
+    let exit_code = if expected == Verdict::Passed { 0 } else { 100 };
+    assert_eq!(status.code(), Some(exit_code), "{last}");
     let report = std::fs::read(dir.path().join(".trialnet/latest/verdict.json"));
     let report = report.unwrap_or_else(|_| panic!("no verdict:\n{last}"));
     support::assert_verdict(&serde_json::from_slice(&report).unwrap(), expected, last);
