@@ -25,6 +25,7 @@ pub mod ownership;
 pub mod process_group;
 pub mod process_table;
 pub mod proxy;
+pub mod reachability;
 pub mod registry;
 pub mod relay;
 pub mod runner;

@@ -6,9 +6,12 @@
 //! kernel expires rules that are not renewed (see `nft`). No fault remains if the agent, trialnet, or both exit.
 //! Read-only remounts (`mounts`) are covered by the lease of the container's supervisor.
 //!
-//! Clients connect through a port-forward to a loopback port, with a token that names the run's pods. Connections to
-//! the pod IP are refused and logged.
+//! Clients connect through a port-forward to a loopback port, with a token that names the run's pods. The agent has one
+//! key for each namespace that it serves, and acts only on the pods of the namespace whose key signed the token
+//! (`access`). It has no credentials for the API server. Connections to the pod IP are refused and logged.
 
+#[cfg(target_os = "linux")]
+mod access;
 #[cfg(target_os = "linux")]
 mod delays;
 #[cfg(target_os = "linux")]
@@ -39,9 +42,9 @@ use std::process::ExitCode;
 /// Arguments of the subcommand `agent`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct AgentArgs {
-    /// The file with the key shared by this cluster's node agents
+    /// The directory with the key of each namespace that the agent serves, in a file named after the namespace
     #[arg(long)]
-    pub key: PathBuf,
+    pub keys: PathBuf,
     /// The IP address of the agent's pod
     #[arg(long)]
     pub address: IpAddr,

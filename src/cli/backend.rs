@@ -1,17 +1,22 @@
 //! Creates the backend for a plan.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_engine::backend::Deployer;
+use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
-use trialnet_model::{BackendKind, NodeName, Plan, ScenarioPlan, Start, quorum};
+use trialnet_model::{
+    Action, BackendKind, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction, Removal,
+    ScenarioPlan, Start, quorum,
+};
 
 use crate::run::{RunOptions, lease};
 
@@ -58,6 +63,7 @@ pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, opti
         start: plan.timeouts.start,
         voting: voting.unwrap_or_default(),
         min_available,
+        features: used_features(plan),
         agent_requirements: plan.agent_requirements(),
         dedicated: plan.dedicated_nodes(),
         kube_node_demand: KubeNodeDemand::default(),
@@ -66,15 +72,48 @@ pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, opti
     }
 }
 
-/// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if there are no
-/// validators, the consensus model is unknown, or one budget cannot cover all validators.
+/// Returns the features with permissions of their own that a plan uses. A step that is sent later may need others.
+pub(crate) fn used_features(plan: &Plan) -> BTreeSet<Feature> {
+    let removals = plan.every_fault().flat_map(|fault| fault.disruptions().to_vec());
+    let mut used: BTreeSet<_> = removals
+        .filter_map(|disruption| match disruption {
+            Disruption::Process(ProcessAction::RemovePod(Removal::Evict))
+            | Disruption::KubeNode(KubeNodeAction::Drain) => Some(Feature::Eviction),
+            Disruption::Process(ProcessAction::RemovePod(_)) => Some(Feature::PodDeletion),
+            _ => None,
+        })
+        .collect();
+    let evicts = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step.action, Action::Evict { .. }));
+    let has_own_pods =
+        plan.network.attach.is_none() && plan.target_names().any(|node| !plan.kubernetes.is_deployed(node));
+    let others = [
+        (Feature::Eviction, evicts),
+        (Feature::NetworkPolicy, plan.kubernetes.isolation != Isolation::None),
+        (Feature::DisruptionBudget, min_available(plan).is_some()),
+        (
+            Feature::Volumes,
+            has_own_pods && plan.network.persistence == Persistence::Volume,
+        ),
+    ];
+    used.extend(
+        others
+            .into_iter()
+            .filter_map(|(feature, is_used)| is_used.then_some(feature)),
+    );
+    used
+}
+
+/// Returns the validators that the PodDisruptionBudget covers, and its `minAvailable`; `None` if the scenario
+/// turns it off, there are no validators, the consensus model is unknown, or one budget cannot cover all validators.
 ///
 /// `minAvailable` preserves a quorum even if the validators with the most voting power are evicted, in every validator
 /// set that the steps produce. A validator that only a later step starts counts as unavailable.
 pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let nodes = &plan.network.nodes;
-    // The quorum size is unknown.
-    if plan.network.consensus == ConsensusModel::Unknown {
+    if plan.kubernetes.omits_disruption_budget || plan.network.consensus == ConsensusModel::Unknown {
         return None;
     }
     let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
@@ -138,6 +177,21 @@ mod tests {
             (2, 2),
             "without an initial quorum, no eviction is allowed"
         );
+    }
+
+    #[test]
+    fn a_plan_needs_only_the_permissions_of_the_features_that_it_uses() {
+        let features = |rest: &str| {
+            let options = crate::run::options(BackendKind::Kubernetes, Some(1));
+            let text = format!("[network]\nchain = 'devnode'\nvalidators = 4\n{rest}");
+            let runs = trialnet_scenario::load_all_text("test.toml", &text, &options).unwrap();
+            Vec::from_iter(used_features(runs[0].plan.first()))
+        };
+        let default = [Feature::NetworkPolicy, Feature::DisruptionBudget, Feature::Volumes];
+        assert_eq!(features(""), default);
+        let none = "persistence = 'ephemeral'\n[backend.kubernetes]\nisolation = 'none'\ndisruption_budget = false";
+        assert_eq!(features(none), []);
+        assert!(features("[[steps]]\nkill = { nodes = 'validator-0', method = 'evict' }").contains(&Feature::Eviction));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 //! pod to pod. The pods have no supervisor. Instead, the node agents cut links and pause or kill processes, under
 //! leases that the kernel enforces, and run probes from inside the pods.
 
-mod claim;
 mod containers;
 mod network;
 
@@ -18,7 +17,6 @@ use std::time::Duration;
 
 use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
-use serde_json::json;
 use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait, unsupported};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -27,13 +25,13 @@ use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName, labels};
 
-use self::claim::{CLAIM_ANNOTATION, Claim};
 pub(crate) use self::network::AttachedNetwork;
 use crate::api::access::{self, Need};
 use crate::api::watch::bindings::natural_key;
 use crate::api::watch::{self, NamespaceView, Pod, PodBindings, PodWatcher};
 use crate::api::{Api, Cause};
 use crate::faults::agents::NodeAgents;
+use crate::lifecycle::node_agents::{self, Source};
 use crate::objects::RunScope;
 use crate::provider;
 use crate::run::{KubernetesOptions, Run, RunPods, UserObjects};
@@ -75,7 +73,12 @@ impl Attached {
 
     /// Connects to the cluster, and checks the permissions and that the namespace exists.
     async fn connect(&self) -> Result<Api, InfraError> {
-        let KubernetesOptions { settings, flags, .. } = &self.run.options;
+        let KubernetesOptions {
+            settings,
+            flags,
+            features,
+            ..
+        } = &self.run.options;
         self.run.check_in_progress()?;
         if flags.create {
             let message = "`--create` creates an empty cluster, which has no pods to attach to";
@@ -84,7 +87,7 @@ impl Attached {
         let cluster = provider::choose_async(settings, flags).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let namespace = &self.attach.namespace;
-        access::require(api.client(), Need::Attach(namespace)).await?;
+        access::require(&api, Need::Attach(namespace), features).await?;
         match api.get::<v1::Namespace>(None, namespace).await {
             Ok(None) => {
                 let message = format!(
@@ -100,22 +103,21 @@ impl Attached {
         }
     }
 
-    /// Deploys or joins the node agents, which inject faults into the attached pods.
-    ///
-    /// The run gets an empty namespace of its own. That namespace shows that the run is alive, lets the reaper
-    /// deregister the run, and records which pods the run targets, so that no other run targets them.
-    async fn join_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
-        let env = self.run.environment(Need::ClusterWide).await?;
-        access::require(env.api.client(), Need::NodeAgents).await?;
-        let (options, _) = env.object_options(&[], &[]).await?;
-        let claim = Claim::of(&self.attach);
-        Box::pin(env.ensure_own_namespace()).await?;
-        let patch = json!({ "metadata": { "annotations": { CLAIM_ANNOTATION: json!(claim).to_string() } } });
-        env.api.merge::<v1::Namespace>(None, &env.own_namespace, &patch).await?;
-        let own: Vec<Pod> = pods.watcher.with_view(|view| view.run_pods().cloned().collect());
-        let agents = env.join_agents(pods, &options).await?;
-        claim::ensure_exclusive(&env.api, &options.run, &claim, &own).await?;
-        Ok(agents)
+    /// Finds or deploys the node agents, which inject faults into the attached pods. To deploy them, the run creates
+    /// an empty namespace, whose expiry removes them if trialnet is killed.
+    async fn connect_to_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
+        let (options, served) = (&self.run.options, self.attach.namespace.as_str());
+        let agents = match Box::pin(node_agents::choose(&pods.api, &options.run_id, Some(served))).await? {
+            Source::Installed(agents) => agents,
+            Source::Own(namespace) => {
+                let env = self
+                    .run
+                    .environment(Need::EmptyNamespace(&self.run.own_namespace))
+                    .await?;
+                Box::pin(env.deploy_agents(&namespace, served)).await?
+            }
+        };
+        options.agent_client(agents, pods).await
     }
 
     /// Checks that the attached pods can connect to each other on the ports that trialnet uses to verify link faults.
@@ -212,7 +214,11 @@ impl Deployer for Attached {
             .get()
             .zip(self.run.pods())
             .expect("`apply` has found the pods");
-        let agents = self.run.agents.get_or_join(Box::pin(self.join_agents(pods))).await?;
+        let agents = self
+            .run
+            .agents
+            .get_or_connect(Box::pin(self.connect_to_agents(pods)))
+            .await?;
         agents.wait_until_ready(requirements, self.run.options.start).await?;
         if requirements.packets {
             // Later, a fault may have cut the links.
@@ -227,7 +233,7 @@ impl Deployer for Attached {
         self.run.exhausted_resource().await
     }
 
-    /// Stops the watch and the log streams, and deregisters the run from the node agents. The pods are not modified.
+    /// Stops the watch and the log streams, and removes the run's own node agents. The pods are not modified.
     async fn destroy(&self, _teardown: Teardown) -> Vec<String> {
         self.run.stop();
         if let Some(pods) = self.run.pods() {
@@ -276,7 +282,11 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
 /// Builds the error for a selector that matches more or fewer `pods` than the `needed` number of nodes.
 fn count_mismatch(api: &Api, attach: &Attach, selector: &str, needed: usize, pods: &[Pod]) -> InfraError {
     const MAX_NAMES: usize = 20;
-    let (namespace, selector) = (&attach.namespace, claim::group_selector(attach, selector));
+    let parts = [&attach.selector, selector].into_iter();
+    let (namespace, selector) = (
+        &attach.namespace,
+        parts.filter(|text| !text.trim().is_empty()).join(","),
+    );
     let names = pods.iter().map(|pod| &pod.name).take(MAX_NAMES).join(", ");
     let found = match pods.len() {
         0 => "none".to_owned(),

@@ -4,8 +4,6 @@
 //! whole network: a relay pod represents each node of another cluster, and forwards to its NodePorts. A connection
 //! between clusters passes one relay, in the cluster of the node that dials, and link faults act on that first segment.
 
-mod placement;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -18,13 +16,14 @@ use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trai
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::link::LinkId;
 use trialnet_model::objects::Change;
+use trialnet_model::placement::Placement;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, AgentRequirements, NodeName, Plan, ScenarioPlan};
+use trialnet_model::{Action, AgentRequirements, NodeName, NodePorts, Plan, ScenarioPlan};
 
-use self::placement::Placement;
 use crate::attach::Attached;
+use crate::lifecycle::kube_nodes::KubeNodeDemand;
 use crate::managed::{Kubernetes, PortsByNode};
 use crate::router::Router;
 use crate::run::{KubernetesOptions, in_context};
@@ -78,8 +77,27 @@ fn options_in(context: Option<&str>, placement: Placement<'_>, mut options: Kube
         .any(|step| matches!(step.action, Action::ApiOutage(_)));
     options.outages &= pauses_api_servers || !options.dedicated.is_empty();
     options.fuse_nodes.retain(is_here);
-    options.kube_node_demand = placement.kube_node_demand(context);
+    options.kube_node_demand = kube_node_demand(placement, context);
     options
+}
+
+/// Returns the scenario's demand for dedicated cluster nodes in a context, as the network of `own` sees it.
+fn kube_node_demand(own: Placement<'_>, context: Option<&str>) -> KubeNodeDemand {
+    let mut demand = KubeNodeDemand::default();
+    for network in own.scenario.networks() {
+        let placement = Placement { network, ..own };
+        if !placement.contexts().contains(&context) {
+            continue;
+        }
+        let mut targets = network.dedicated_nodes();
+        targets.retain(|node| placement.context_of(node) == context);
+        if network.network_name() == own.network.network_name() {
+            demand.own = demand.total..demand.total + targets.len();
+        }
+        demand.total += targets.len();
+        demand.has_other_pods |= network.target_names().count() > targets.len() || placement.contexts().len() > 1;
+    }
+    demand
 }
 
 /// The backend that deploys each node in the cluster that its group names.
@@ -90,7 +108,7 @@ struct Clusters {
     indices: BTreeMap<NodeName, usize>,
     /// The index in `members` of each deployed group's cluster.
     groups: BTreeMap<String, usize>,
-    /// See [`Placement::needs_all_ports`].
+    /// Whether other clusters need more than the peer ports that they dial.
     exposes_all_ports: bool,
     /// The ports that other clusters must reach.
     exposed_ports: Mutex<PortsByNode>,
@@ -138,7 +156,7 @@ impl Clusters {
                 .iter()
                 .filter_map(|group| Some((group.name.clone(), index_of(group.nodes.first()?)?)))
                 .collect(),
-            exposes_all_ports: placement.needs_all_ports(),
+            exposes_all_ports: placement.required_node_ports() == NodePorts::All,
             exposed_ports: Mutex::default(),
         }
     }
@@ -297,5 +315,66 @@ impl Deployer for Clusters {
             Vec::from_iter(left.iter().map(|resource| format!("{prefix}{resource}")))
         };
         left.flat_map(describe).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a network with one node in each of `contexts`. Cluster node faults target the first.
+    fn network(name: &str, contexts: &[&str]) -> Plan {
+        let mut plan = trialnet_chain::sample::plan("devnode", contexts.len(), 0);
+        plan.network_name = Some(name.to_owned());
+        for (node, context) in plan.network.nodes.iter().zip(contexts) {
+            plan.kubernetes
+                .contexts
+                .insert(node.name.clone(), (*context).to_owned());
+        }
+        plan.network
+            .preparation
+            .kube_nodes
+            .insert(plan.network.nodes[0].name.clone());
+        plan
+    }
+
+    fn placement(scenario: &ScenarioPlan, index: usize) -> Placement<'_> {
+        Placement {
+            scenario,
+            network: &scenario.networks()[index],
+        }
+    }
+
+    #[test]
+    fn a_service_reaches_all_ports_of_every_network_from_the_primary_cluster() {
+        let mut scenario = ScenarioPlan::combine(vec![network("hub", &["east"]), network("zone", &["west"])]).unwrap();
+        assert_eq!(placement(&scenario, 1).required_node_ports(), NodePorts::None);
+        assert_eq!(placement(&scenario, 1).contexts(), [Some("west")]);
+        scenario.networks_mut()[1]
+            .services
+            .push(trialnet_model::service::Service {
+                name: "relayer".to_owned(),
+                ..Default::default()
+            });
+        assert_eq!(placement(&scenario, 1).required_node_ports(), NodePorts::All);
+        assert_eq!(placement(&scenario, 0).contexts(), [Some("east")]);
+        assert_eq!(placement(&scenario, 1).contexts(), [Some("east"), Some("west")]);
+        assert_eq!(placement(&scenario, 1).context_of("relayer"), Some("east"));
+    }
+
+    #[test]
+    fn networks_never_share_a_reserved_cluster_node() {
+        let networks = vec![
+            network("hub", &["east"]),
+            network("far", &["west"]),
+            network("zone", &["east", "west"]),
+        ];
+        let scenario = ScenarioPlan::combine(networks).unwrap();
+        let reserved = ["a", "b", "c"].map(str::to_owned);
+        for (index, own) in [&["a", "c"][..], &[], &["b"]].into_iter().enumerate() {
+            let demand = kube_node_demand(placement(&scenario, index), Some("east"));
+            assert_eq!((demand.total, demand.has_other_pods), (2, true));
+            assert_eq!(demand.divide(reserved.to_vec()).own, own);
+        }
     }
 }

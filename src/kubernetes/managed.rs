@@ -9,6 +9,7 @@ mod job;
 mod links;
 mod milestones;
 mod network;
+mod reachability;
 mod relays;
 mod replace;
 mod supervisor;
@@ -32,7 +33,7 @@ use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, Ms};
+use trialnet_model::{AgentRequirements, Isolation, Ms};
 
 use self::job::Jobs;
 use self::network::Network;
@@ -46,7 +47,7 @@ use crate::faults::control::ConnectionWatch;
 use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
-use crate::objects::{self, Image, ReservedKubeNodes, observer};
+use crate::objects::{self, Image, ReservedKubeNodes, network_policy, observer};
 use crate::run::{Environment, KubernetesOptions, Run};
 
 /// The backend that deploys a network as StatefulSets. Clones share their state.
@@ -230,6 +231,11 @@ impl Deployer for Kubernetes {
         let mut objects = objects::setup::prerequisites(&options);
         objects.extend(objects::network(specs, &addresses, &links, &options)?);
         objects.extend(relay_sets);
+        objects.extend(network_policy::reach_clusters(&remote, &options));
+        if settings.isolation == Isolation::Ingress {
+            let existing = env.api.list(Some(&env.scope.namespace), "").await?;
+            objects.extend(network_policy::complement(&existing, &options));
+        }
         if let Some(observer) = &observer {
             objects.extend(observer::objects(observer, &addresses, &options)?);
         }
@@ -257,7 +263,7 @@ impl Deployer for Kubernetes {
         Box::pin(relays::connect(env, &pods, &remote)).await?;
         network.agents = self.0.run.agents.clone();
         if env.options.agent_requirements.any() {
-            network.agents.get_or_join(env.join_agents(&pods, &options)).await?;
+            network.agents.get_or_connect(env.connect_to_agents(&pods)).await?;
         }
         let attached = AttachedNetwork::new(pods, network.agents.clone(), &deployed, env.options.persistence);
         let attached = (!deployed.is_empty()).then(|| Arc::new(attached));
@@ -279,18 +285,14 @@ impl Deployer for Kubernetes {
         let run = &self.0.run;
         let (deployment, pods) = self.0.deployment.get().zip(run.pods()).expect("`apply` has succeeded");
         let env = &deployment.env;
-        access::require(env.api.client(), Need::NodeAgents).await?;
-        let agents = run
-            .agents
-            .get_or_join(env.join_agents(pods, &deployment.options))
-            .await?;
+        let agents = run.agents.get_or_connect(env.connect_to_agents(pods)).await?;
         agents.wait_until_ready(requirements, env.options.start).await
     }
 
     async fn check_outages(&self) -> Result<(), InfraError> {
         let env = self.environment().await?;
         check_outage_supported(&env.cluster)?;
-        access::require(env.api.client(), Need::KubeNodes).await
+        access::require(&env.api, Need::KubeNodes, &env.options.features).await
     }
 
     fn pending_reason(&self) -> String {

@@ -145,8 +145,8 @@ pub struct ReservedKubeNodes {
 }
 
 impl Options {
-    /// Returns the name of the run's own namespace. A run in a shared namespace creates it only to use the node agents
-    /// or to disrupt cluster nodes, which identify runs by their namespaces.
+    /// Returns the name of the run's own namespace. A run in a shared namespace creates it only to own its node agents
+    /// or to identify itself on the cluster nodes that it disrupts.
     pub(crate) fn own_namespace(&self) -> String {
         namespace_name(&self.scenario, &self.run)
     }

@@ -22,13 +22,14 @@ use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env
 pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
-use crate::api::access::{self, Need};
-use crate::api::storage::Pin;
+use crate::api::access::{self, Feature, Need};
+use crate::api::storage::{self, Pin};
 use crate::api::watch::{NamespaceView, Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
 use crate::credentials::{self, Credentials};
 use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::lifecycle::kube_nodes::KubeNodeDemand;
+use crate::lifecycle::node_agents::{Agents, Source};
 use crate::lifecycle::reaper::{self, Reaper};
 use crate::lifecycle::{kube_nodes, lease, node_agents, teardown};
 use crate::objects::RunScope;
@@ -73,6 +74,8 @@ pub struct KubernetesOptions {
     pub voting: Vec<NodeName>,
     /// The PodDisruptionBudget's `minAvailable`, counted in voting nodes; `None` creates no PodDisruptionBudget.
     pub min_available: Option<u32>,
+    /// The features of the plan that need permissions of their own.
+    pub features: BTreeSet<Feature>,
     /// The kinds of fault in the plan that need the node agents.
     pub agent_requirements: AgentRequirements,
     /// The chain nodes that each need a cluster node to themselves, because a fault will disrupt that cluster node.
@@ -85,12 +88,20 @@ pub struct KubernetesOptions {
     pub outages: bool,
 }
 
+impl KubernetesOptions {
+    /// Returns the run's client for these node agents, which acts on `pods`.
+    pub(crate) async fn agent_client(&self, agents: Agents, pods: &RunPods) -> Result<NodeAgents, InfraError> {
+        let run = (self.run_id.as_str(), self.fault_lease);
+        NodeAgents::new(&pods.api, agents, run, pods.watcher.clone(), pods.records.clone()).await
+    }
+}
+
 /// The resources that a run has set up so far. Each is stored as soon as it exists, so that a teardown can always find
 /// it.
 pub(crate) struct Run {
     pub(crate) options: KubernetesOptions,
     /// See [`objects::Options::own_namespace`].
-    own_namespace: String,
+    pub(crate) own_namespace: String,
     pub(crate) scope: RunScope,
     pub(crate) records: mpsc::UnboundedSender<Record>,
     /// Cancelled when the teardown begins or the run is dropped, to end all of the run's background tasks.
@@ -158,22 +169,24 @@ impl Run {
         self.scope.check_settings(settings)?;
         let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
-        let agents = options.agent_requirements.any().then_some(Need::NodeAgents);
-        let kube_nodes = (!options.dedicated.is_empty() || options.outages).then_some(Need::KubeNodes);
-        let cluster_wide = agents
-            .or(kube_nodes)
-            .filter(|_| self.scope.is_shared())
-            .and(Some(Need::ClusterWide));
-        for need in [Some(need), agents, kube_nodes, cluster_wide].into_iter().flatten() {
-            access::require(api.client(), need).await?;
+        let has_kube_node_faults = !options.dedicated.is_empty() || options.outages;
+        for need in need.with_kube_nodes(has_kube_node_faults, &self.own_namespace) {
+            access::require(&api, need, &options.features).await?;
         }
         let credentials = credentials::read(&api, &settings.pull_secrets).await?;
-        let pin = match need {
-            Need::Run(_) | Need::SharedNamespace(_) => {
-                Pin::find(&api, options.persistence, settings.storage_class.as_deref()).await?
+        let mut pin = None;
+        // A run on attached pods gets here only once it has chosen its node agents.
+        if let Need::Run(_) | Need::SharedNamespace(_) = need {
+            let shared = self.scope.shared_namespace();
+            if options.agent_requirements.any() {
+                node_agents::choose(&api, &options.run_id, shared).await?;
             }
-            _ => None,
-        };
+            if options.features.contains(&Feature::Volumes) {
+                pin = storage::check(&api, settings.storage_class.as_deref(), shared)
+                    .await?
+                    .pin;
+            }
+        }
         if let Some(pin) = pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
             return Err(pin.conflict());
         }
@@ -254,7 +267,7 @@ impl Run {
                 kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
                 context: cluster.context.clone(),
                 namespace: self.own_namespace.clone(),
-                shared_namespace: self.scope.is_shared().then(|| self.scope.namespace.clone()),
+                shared_namespace: self.scope.shared_namespace().map(str::to_owned),
                 created: cluster.created.then(|| cluster.name.clone()),
                 is_guest,
             },
@@ -392,8 +405,8 @@ impl Environment {
         self.lease.get().expect("`object_options` has succeeded")
     }
 
-    /// Creates the empty namespace that identifies a run in a shared namespace to the node agents and in the labels of
-    /// cluster nodes. Any other run has its namespace already.
+    /// Creates the empty namespace of a run in a shared namespace, which owns its node agents and identifies it in the
+    /// labels of cluster nodes. Any other run has its namespace already.
     pub(crate) async fn ensure_own_namespace(&self) -> Result<(), InfraError> {
         if !self.scope.is_shared() {
             return Ok(());
@@ -402,7 +415,7 @@ impl Environment {
             expires: Some(objects::expires_in(expiry()?)),
             ..self.lease_options().clone()
         };
-        self.api.claim(&objects::namespace(&options)).await?;
+        lease::create_namespace(&self.api, &options).await?;
         if let Some(gap) = lease::bind_namespace(&self.api, &options).await? {
             tracing::warn!("{gap}");
         }
@@ -418,15 +431,21 @@ impl Environment {
         PodWatcher::spawn_from(&self.api, view, selector)
     }
 
-    /// Deploys the node agents unless another run has, and returns a client for `pods`.
-    pub(crate) async fn join_agents(
-        &self,
-        pods: &RunPods,
-        options: &objects::Options,
-    ) -> Result<NodeAgents, InfraError> {
+    /// Deploys the run's own node agents in `namespace`, for the pods of the namespace `served`.
+    pub(crate) async fn deploy_agents(&self, namespace: &str, served: &str) -> Result<Agents, InfraError> {
+        let (options, _) = self.object_options(&[], &[]).await?;
         Box::pin(self.ensure_own_namespace()).await?;
-        let key = node_agents::register(&self.api, options).await?;
-        NodeAgents::new(&self.api, options, &key, pods.watcher.clone(), pods.records.clone()).await
+        Box::pin(node_agents::deploy(&self.api, &options, namespace, served)).await
+    }
+
+    /// Finds or deploys the node agents, and returns a client for the `pods` that the run has deployed.
+    pub(crate) async fn connect_to_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
+        let chosen = node_agents::choose(&self.api, &self.options.run_id, self.scope.shared_namespace());
+        let agents = match Box::pin(chosen).await? {
+            Source::Installed(agents) => agents,
+            Source::Own(namespace) => Box::pin(self.deploy_agents(&namespace, &self.scope.namespace)).await?,
+        };
+        self.options.agent_client(agents, pods).await
     }
 
     /// Converts a [`PodError`] into an [`InfraError`], adding the crash cause from the log or the image's entry point.

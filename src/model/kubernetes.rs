@@ -55,6 +55,15 @@ pub struct Kubernetes {
     /// The traffic that the run's NetworkPolicy blocks.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub isolation: Isolation,
+    /// The further destinations that the run's pods may connect to: CIDR ranges, and the names of namespaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allow_egress: Vec<String>,
+    /// The most that a network in several clusters may expose on NodePorts.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub node_ports: NodePorts,
+    /// Whether the run creates no PodDisruptionBudget.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub omits_disruption_budget: bool,
     /// The changes to the objects that trialnet creates, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub patches: Vec<ObjectPatch>,
@@ -114,13 +123,27 @@ crate::keywords! {
     /// The traffic that a run's NetworkPolicy blocks.
     #[derive(Default)]
     pub enum Isolation {
-        /// Other workloads cannot connect to the pods, and the pods cannot connect to public addresses.
+        /// Other workloads cannot connect to the pods, and the pods can connect only to each other, to the cluster's DNS
+        /// and to `allow_egress`.
         #[default]
         Full = "full",
-        /// Other workloads cannot connect to the pods. The pods can connect to any address.
+        /// Other workloads cannot connect to the pods. The pods can connect to whatever the namespace's own policies
+        /// allow.
         Ingress = "ingress",
         /// Trialnet creates no NetworkPolicy.
         None = "none",
+    }
+
+    /// The ports of a network's nodes that are exposed on NodePorts, which have no authentication.
+    #[derive(Default)]
+    pub enum NodePorts {
+        /// No ports. All nodes must run in one cluster.
+        #[default]
+        None = "none",
+        /// The peer ports that nodes in another cluster dial.
+        Peers = "peers",
+        /// All ports, including RPC, if a pod in another cluster may need them.
+        All = "all",
     }
 }
 

@@ -31,6 +31,7 @@ pub mod networks;
 pub mod objects;
 pub mod oom;
 pub mod overrides;
+pub mod placement;
 pub mod process;
 pub mod progress;
 pub mod query;

@@ -379,6 +379,7 @@ fn build_plan<'a>(
     } = case;
     validate::cluster::merge_cluster_file(&mut root, source, options)?;
     let settings = validate::cluster::read_settings(&root);
+    let group_context = validate::cluster::find_group_context(&root);
     let (mut plan, mut warnings) = if root.contains_key("networks") {
         validate::networks::validate_networks(root, source, options, random_seed)?
     } else {
@@ -391,7 +392,11 @@ fn build_plan<'a>(
         (ScenarioPlan::from(network), warnings)
     };
     warnings.extend(validate::cluster::apply_settings(
-        &settings, &mut plan, source, options,
+        &settings,
+        group_context.as_ref(),
+        &mut plan,
+        source,
+        options,
     )?);
     if !suffix.is_empty() {
         plan.rename(&format!("{}-{suffix}", plan.name()));

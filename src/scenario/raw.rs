@@ -25,7 +25,7 @@ pub(crate) mod table;
 pub(crate) mod value;
 
 use trialnet_model::verdict::Verdict;
-use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, ObserveFrom, PatchKind, Provider, PullPolicy};
+use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, NodePorts, ObserveFrom, PatchKind, Provider, PullPolicy};
 
 pub(crate) use self::definition::*;
 pub(crate) use self::expect::*;
@@ -159,6 +159,13 @@ tables! {
         images: Named<String>,
         /// The traffic that the run's NetworkPolicy blocks. Default: "full".
         isolation: Isolation,
+        /// Further destinations that the run's pods may connect to: address ranges such as "10.20.0.0/16", and the
+        /// names of namespaces. Default: none; the pods reach only each other and the cluster's DNS.
+        allow_egress: Vec<At<String>>,
+        /// The ports that a network in several clusters may expose on NodePorts. Default: "none".
+        node_ports: NodePorts,
+        /// Whether a PodDisruptionBudget keeps a quorum of validators from being evicted. Default: true.
+        disruption_budget: bool,
         /// Changes to the objects that trialnet creates, such as labels and tolerations. Applied in order.
         patches: Vec<At<ObjectPatch>>,
     }
@@ -247,6 +254,7 @@ keywords!(
     impl Provider,
     PullPolicy,
     Isolation,
+    NodePorts,
     PatchKind,
     LinkFaults,
     ObserveFrom,

@@ -31,7 +31,7 @@ fn scenario(action: &str, kind: NodeKind, has_clusters: bool, has_networks: bool
         (false, NodeKind::AttachedPod) => format!("[network]\n{network}[[steps]]"),
         (false, _) => format!("[network]\n{network}{service}[[steps]]"),
     };
-    format!("format = 2\nname = 'test'\n{tables}\n{action}\n")
+    format!("format = 2\nname = 'test'\nbackend.kubernetes.node_ports = 'all'\n{tables}\n{action}\n")
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The Kubernetes backend against a real cluster, and the parts of it that need none.
 //!
 //! Tests that need a cluster are `#[ignore]`d and fail unless `TRIALNET_TEST_CONTEXT` names the current context of the
-//! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, kill the agents that all runs share
+//! kubeconfig (see [`opt_in`]). They must run serially: they cordon cluster nodes, install the node agents
 //! and run `trialnet gc`. Those in [`kube_nodes`] run on a cluster with three workers, those in [`minikube`] on a
 //! minikube with several nodes, all others on any kind cluster. Those in [`shared_cluster`] create their own.
 
@@ -23,6 +23,7 @@ mod image;
 mod killed;
 mod kube_nodes;
 mod leases;
+mod least_privilege;
 mod minikube;
 mod node_agent;
 mod node_failures;
@@ -35,4 +36,5 @@ mod session;
 mod shared_cluster;
 mod smoke;
 mod stress;
+mod team;
 mod upstream_images;

@@ -1,7 +1,8 @@
 //! Rewrites the DNS responses that a pod receives over UDP, and queries the pod's name server as a probe (Linux).
 
-use std::io;
+use std::io::{self, Read as _};
 use std::net::{Ipv4Addr, UdpSocket};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
 use simple_dns::rdata::RData;
@@ -80,10 +81,10 @@ fn with_payload(headers: &[u8], payload: &[u8]) -> Vec<u8> {
 /// answers for that domain, so the result does not depend on a server outside. Blocks.
 pub(super) fn resolve(pod: &str, name: &str) -> io::Result<DnsResult> {
     let pids = pods::processes(&[pod])?.remove(pod).unwrap_or_default();
-    let mut files = pids
+    let config = pids
         .iter()
-        .flat_map(|pid| std::fs::read_to_string(format!("/proc/{pid}/root/etc/resolv.conf")));
-    let config = files.next().unwrap_or_default();
+        .find_map(|pid| read_resolv_conf(*pid).ok())
+        .unwrap_or_default();
     let setting = |key| {
         config
             .lines()
@@ -109,6 +110,19 @@ pub(super) fn resolve(pod: &str, name: &str) -> io::Result<DnsResult> {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(DnsResult::Timeout),
         length => parse_result(&buffer[..length?]),
     }
+}
+
+/// Reads the `resolv.conf` of a process. A container could make it a FIFO or a device, which must not block the agent.
+fn read_resolv_conf(pid: u32) -> io::Result<String> {
+    let mut options = std::fs::File::options();
+    options
+        .read(true)
+        .custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW);
+    io::read_to_string(
+        options
+            .open(format!("/proc/{pid}/root/etc/resolv.conf"))?
+            .take(64 << 10),
+    )
 }
 
 fn parse_result(message: &[u8]) -> io::Result<DnsResult> {

@@ -1,44 +1,65 @@
 //! Makes a volume read-only or mounts a FUSE file system over it, only in one pod's mount namespaces (Linux).
+//!
+//! The client chooses the path and may control the container. So that it gains no access that its pod lacks, the agent
+//! changes only the mounts under [`VOLUMES`], and never lifts a read-only flag that the container runtime has set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use trialnet_model::Ms;
 use trialnet_model::sync::lock;
 
 use super::pods;
-use super::protocol::DiskRule;
+use super::protocol::{DiskRule, VOLUMES};
 use crate::disk::{self, Disk, Mount};
 use crate::process_table;
 
-/// Remounts `path` read-only or read-write in each of the pod's mount namespaces. Returns `false` if none has that
-/// mount.
-///
-/// # Errors
-/// If a namespace cannot be entered or the remount fails: a file is open for writing, or the agent lacks the privilege.
-pub(super) fn set_read_only(pod: &str, path: &Path, read_only: bool) -> io::Result<bool> {
-    let pids = pods::processes(&[pod])?.remove(pod).unwrap_or_default();
-    let containers = containers_with_mount(pod, &pids, path)?;
-    let is_mounted = !containers.is_empty();
-    for container in containers {
-        let mut flags = container.flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
-        flags.set(MsFlags::MS_RDONLY, read_only);
-        let (path, none) = (path.to_owned(), None::<&str>);
-        container.enter(move || {
-            mount(none, &path, none, flags, none).map_err(|error| match error {
-                Errno::EBUSY => io::Error::other("a file on the volume is open for writing"),
-                error => error.into(),
-            })
-        })?;
+/// The volumes that the node agent has made read-only: the pod's UID, and the device and inode of the volume's root.
+#[derive(Default)]
+pub(super) struct ReadOnlyVolumes(Arc<Mutex<BTreeSet<(String, u64, u64)>>>);
+
+impl ReadOnlyVolumes {
+    /// Remounts `path` read-only or read-write in each of the pod's mount namespaces. Returns `false` if none has that
+    /// mount.
+    ///
+    /// # Errors
+    /// If a namespace cannot be entered or the remount fails: a file is open for writing, the agent lacks the
+    /// privilege, or it has not made the volume read-only itself.
+    pub(super) fn set(&self, pod: &str, path: &Path, read_only: bool) -> io::Result<bool> {
+        let pids = pods::processes(&[pod])?.remove(pod).unwrap_or_default();
+        let containers = containers_with_mount(pod, &pids, path)?;
+        let is_mounted = !containers.is_empty();
+        for container in containers {
+            let mut flags = container.flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
+            flags.set(MsFlags::MS_RDONLY, read_only);
+            let (volumes, pod, none) = (Arc::clone(&self.0), pod.to_owned(), None::<&str>);
+            container.enter_volume(move |volume| {
+                if statvfs(volume)?.flags().contains(FsFlags::ST_RDONLY) == read_only {
+                    return Ok(());
+                }
+                let root = fs::metadata(volume)?;
+                let id = (pod, root.dev(), root.ino());
+                if read_only {
+                    lock(&volumes).insert(id);
+                } else if !lock(&volumes).contains(&id) {
+                    return Err(io::Error::other("this node agent has not made the volume read-only"));
+                }
+                mount(none, volume, none, flags, none).map_err(|error| match error {
+                    Errno::EBUSY => io::Error::other("a file on the volume is open for writing"),
+                    error => error.into(),
+                })
+            })?;
+        }
+        Ok(is_mounted)
     }
-    Ok(is_mounted)
 }
 
 /// The disks that the node agent serves, by pod UID. A disk is dropped with its last mount.
@@ -55,10 +76,10 @@ impl Disks {
         disk.set_faults(rule.faults.clone(), lease);
         for container in containers_with_mount(pod, pids, &rule.path)? {
             if !container.has_disk {
-                let (device, path, supervisor) = (disk::open_device()?, rule.path.clone(), container.first_pid);
+                let (device, supervisor) = (disk::open_device()?, container.first_pid);
                 // The supervisor's own writes, such as configuration files and snapshots, are not under test.
                 container
-                    .enter(move || Mount::new(device, &path))?
+                    .enter_volume(move |volume| Mount::new(device, volume))?
                     .serve(Arc::clone(&disk), Some(supervisor))?;
             }
         }
@@ -75,6 +96,8 @@ impl Disks {
 /// The mount namespace of a container that has a volume.
 struct Container {
     namespace: File,
+    /// The volume's mount point.
+    path: PathBuf,
     /// The container's oldest process.
     first_pid: u32,
     /// The flags of the volume's mount.
@@ -84,19 +107,30 @@ struct Container {
 }
 
 impl Container {
-    /// Runs `act` on a temporary thread in the container's mount namespace.
-    fn enter<T: Send + 'static>(self, act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    /// Runs `act` on a temporary thread in the container's mount namespace, and passes it the volume's root.
+    fn enter_volume<T: Send + 'static>(
+        self,
+        act: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         pods::on_own_thread(move || {
             // A thread that shares its file system attributes cannot enter another mount namespace.
             unshare(CloneFlags::CLONE_FS)?;
             setns(&self.namespace, CloneFlags::CLONE_NEWNS)?;
-            act()
+            // The container could replace a part of the path with a symbolic link, but not the working directory.
+            std::env::set_current_dir(&self.path)?;
+            if std::env::current_dir()? != self.path {
+                return Err(io::Error::other("the path of the volume has a symbolic link"));
+            }
+            act(Path::new("."))
         })
     }
 }
 
 /// Returns the containers of a pod that have a mount at `path`. `pids` are the pod's processes.
 fn containers_with_mount(pod: &str, pids: &[u32], path: &Path) -> io::Result<Vec<Container>> {
+    if path.parent() != Some(Path::new(VOLUMES)) || path.file_name().is_none() {
+        return Err(io::Error::other(format!("the path is not a volume in {VOLUMES}")));
+    }
     let (mut pids, mut seen, mut containers) = (pids.to_vec(), BTreeSet::new(), Vec::new());
     pids.sort_by_cached_key(|pid| process_table::process_status(*pid).map(|status| status.start));
     for pid in pids {
@@ -112,6 +146,7 @@ fn containers_with_mount(pod: &str, pids: &[u32], path: &Path) -> io::Result<Vec
         if pods::is_in_pod(pod, &process) && seen.insert(namespace.metadata()?.ino()) {
             containers.push(Container {
                 namespace,
+                path: path.to_owned(),
                 first_pid: pid,
                 flags,
                 has_disk: mounts.contains(disk::FILESYSTEM_TYPE),
@@ -154,7 +189,17 @@ mod tests {
     }
 
     #[test]
-    fn missing_pod_has_no_mounts() {
-        assert!(!set_read_only("no-such-pod", Path::new("/"), true).unwrap());
+    fn only_a_nodes_volumes_can_be_remounted() {
+        let set = |path| ReadOnlyVolumes::default().set("no-such-pod", Path::new(path), false);
+        assert!(!set("/trialnet/data/home").unwrap());
+        for path in [
+            "/proc/sys",
+            "/",
+            "/trialnet/data",
+            "/trialnet/data/..",
+            "/trialnet/data/../../sys",
+        ] {
+            set(path).unwrap_err();
+        }
     }
 }

@@ -16,6 +16,11 @@ use crate::udp_probe::UdpProbe;
 /// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
 /// refuses connections to the pod IP.
 pub const PORT: u16 = 20_900;
+/// The kubelet's directory with one subdirectory for each pod, `NAMESPACE_NAME_UID`. The agent's container has it at
+/// the same path.
+pub const POD_LOGS: &str = "/var/log/pods";
+/// The parent directory of a node's volumes in its containers. The node agent changes no mount outside it.
+pub const VOLUMES: &str = "/trialnet/data";
 
 /// A request to the node agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -95,7 +100,8 @@ pub enum AgentRequest {
     /// Remounts a volume read-only or read-write in a pod's containers; the change lasts until they exit.
     ///
     /// Returns a list of skipped pods, which holds the pod's UID if no container has this mount and is otherwise empty.
-    /// Fails if a file on the volume is open for writing.
+    /// Fails if a file on the volume is open for writing. Only a volume that this agent has made read-only can be made
+    /// writable.
     Mount {
         /// The UID of the pod whose volume is remounted.
         pod: String,

@@ -1,6 +1,6 @@
 //! The node agent's server: authenticates clients and executes their requests (Linux).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -15,9 +15,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 
+use super::access::{Access, Granted};
 use super::delays::{self, Delays};
 use super::pause::{self, Pauses};
-use super::protocol::{AgentInfo, AgentRequest, Feature, PORT, PodRules};
+use super::protocol::{AgentInfo, AgentRequest, Feature, POD_LOGS, PORT, PodRules};
 use super::stressors::{self, Stressors};
 use super::token::Claims;
 use super::{AgentArgs, mounts, nft, pods, probes, tc};
@@ -30,8 +31,21 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the node agent looks for CPU stressors whose lease has expired, to kill them.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The UIDs of the pods that a client's token authorizes it to act on.
-type AllowedPods = BTreeSet<String>;
+/// An authenticated connection.
+struct Client {
+    claims: Claims,
+    /// Those pods of the claims that the agent has found on its cluster node, in the namespace of the client's key.
+    pods: Granted,
+}
+
+impl Client {
+    const fn new(claims: Claims) -> Self {
+        Self {
+            claims,
+            pods: Granted::new(),
+        }
+    }
+}
 
 #[tokio::main(flavor = "current_thread")]
 pub(super) async fn run(args: &AgentArgs) -> ExitCode {
@@ -48,7 +62,7 @@ pub(super) fn log(message: impl std::fmt::Display) {
 async fn serve(args: &AgentArgs) -> io::Result<()> {
     let mut term = signal(SignalKind::terminate())?;
     let agent = Arc::new(Agent {
-        key: fs_err::read(&args.key)?,
+        access: Access::new(&args.keys, POD_LOGS.as_ref()),
         info: AgentInfo {
             incarnation: rand::random(),
             unsupported: tokio::task::spawn_blocking(find_unsupported).await?,
@@ -113,11 +127,11 @@ fn refusal(reason: impl Into<String>) -> InfraError {
 
 #[derive(Default)]
 struct Agent {
-    /// The secret shared by the cluster's node agents, with which each client's token is signed.
-    key: Vec<u8>,
+    access: Access,
     info: AgentInfo,
     delays: Delays,
     disks: mounts::Disks,
+    read_only: mounts::ReadOnlyVolumes,
     pauses: Pauses,
     listeners: ProbeListeners,
     stressors: Stressors,
@@ -128,10 +142,11 @@ impl Agent {
     async fn serve_client(self: Arc<Self>, mut connection: Connection, peer: SocketAddr) {
         let log_refusal = |error: &InfraError| log(format_args!("refused {peer}: {error}"));
         let hello = connection.authenticate(InfraCode::AgentRefused, |hello| self.authenticate(hello));
-        if let Ok((mut claims, responder)) = hello.await.inspect_err(log_refusal) {
+        if let Ok((claims, responder)) = hello.await.inspect_err(log_refusal) {
+            let mut client = Client::new(claims);
             responder.respond(Ok(&self.info));
             while let Some((request, responder)) = connection.next_request().await {
-                let response = self.handle(request, &mut claims).await;
+                let response = self.handle(request, &mut client).await;
                 responder
                     .respond(response.inspect_err(|error| log(format_args!("a request of {peer} failed: {error}"))));
             }
@@ -144,22 +159,25 @@ impl Agent {
         let AgentRequest::Hello { token } = hello else {
             return Err(refusal("the client did not send a token in its first request"));
         };
-        token.verify(&self.key, SystemTime::now())
+        token.verify(|namespace| self.access.read_key(namespace), SystemTime::now())
     }
 
-    async fn handle(self: &Arc<Self>, request: AgentRequest, claims: &mut Claims) -> Response {
+    async fn handle(self: &Arc<Self>, request: AgentRequest, client: &mut Client) -> Response {
         const PROBE: &str = "cannot probe from inside a pod";
         // An idle connection may outlive its token, and can then only present a new one.
         if !matches!(request, AgentRequest::Hello { .. }) {
-            claims.check_expiry(SystemTime::now())?;
+            client.claims.check_expiry(SystemTime::now())?;
+            self.access.grant(&client.claims, &mut client.pods).await?;
+            authorize(&request, client).await?;
         }
-        authorize(&request, &claims.pods).await?;
         match request {
             hello @ AgentRequest::Hello { .. } => {
-                *claims = self.authenticate(hello)?;
+                client.claims = self.authenticate(hello)?;
                 encode(&self.info)
             }
             AgentRequest::Apply { lease, pods } => {
+                let (pods, unknown): (Vec<_>, Vec<_>) =
+                    pods.into_iter().partition(|rules| client.pods.contains_key(&rules.pod));
                 // Start stressors on this thread, because a process is killed when its spawning thread exits.
                 for PodRules { pod, rules } in &pods {
                     let started = self.stressors.set(pod, &rules.stressors, lease.duration());
@@ -167,12 +185,16 @@ impl Agent {
                 }
                 let agent = Arc::clone(self);
                 let absent = blocking(move || agent.apply_rules(lease, &pods)).await;
+                let absent =
+                    absent.map(|absent| [absent, unknown.into_iter().map(|rules| rules.pod).collect()].concat());
                 reply(absent, "cannot apply the packet and process rules to the pods")
             }
+            AgentRequest::Mount { pod, .. } if !client.pods.contains_key(&pod) => encode([pod]),
             AgentRequest::Mount { pod, path, read_only } => {
+                let agent = Arc::clone(self);
                 let failure = format!("cannot remount {} in pod {pod}", path.display());
                 let remount = move || {
-                    let is_mounted = mounts::set_read_only(&pod, &path, read_only)?;
+                    let is_mounted = agent.read_only.set(&pod, &path, read_only)?;
                     Ok(if is_mounted { Vec::new() } else { vec![pod] })
                 };
                 reply(blocking(remount).await, failure)
@@ -242,16 +264,33 @@ impl Agent {
     }
 }
 
-/// Checks that a request concerns only the `allowed` pods and their containers.
-async fn authorize(request: &AgentRequest, allowed: &AllowedPods) -> Result<(), InfraError> {
+/// Checks that a request concerns only the client's pods and their containers.
+async fn authorize(request: &AgentRequest, client: &Client) -> Result<(), InfraError> {
     let (uids, containers) = request.targets();
-    if let Some(uid) = uids.iter().find(|uid| !allowed.contains(**uid)) {
+    if let Some(uid) = uids.iter().find(|uid| !client.claims.pods.contains(**uid)) {
         return Err(refusal(format!("the token does not allow pod {uid:?}")));
+    }
+    // The namespace of a pod that is gone or has not started is unknown. These requests skip such a pod, or act only on
+    // their containers.
+    let tolerates_unknown_pods = matches!(
+        request,
+        AgentRequest::Apply { .. }
+            | AgentRequest::Mount { .. }
+            | AgentRequest::Kill { .. }
+            | AgentRequest::Processes { .. }
+    );
+    if let Some(uid) = uids
+        .iter()
+        .find(|uid| !client.pods.contains_key(**uid) && !tolerates_unknown_pods)
+    {
+        let message = format!("pod {uid} has no process on this cluster node");
+        return Err(InfraError::new(InfraCode::AgentFailed, message));
     }
     if containers.is_empty() {
         return Ok(());
     }
-    let (allowed, containers) = (allowed.clone(), Vec::from_iter(containers.into_iter().cloned()));
+    let allowed = client.pods.keys().cloned().collect();
+    let containers = Vec::from_iter(containers.into_iter().cloned());
     let foreign = blocking(move || pods::find_foreign_container(&allowed, &containers)).await;
     match foreign.context(InfraCode::AgentRefused, "cannot check the request's containers")? {
         None => Ok(()),
@@ -300,6 +339,7 @@ mod tests {
     use trialnet_testutil::freeze_clock;
 
     use super::*;
+    use crate::node_agent::access::tests::cluster_node;
     use crate::node_agent::protocol;
     use crate::wire::{Message, VERSION};
 
@@ -308,8 +348,9 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(1 << 16);
         client.write_all(lines.as_bytes()).await.unwrap();
         client.shutdown().await.unwrap();
+        let (_root, access) = cluster_node();
         let agent = Arc::new(Agent {
-            key: b"key".to_vec(),
+            access,
             ..Agent::default()
         });
         agent
@@ -329,7 +370,7 @@ mod tests {
 
     /// Builds a hello for run `cafe` that claims pod `mine`, with the token of `run` for `pod`.
     fn hello(version: u32, run: &str, pod: &str) -> String {
-        let mut token = json!(Claims::new(run, [pod.to_owned()].into(), SystemTime::now()).sign(b"key"));
+        let mut token = json!(Claims::new(run, "team", [pod.to_owned()].into(), SystemTime::now()).sign(b"key"));
         token["claims"]["run"] = json!("cafe");
         token["claims"]["pods"] = json!(["mine"]);
         line(version, &json!({ "Hello": { "token": token } }))
@@ -338,17 +379,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_open_connection_must_replace_its_expired_token() {
         let _frozen = freeze_clock();
-        let agent = Arc::new(Agent::default());
-        let issue = |time| Claims::new("cafe", ["mine".to_owned()].into(), time);
+        let (_root, access) = cluster_node();
+        let agent = Arc::new(Agent {
+            access,
+            ..Agent::default()
+        });
+        let issue = |time| Claims::new("cafe", "team", ["mine".to_owned()].into(), time);
         let kill: AgentRequest =
             serde_json::from_value(json!({ "Kill": { "pod": "mine", "containers": [] } })).unwrap();
-        let mut claims = issue(SystemTime::UNIX_EPOCH);
-        let error = agent.handle(kill.clone(), &mut claims).await.unwrap_err();
+        let mut client = Client::new(issue(SystemTime::UNIX_EPOCH));
+        let error = agent.handle(kill.clone(), &mut client).await.unwrap_err();
         assert!(error.to_string().starts_with("the token has expired"), "{error}");
 
-        let token = issue(SystemTime::now()).sign(&agent.key);
-        agent.handle(AgentRequest::Hello { token }, &mut claims).await.unwrap();
-        agent.handle(kill, &mut claims).await.unwrap();
+        let token = issue(SystemTime::now()).sign(b"key");
+        agent.handle(AgentRequest::Hello { token }, &mut client).await.unwrap();
+        agent.handle(kill, &mut client).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -369,6 +414,23 @@ mod tests {
             let error = send(request).await.unwrap_err();
             assert!(error.to_string().starts_with("the token does not allow"), "{error}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_cannot_sign_for_a_pod_of_another_namespace() {
+        let _frozen = freeze_clock();
+        let send = async |pod: &str, request| {
+            let token = Claims::new("cafe", "team", [pod.to_owned()].into(), SystemTime::now()).sign(b"key");
+            last_response(&(line(VERSION, &json!({ "Hello": { "token": token } })) + &line(VERSION, &request))).await
+        };
+        let apply =
+            |pod| json!({ "Apply": { "lease": 1, "pods": [{ "pod": pod, "rules": protocol::Rules::default() }] } });
+        let error = send("theirs", apply("theirs")).await.unwrap_err();
+        assert_eq!(error.message(), "the key of \"team\" does not allow pod \"theirs\"");
+        // The empty UID is a part of the name of every pod's cgroup.
+        assert_eq!(send("", apply("")).await.unwrap(), json!([""]));
+        let probe = json!({ "Udp": { "pod": "", "probe": "Listen" } });
+        assert_eq!(send("", probe).await.unwrap_err().code(), InfraCode::AgentFailed);
     }
 
     #[tokio::test(start_paused = true)]

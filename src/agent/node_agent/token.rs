@@ -14,11 +14,18 @@ const LIFETIME: Ms = Ms::secs(60 * 60);
 /// The age at which a client replaces its token. The rest of [`LIFETIME`] allows for a difference between the clocks.
 const RENEWAL_AGE: Ms = Ms::secs(5 * 60);
 
+/// The namespace of installed node agents. Its key covers the namespaces that runs create, whose names are random.
+pub const SYSTEM: &str = "trialnet-system";
+/// The prefix of the names of the namespaces that runs create.
+pub const RUN_NAMESPACE_PREFIX: &str = "trialnet-";
+
 /// The permission that a [`Token`] grants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
     /// The ID of the run that the client acts for.
     pub run: String,
+    /// The namespace whose key signs the claims.
+    pub namespace: String,
     /// The UIDs of the run's pods on this cluster node. Requests about any other pod or container are refused.
     pub pods: BTreeSet<String>,
     /// The time of issue on the client's clock, in seconds since the Unix epoch.
@@ -34,17 +41,27 @@ pub struct Token {
 }
 
 impl Claims {
-    /// Creates the claims of `run` on the pods with these UIDs, issued at `now`.
+    /// Creates the claims of `run` on the pods with these UIDs, issued at `now`, for the key of `namespace`.
     #[must_use]
-    pub fn new(run: &str, pods: BTreeSet<String>, now: SystemTime) -> Self {
+    pub fn new(run: &str, namespace: &str, pods: BTreeSet<String>, now: SystemTime) -> Self {
         Self {
             run: run.to_owned(),
+            namespace: namespace.to_owned(),
             pods,
             issued_at: unix_seconds(now),
         }
     }
 
-    /// Signs the claims with `key`, the node agents' shared secret.
+    /// Returns whether the key of these claims is valid for the pods of `namespace`.
+    #[must_use]
+    pub fn covers(&self, namespace: &str) -> bool {
+        match self.namespace.as_str() {
+            SYSTEM => namespace.starts_with(RUN_NAMESPACE_PREFIX) && namespace != SYSTEM,
+            own => own == namespace,
+        }
+    }
+
+    /// Signs the claims with the `key` of their namespace.
     #[must_use]
     pub fn sign(&self, key: &[u8]) -> Token {
         Token {
@@ -88,15 +105,15 @@ impl Claims {
 }
 
 impl Token {
-    /// Verifies the signature in constant time, and returns the claims.
+    /// Verifies the signature in constant time, and returns the claims. `find_key` returns the key of a namespace.
     ///
     /// # Errors
-    /// `infra/agent-refused` if the token was not signed with `key`, or is not valid at `now`.
-    pub fn verify(self, key: &[u8], now: SystemTime) -> Result<Claims, InfraError> {
+    /// `infra/agent-refused` if the token was not signed with the key of its namespace, or is not valid at `now`.
+    pub fn verify(self, find_key: impl FnOnce(&str) -> Option<Vec<u8>>, now: SystemTime) -> Result<Claims, InfraError> {
+        let Claims { run, namespace, .. } = &self.claims;
         let signature = hex::decode(&self.signature).unwrap_or_default();
-        if self.claims.mac(key).verify_slice(&signature).is_err() {
-            let run = &self.claims.run;
-            let message = format!("the token is not valid for run {run:?} and the pods in the request");
+        if find_key(namespace).is_none_or(|key| self.claims.mac(&key).verify_slice(&signature).is_err()) {
+            let message = format!("the token of run {run:?} is not signed with the agent's key for {namespace:?}");
             return Err(InfraError::new(InfraCode::AgentRefused, message));
         }
         self.claims.check_expiry(now)?;
@@ -118,16 +135,22 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs(60 * minute)
     }
 
+    fn find_key(namespace: &str) -> Option<Vec<u8>> {
+        namespace.starts_with("team").then(|| b"key".to_vec())
+    }
+
     fn issue(minute: u64) -> Claims {
-        Claims::new("cafe", ["pod".to_owned()].into(), at(minute))
+        Claims::new("cafe", "team", ["pod".to_owned()].into(), at(minute))
     }
 
     #[test]
     fn the_signature_covers_every_claim() {
         let token = issue(100).sign(b"key");
-        assert_eq!(token.clone().verify(b"key", at(100)).unwrap(), issue(100));
-        token.clone().verify(b"other", at(100)).unwrap_err();
-        let forgeries: [fn(&mut Token); 5] = [
+        assert_eq!(token.clone().verify(find_key, at(100)).unwrap(), issue(100));
+        token.clone().verify(|_| Some(b"other".to_vec()), at(100)).unwrap_err();
+        let forgeries: [fn(&mut Token); 7] = [
+            |token| token.claims.namespace.push('0'),
+            |token| token.claims.namespace.clear(),
             |token| token.claims.run.push('0'),
             |token| token.claims.pods.extend(["other".to_owned()]),
             |token| token.claims.issued_at += 1,
@@ -137,13 +160,23 @@ mod tests {
         for forge in forgeries {
             let mut forged = token.clone();
             forge(&mut forged);
-            forged.verify(b"key", at(100)).unwrap_err();
+            forged.verify(find_key, at(100)).unwrap_err();
         }
     }
 
     #[test]
+    fn only_the_system_key_covers_more_than_one_namespace() {
+        let covered = |key| {
+            let claims = Claims::new("cafe", key, [].into(), at(0));
+            ["team", "team-b", "trialnet-a-1", SYSTEM].map(|namespace| claims.covers(namespace))
+        };
+        assert_eq!(covered("team"), [true, false, false, false]);
+        assert_eq!(covered(SYSTEM), [false, false, true, false]);
+    }
+
+    #[test]
     fn a_token_is_valid_within_an_hour_of_its_issue() {
-        let verify = |minute| issue(100).sign(b"key").verify(b"key", at(minute));
+        let verify = |minute| issue(100).sign(b"key").verify(find_key, at(minute));
         verify(40).unwrap();
         verify(160).unwrap();
         assert!(verify(39).unwrap_err().to_string().contains("not valid yet"));

@@ -296,6 +296,7 @@ impl ContainerSupervisor {
                 Ok(ProberRequest::MeasureStress(stressors.last.get(&fault).copied()))
             }
             SupervisorRequest::Udp(probe) => Ok(ProberRequest::Udp(probe)),
+            SupervisorRequest::TestPeers(peers) => Ok(ProberRequest::TestPeers(peers)),
             request => {
                 self.sibling_down &= request != SupervisorRequest::Start;
                 return self.core.handle(&spec.node.clone(), None, request, responder);

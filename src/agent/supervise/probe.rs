@@ -19,7 +19,7 @@ use crate::link_probe::LinkProbe;
 use crate::process_table::ProcessId;
 use crate::udp_probe::{ProbeListeners, UdpProbe};
 use crate::wire::{Client, Connection, Response, encode};
-use crate::{corrupt, link_probe, ownership, remove_markers};
+use crate::{corrupt, link_probe, ownership, reachability, remove_markers};
 
 /// The source IP of the prober's connections, by which they are told apart from the node's.
 const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));
@@ -55,6 +55,8 @@ pub(super) enum ProberRequest {
     MeasureStress(Option<ProcessId>),
     /// Listens for, sends or counts the datagrams that measure packet loss.
     Udp(UdpProbe),
+    /// Connects to other pods.
+    TestPeers(Vec<reachability::Peer>),
 }
 
 /// Runs the prober, the supervisor's child process that verifies faults, until its standard input closes.
@@ -91,6 +93,7 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         ProberRequest::MeasureDisk(root, operation) => encode(crate::disk::probe::measure(root, operation).await?),
         #[cfg(target_os = "linux")]
         ProberRequest::WriteMarkers(root) => encode(crate::disk::probe::write_markers(root).await?),
+        ProberRequest::TestPeers(peers) => encode(reachability::test_peers(&peers).await),
         ProberRequest::Udp(probe) => {
             (listeners.run(probe, None).await).context(InfraCode::Prober, "a UDP probe failed")
         }

@@ -260,6 +260,8 @@ pub enum SupervisorRequest {
     MeasureStress(String),
     /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from the pod.
     Udp(UdpProbe),
+    /// Connects to other pods, bypassing the link proxies. Returns an `Option<String>` for each: why it failed.
+    TestPeers(Vec<crate::reachability::Peer>),
 }
 
 /// The reply to [`SupervisorRequest::Hello`].

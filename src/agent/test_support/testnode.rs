@@ -19,6 +19,9 @@ pub struct TestnodeArgs {
     /// An address to dial, and to redial whenever the connection closes
     #[arg(long)]
     pub dial: Vec<SocketAddr>,
+    /// Connect to this address once, and exit with 1 if that fails within three seconds
+    #[arg(long)]
+    pub connect: Option<SocketAddr>,
     /// Bytes to write to standard output at startup
     #[arg(long, default_value_t = 0)]
     pub spam: usize,
@@ -53,6 +56,10 @@ pub async fn run(args: TestnodeArgs) -> ExitCode {
 
 async fn node(args: TestnodeArgs) -> io::Result<ExitCode> {
     let beat = Duration::from_millis(args.beat);
+    if let Some(address) = args.connect {
+        tokio::time::timeout(Duration::from_secs(3), TcpStream::connect(address)).await??;
+        return Ok(ExitCode::SUCCESS);
+    }
     if args.session {
         nix::unistd::setsid()?;
     }

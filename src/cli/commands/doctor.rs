@@ -8,11 +8,10 @@ mod host;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
+use trialnet_model::Provider;
 use trialnet_model::error::InfraError;
-use trialnet_model::{BackendKind, Plan, Provider};
 use trialnet_report::describe::{count, wrap_indented};
-use trialnet_report::ui::{Ui, paint};
-use trialnet_scenario::load_all_text;
+use trialnet_report::ui::paint;
 
 use super::context::Context;
 use super::load::LoadArgs;
@@ -60,7 +59,7 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
     let mut runs_host_binaries = true;
     if args.backend == Backend::Kubernetes {
         let checked = match plans.is_empty() {
-            true => load_example(&load, ui)?,
+            true => load.load_example(ui)?.networks().to_vec(),
             false => plans.clone(),
         };
         let (cluster_checks, provider) =
@@ -74,21 +73,6 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
     }
     ui.out(&render(&checks));
     Ok(exit_code(&checks))
-}
-
-/// Returns a network of one devnode with the settings of the cluster file, to check a cluster without a scenario.
-fn load_example(load: &LoadArgs, ui: &Ui) -> Result<Vec<Plan>> {
-    let text = "format = 2\nname = 'doctor'\nnetwork = { chain = 'devnode', groups.validator.role = 'validator' }\n\
-                steps = [{ wait = '1s' }]";
-    let name = "the example scenario";
-    let options = crate::run::options(BackendKind::Kubernetes, None);
-    let runs = load.load_with(
-        |_, options| load_all_text(name, text, options),
-        name.as_ref(),
-        &options,
-        ui,
-    )?;
-    Ok(runs[0].plan.networks().to_vec())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

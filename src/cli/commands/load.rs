@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_model::{BackendKind, list};
+use trialnet_model::{BackendKind, ScenarioPlan, list};
 use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
 use trialnet_report::ui::annotation::Annotation;
@@ -72,6 +72,16 @@ impl LoadArgs {
             }
         }
         Ok(runs)
+    }
+
+    /// Returns a network of one devnode on Kubernetes with the settings of the cluster file, for a command that has no
+    /// scenario.
+    pub(super) fn load_example(&self, ui: &Ui) -> Result<ScenarioPlan> {
+        let text = "name = 'example'\nnetwork = { chain = 'devnode', validators = 1 }";
+        let name = "the example scenario";
+        let load = |_: &Path, options: &Options| trialnet_scenario::load_all_text(name, text, options);
+        let options = run::options(BackendKind::Kubernetes, None);
+        Ok(self.load_with(load, name.as_ref(), &options, ui)?.remove(0).plan)
     }
 
     /// Loads a file with `load`, applies the cluster file and the installed versions, and prints any errors.

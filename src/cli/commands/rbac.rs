@@ -1,9 +1,13 @@
 //! `trialnet rbac`: prints the RBAC role that runs need, for a cluster administrator to apply.
 
 use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser as _};
 use itertools::Itertools;
-use trialnet_kubernetes::access::{self, RoleOptions, RoleSubject};
+use trialnet_kubernetes::access::Feature;
+use trialnet_kubernetes::access::roles::{self, Options, Place, Subject};
+use trialnet_kubernetes::api::Manifest;
 use trialnet_model::PullSecret;
+use trialnet_report::describe::wrap_indented;
 use trialnet_report::ui::Ui;
 
 use crate::error::CommandError;
@@ -27,14 +31,18 @@ pub(crate) struct RbacArgs {
     #[arg(long, value_name = "NAMESPACE/NAME", default_value = "default/trialnet", value_parser = parse_service_account, conflicts_with_all = ["user", "group"])]
     service_account: (String, String),
 
-    /// Also allow creating the privileged node agents, needed for packet-level faults, read-only volumes and faults on
-    /// attached pods.
+    /// Also allow using the node agents that `trialnet render --agents` has installed, for packet and disk faults and
+    /// for faults on attached pods.
     #[arg(long)]
     node_agent: bool,
 
-    /// Also allow reading and patching cluster nodes, needed to drain them or make them fail.
-    #[arg(long)]
+    /// Also allow reading and patching all cluster nodes, needed to drain them or make them fail.
+    #[arg(long, conflicts_with = "attach")]
     nodes: bool,
+
+    /// Leave out the permissions for a feature that the scenarios do not use. Can be repeated.
+    #[arg(long, value_name = "FEATURE", value_delimiter = ',', value_parser = feature_parser())]
+    without: Vec<Feature>,
 
     /// Grant the permissions that scenarios with `attach` need to use existing pods in this namespace. By default, the
     /// role is for runs that create their own namespace.
@@ -50,30 +58,91 @@ pub(crate) struct RbacArgs {
     pull_secrets: Vec<PullSecret>,
 }
 
-/// Implements `trialnet rbac`: prints the RBAC role for runs and its binding, as YAML.
+/// Implements `trialnet rbac`: prints the roles for runs and their bindings as YAML, after a comment on what they allow.
 pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
     let subject = match (&args.user, &args.group, args.service_account.clone()) {
-        (Some(user), _, _) => RoleSubject::User(user.clone()),
-        (None, Some(group), _) => RoleSubject::Group(group.clone()),
-        (None, None, (namespace, name)) => RoleSubject::ServiceAccount(namespace, name),
+        (Some(user), _, _) => Subject::User(user.clone()),
+        (None, Some(group), _) => Subject::Group(group.clone()),
+        (None, None, (namespace, name)) => Subject::ServiceAccount(namespace, name),
     };
-    let is_namespaced = args.attach.is_some() || args.namespace.is_some();
-    let extra = [
-        args.node_agent.then_some(access::NODE_AGENTS),
-        (is_namespaced && (args.node_agent || args.nodes)).then_some(access::CLUSTER_WIDE),
-        args.nodes.then_some(access::KUBE_NODES),
-    ];
-    let options = RoleOptions {
-        attach: args.attach.as_deref(),
-        shared: args.namespace.as_deref(),
-        extra: &extra.into_iter().flatten().collect_vec(),
+    let options = Options {
+        place: match (&args.attach, &args.namespace) {
+            (Some(namespace), _) => Place::Attached(namespace),
+            (None, Some(namespace)) => Place::Shared(namespace),
+            (None, None) => Place::OwnNamespace,
+        },
+        without: &args.without,
+        node_agent: args.node_agent,
+        kube_nodes: args.nodes,
         pull_secrets: &args.pull_secrets,
     };
-    let objects = access::role(&args.name, &subject, options);
-    let documents: Result<Vec<_>, _> = objects.iter().map(serde_saphyr::to_string).collect();
-    let documents = documents.map_err(|error| CommandError::wrap(exit::INTERNAL_ERROR, &error))?;
-    ui.out(&documents.join("---\n"));
+    let paragraphs = describe_reach(&options).into_iter();
+    let mut paragraphs = paragraphs.map(|text| {
+        wrap_indented(&text, 0, 78, usize::MAX)
+            .iter()
+            .map(|line| format!("# {line}\n"))
+            .join("")
+    });
+    let objects = roles::build(&args.name, &subject, &options);
+    let yaml: String = objects.iter().map(Manifest::yaml).try_collect()?;
+    ui.out(&(paragraphs.join("#\n") + &yaml));
     Ok(exit::PASSED)
+}
+
+/// Says what the roles amount to, in particular where RBAC cannot confine them to trialnet's objects.
+fn describe_reach(options: &Options<'_>) -> Vec<String> {
+    let mut paragraphs = vec![match options.place {
+        Place::OwnNamespace => "These roles control all of trialnet's runs in the cluster. They can also list all \
+                                namespaces, cluster nodes and volumes, and create any number of namespaces."
+            .to_owned(),
+        Place::Shared(namespace) => format!(
+            "This role amounts to control of the namespace {namespace}: it can create pods there, and so read its \
+             Secrets and act as its service accounts. The namespace must enforce the `baseline` or `restricted` Pod \
+             Security Standard, or such a pod can take over its cluster node."
+        ),
+        Place::Attached(namespace) => format!(
+            "This role can read the logs of every pod in the namespace {namespace}, connect to any of its ports, \
+             and remove it unless `--without pod-deletion,eviction` is given."
+        ),
+    }];
+    let has_policies =
+        !matches!(options.place, Place::Attached(_)) && !options.without.contains(&Feature::NetworkPolicy);
+    let further = [
+        (
+            options.creates_namespaces(),
+            "The ValidatingAdmissionPolicy confines the subject to the namespaces of runs (trialnet-*, with Pod \
+             Security enforced). Never delete it before the binding: without it, the roles amount to cluster-admin. \
+             It also limits the subject's other roles, so use a subject that only runs trialnet.",
+        ),
+        (
+            has_policies,
+            "The permission to write NetworkPolicies can undo a default-deny policy wherever the role applies. \
+             `--without network-policy` omits it.",
+        ),
+        (
+            options.node_agent,
+            "With the key of the node agents, the subject can inject faults into every pod that the role reaches.",
+        ),
+        (
+            options.kube_nodes,
+            "The permission to patch cluster nodes is not confined: it can cordon, taint and relabel each of them, \
+             and so evict any workload. The subject can also list all pods, with their environment variables.",
+        ),
+    ];
+    paragraphs.extend(
+        further
+            .into_iter()
+            .filter(|(applies, _)| *applies)
+            .map(|(_, text)| text.to_owned()),
+    );
+    paragraphs
+}
+
+fn feature_parser() -> impl clap::builder::TypedValueParser<Value = Feature> {
+    let values = Feature::VARIANTS.iter();
+    let values = values.map(|(feature, description)| PossibleValue::new(feature.as_str()).help(description.trim()));
+    PossibleValuesParser::new(values)
+        .try_map(|name| Feature::all().find(|feature| feature.as_str() == name).ok_or("unknown"))
 }
 
 /// Parses a service account: `NAMESPACE/NAME`.
@@ -106,6 +175,7 @@ mod tests {
             service_account: ("ci".into(), "trialnet".into()),
             node_agent: false,
             nodes: false,
+            without: Vec::new(),
             attach: None,
             pull_secrets: Vec::new(),
         };
@@ -122,20 +192,6 @@ mod tests {
     #[test]
     fn attach_role_is_namespaced() {
         insta::assert_snapshot!(printed(|args| args.attach = Some("chain".into())));
-        let text = printed(|args| {
-            args.attach = Some("chain".into());
-            args.nodes = true;
-        });
-        assert!(
-            text.contains("kind: ClusterRole\n") && text.contains("kind: Role\n"),
-            "{text}"
-        );
-        assert!(!text.contains("statefulsets"), "{text}");
-        let text = printed(|args| {
-            args.attach = Some("chain".into());
-            args.node_agent = true;
-        });
-        assert!(text.contains("namespaces") && text.contains("daemonsets"), "{text}");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
+use itertools::Itertools as _;
 use trialnet_chain::chain_by_name;
 use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
@@ -13,7 +14,7 @@ use trialnet_kubernetes::objects::{Image, Options, RunScope};
 use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::NodeSpec;
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, ScenarioPlan, env};
+use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan, env};
 
 use super::context::Context;
 use super::load::LoadArgs;
@@ -23,8 +24,8 @@ use crate::{backend, exit};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RenderArgs {
     /// The scenario file.
-    #[arg(value_hint = ValueHint::FilePath)]
-    file: PathBuf,
+    #[arg(value_hint = ValueHint::FilePath, required_unless_present = "agents")]
+    file: Option<PathBuf>,
 
     #[command(flatten)]
     load: LoadArgs,
@@ -34,32 +35,43 @@ pub(crate) struct RenderArgs {
     seed: Option<u64>,
 
     /// Print the objects of a run in this existing namespace [default: a new namespace, trialnet-SCENARIO-SEED].
-    #[arg(long, value_name = "NAME")]
-    namespace: Option<String>,
+    /// With --agents, a namespace whose pods the agents serve; can then be repeated.
+    #[arg(long = "namespace", value_name = "NAME")]
+    namespaces: Vec<String>,
 
     /// Print the values in Secrets, such as private keys, instead of REDACTED.
     #[arg(long)]
     show_secrets: bool,
 
-    /// Print only the node agents (a privileged DaemonSet that all runs share); prints nothing if the scenario needs
-    /// none.
-    #[arg(long, conflicts_with_all = ["namespace", "show_secrets"])]
+    /// Print the node agents (a privileged DaemonSet) for an administrator to install, with new secret keys.
+    #[arg(long, conflicts_with = "show_secrets")]
     agents: bool,
+
+    /// The image of the node agents [default: `agent_image` of the scenario or the cluster file].
+    #[arg(long, value_name = "IMAGE", requires = "agents")]
+    image: Option<String>,
 }
 
-/// Prints the objects of a scenario's networks in the order they are applied.
+/// Prints the objects of a scenario's networks in the order they are applied, or those of the node agents.
 pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, CommandError> {
     let Context { ui, exe, cancel } = context;
-    let plan = args
-        .load
-        .load_one(&args.file, BackendKind::Kubernetes, args.seed, ui)?
-        .plan;
+    let plan = match &args.file {
+        Some(file) => args.load.load_one(file, BackendKind::Kubernetes, args.seed, ui)?.plan,
+        None => args.load.load_example(ui)?,
+    };
+    if args.agents {
+        ui.out(&render_agents(args, plan.first())?);
+        return Ok(exit::PASSED);
+    }
+    let Ok(namespace) = args.namespaces.iter().at_most_one() else {
+        return Err(CommandError::usage("--namespace can be repeated only with --agents"));
+    };
     // The tag of an image depends on its binary.
     let Some(downloaded) = crate::run::download_binaries(plan.networks(), cancel).await else {
         return Ok(exit::INTERRUPTED);
     };
     downloaded?;
-    let networks = render_networks(&plan, args.namespace.as_deref(), |plan, specs| {
+    let networks = render_networks(&plan, namespace.map(String::as_str), |plan, specs| {
         PodImages::choose(
             plan,
             specs,
@@ -67,27 +79,13 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
             exe,
         )
     })?;
-    // All networks share one set of node agents.
-    let agent_user = plan
-        .networks()
-        .iter()
-        .position(|network| network.agent_requirements().any());
-    let yaml: Result<String, _> = match (args.agents, agent_user) {
-        (true, None) => Ok(String::new()),
-        (true, Some(position)) => {
-            let (_, options) = &networks[position];
-            node_agents::objects(options).iter().map(Manifest::yaml).collect()
-        }
-        (false, _) => {
-            let redact = |object: Manifest| if args.show_secrets { object } else { object.redacted() };
-            let objects = networks.into_iter().flat_map(|(objects, _)| objects);
-            objects.map(|object| redact(object).yaml()).collect()
-        }
-    };
-    ui.out(&yaml?);
-    if args.agents {
-        return Ok(exit::PASSED);
-    }
+    let redact = |object: Manifest| if args.show_secrets { object } else { object.redacted() };
+    let objects = networks.into_iter().flatten();
+    ui.out(
+        &objects
+            .map(|object| redact(object).yaml())
+            .collect::<Result<String, _>>()?,
+    );
     for group in plan.networks().iter().flat_map(|network| &network.kubernetes.deployed) {
         let reason = "they depend on addresses that the cluster assigns";
         ui.err(&format!(
@@ -102,10 +100,37 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
     {
         ui.err("the objects are shown as for one cluster, without the relays that connect the clusters");
     }
-    if agent_user.is_some() {
-        ui.err("this scenario also needs node agents in a separate namespace; print them with `--agents`");
+    if plan.networks().iter().any(|network| network.agent_requirements().any()) {
+        ui.err("this scenario also needs the node agents; `--agents` prints their installation");
     }
     Ok(exit::PASSED)
+}
+
+/// Renders the installation of the node agents as YAML, with the labels, limits and pull secrets of `plan`.
+fn render_agents(args: &RenderArgs, plan: &Plan) -> Result<String, CommandError> {
+    let settings = &plan.kubernetes;
+    let Some(name) = args.image.clone().or_else(|| settings.agent_image.clone()) else {
+        return Err(CommandError::usage(
+            "--agents needs --image; `trialnet image --name REGISTRY/NAME:TAG --output agent.tar` builds the image",
+        ));
+    };
+    let images = PodImages {
+        own: Image {
+            name,
+            program: None,
+            pull: settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
+        },
+        components: BTreeMap::new(),
+    };
+    let namespaces = args
+        .namespaces
+        .iter()
+        .chain(&settings.namespace)
+        .unique()
+        .cloned()
+        .collect_vec();
+    let objects = node_agents::installation(&network_options(plan, "", images), &namespaces);
+    Ok(objects.iter().map(Manifest::yaml).collect::<Result<_, _>>()?)
 }
 
 /// Renders the objects of each network in the shared `namespace`, or else in one of its own.
@@ -113,14 +138,13 @@ fn render_networks(
     plan: &ScenarioPlan,
     namespace: Option<&str>,
     images: impl Fn(&Plan, &[NodeSpec]) -> Result<PodImages, InfraError>,
-) -> Result<Vec<(Vec<Manifest>, Options)>, InfraError> {
+) -> Result<Vec<Vec<Manifest>>, InfraError> {
     let seeds = (0..).map(|position| plan.seed().wrapping_add(position));
     let run_ids: Vec<String> = seeds.map(derive_run_id).take(plan.networks().len()).collect();
     let mut rendered = Vec::new();
     for (network, run) in plan.networks().iter().zip(&run_ids) {
-        rendered.push(objects_with_images(network, run, &run_ids, namespace, |specs| {
-            images(network, specs)
-        })?);
+        let (objects, _) = objects_with_images(network, run, &run_ids, namespace, |specs| images(network, specs))?;
+        rendered.push(objects);
     }
     Ok(rendered)
 }
@@ -189,15 +213,37 @@ pub fn objects_with_images(
         .cloned()
         .chain(jobs.iter().map(objects::job::spec));
     let images = images(&Vec::from_iter(specs))?;
-    let (voting, min_available) = backend::min_available(plan).unzip();
     let options = Options {
-        run: run.to_owned(),
         related_runs: related_runs.to_vec(),
+        scope,
+        ..network_options(plan, run, images)
+    };
+    let mut objects = objects::setup::preview(&options);
+    for job in &jobs {
+        let image = options
+            .images
+            .get(&(objects::job::spec(job).name, objects::job::CONTAINER.to_owned()));
+        objects.push(objects::job::pod(job, image.unwrap_or(&options.own_image), &options));
+    }
+    objects.extend(objects::network(&rendered.nodes, &addresses, &links, &options)?);
+    if let Some(observer) = trialnet_engine::observer(plan, chain, &rendered) {
+        objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
+    }
+    Ok((objects, options))
+}
+
+/// Returns the options for the objects of a network in a namespace of its own, without anything that only a real run
+/// knows.
+pub(super) fn network_options(plan: &Plan, run: &str, images: PodImages) -> Options {
+    let (voting, min_available) = backend::min_available(plan).unzip();
+    Options {
+        run: run.to_owned(),
+        related_runs: Vec::new(),
         scenario: plan.title(),
         owner: None,
-        scope,
+        scope: RunScope::whole(&objects::namespace_name(&plan.title(), run)),
         lease_uid: None,
-        settings: settings.clone(),
+        settings: plan.kubernetes.clone(),
         persistence: plan.network.persistence,
         fault_lease: Ms::secs(10),
         arch: None,
@@ -216,25 +262,11 @@ pub fn objects_with_images(
         shapes: Vec::new(),
         token_digest: String::new(),
         expires: None,
-    };
-    let mut objects = objects::setup::preview(&options);
-    for job in &jobs {
-        let image = options
-            .images
-            .get(&(objects::job::spec(job).name, objects::job::CONTAINER.to_owned()));
-        objects.push(objects::job::pod(job, image.unwrap_or(&options.own_image), &options));
     }
-    objects.extend(objects::network(&rendered.nodes, &addresses, &links, &options)?);
-    if let Some(observer) = trialnet_engine::observer(plan, chain, &rendered) {
-        objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
-    }
-    Ok((objects, options))
 }
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::PullPolicy;
-
     use super::*;
 
     fn choose_images(specs: &[NodeSpec]) -> PodImages {
@@ -268,7 +300,7 @@ mod tests {
         ] {
             let networks = render_networks(&runs[0].plan, namespace, |_, specs| Ok(choose_images(specs))).unwrap();
             assert_eq!(networks.len(), expected.len());
-            for ((objects, _), namespace) in networks.iter().zip(expected) {
+            for (objects, namespace) in networks.iter().zip(expected) {
                 assert!(!objects.is_empty());
                 for object in objects {
                     let yaml = object.yaml().unwrap();

@@ -1,24 +1,28 @@
 //! The RBAC permissions that trialnet needs, and the check for them.
 //!
-//! [`RUN_PERMISSIONS`] is the single list: it is checked before a run, `trialnet doctor` shows what is missing, and
-//! `trialnet rbac` prints it as a role. Add an entry for each new kind of API call.
+//! The lists here are checked before a run and by `trialnet doctor`, and `trialnet rbac` prints them as roles
+//! ([`roles`]). Add an entry for each new kind of API call.
+//!
+//! A run that creates its namespace has few cluster-wide permissions. It gets the others by binding a ClusterRole, the
+//! *run role*, in that namespace. A cluster-wide permission to patch Secrets would reveal them, and no admission policy
+//! could prevent that, because the API server applies a patch before admission and quotes the result in its errors.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+pub mod roles;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable as _};
 use futures::{StreamExt, TryStreamExt};
 use itertools::Itertools as _;
-use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
-use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
-use kube::Client;
+use k8s_openapi::api::authentication::v1::SelfSubjectReview;
+use k8s_openapi::api::authorization::v1::{SelfSubjectAccessReview, SelfSubjectRulesReview};
+use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule, RoleBinding};
 use serde_json::{Value, json};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::{Plan, PullSecret};
 
-use super::{Api, Failure, Manifest};
+use super::{Api, Cause, Failure, Manifest};
 use crate::objects::node_agents::{self, SYSTEM};
-use crate::objects::{MANAGED_BY, MANAGER};
 
 /// The RBAC verbs that trialnet needs on one Kubernetes resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +33,10 @@ pub struct Permission {
     pub verbs: &'static [&'static str],
     /// The one object that the permission is limited to; `None`: all objects.
     pub name: Option<&'static str>,
-    /// Whether the resource is cluster-scoped or namespaced, and whether the permission is optional.
+    /// Where the permission must be granted, and whether it is optional.
     pub scope: Scope,
+    /// The feature that alone needs the permission; `None` if every run does.
+    pub feature: Option<Feature>,
     /// Why trialnet needs the permission; shown to the user if it is missing.
     pub purpose: &'static str,
 }
@@ -38,14 +44,35 @@ pub struct Permission {
 /// Where an RBAC permission must be granted, and whether a run can do without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// The resource is cluster-scoped, and a run fails without the permission.
+    /// A run fails without the permission for the whole cluster.
     Cluster,
-    /// The resource is namespaced, and a run fails without the permission in its namespace.
-    Run,
-    /// Like [`Self::Run`], but a run in a shared namespace does not need the permission.
-    OwnNamespace,
+    /// A run fails without the permission in its namespace.
+    Namespace,
     /// The resource is cluster-scoped, and a run works without the permission but skips some checks.
     Optional,
+}
+
+trialnet_model::keywords! {
+    /// A feature whose permissions only the scenarios that use it need.
+    pub enum Feature {
+        /// The run's NetworkPolicy, unless `isolation` is "none".
+        NetworkPolicy = "network-policy",
+        /// The run's PodDisruptionBudget, unless `disruption_budget` is false.
+        DisruptionBudget = "disruption-budget",
+        /// PersistentVolumeClaims, unless `persistence` is "ephemeral" or "memory".
+        Volumes = "volumes",
+        /// Faults that evict pods.
+        Eviction = "eviction",
+        /// Faults that delete attached pods.
+        PodDeletion = "pod-deletion",
+    }
+}
+
+impl Feature {
+    /// Returns all features.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::VARIANTS.iter().map(|(feature, _)| *feature)
+    }
 }
 
 /// Creates a permission that is needed in the run's namespace. `resource` is written as for kubectl: `pods/log`.
@@ -54,7 +81,8 @@ const fn allow(resource: &'static str, verbs: &'static [&'static str], purpose: 
         resource,
         verbs,
         name: None,
-        scope: Scope::Run,
+        scope: Scope::Namespace,
+        feature: None,
         purpose,
     }
 }
@@ -67,6 +95,15 @@ impl Permission {
     const fn named(mut self, name: &'static str) -> Self {
         self.name = Some(name);
         self
+    }
+
+    const fn only_for(mut self, feature: Feature) -> Self {
+        self.feature = Some(feature);
+        self
+    }
+
+    fn is_needed_by(&self, features: &BTreeSet<Feature>) -> bool {
+        self.feature.is_none_or(|feature| features.contains(&feature))
     }
 
     /// Returns the resource without its API group, and the group, which is empty for the core group.
@@ -82,254 +119,311 @@ const WATCH: &[&str] = &["list", "watch"];
 const CONNECT: &[&str] = &["get", "create"];
 const MANAGE: &[&str] = &["get", "list", "create", "patch", "delete"];
 
-const NAMESPACES: Permission =
-    allow("namespaces", MANAGE, "one per run: created, renewed and deleted").scope(Scope::Cluster);
 const LEASE: Permission = allow("jobs.batch", MANAGE, "the lease, whose expiry removes a killed run");
-const IP_ADDRESSES: Permission = allow(
-    "ipaddresses.networking.k8s.io",
-    &["get"],
-    "removing the namespace of a killed run",
-)
-.scope(Scope::Optional);
+const EVICTION: Permission = allow("pods/eviction", &["create"], "eviction faults").only_for(Feature::Eviction);
+const DELETE_NAMESPACE: Permission = allow("namespaces", &["delete"], "removing the run's namespace");
 
-/// The part of [`RUN_PERMISSIONS`] that a run in a shared namespace needs. Kubernetes' `admin` role includes it.
-static SHARED_NAMESPACE: LazyLock<Vec<Permission>> = LazyLock::new(|| {
-    let all = RUN_PERMISSIONS.iter().copied();
-    all.filter(|permission| permission.scope == Scope::Run).collect()
-});
-
-/// The permissions of a run that creates its own namespace.
-pub const RUN_PERMISSIONS: &[Permission] = &[
-    NAMESPACES,
-    allow("resourcequotas", APPLY_AND_READ, "namespace limits; diagnostics").scope(Scope::OwnNamespace),
-    allow("limitranges", APPLY, "default limits for containers").scope(Scope::OwnNamespace),
+/// The permissions for a network's objects in any namespace. Kubernetes' `admin` role includes them.
+const NETWORK: &[Permission] = &[
     LEASE,
-    allow("networkpolicies.networking.k8s.io", APPLY, "isolating the nodes"),
-    allow("poddisruptionbudgets.policy", APPLY, "keeping a quorum available"),
+    allow(
+        "networkpolicies.networking.k8s.io",
+        &["create", "patch", "list"],
+        "isolating the nodes",
+    )
+    .only_for(Feature::NetworkPolicy),
+    allow("poddisruptionbudgets.policy", APPLY, "keeping a quorum available").only_for(Feature::DisruptionBudget),
     allow("services", APPLY_AND_READ, "a DNS name per node; diagnostics"),
     allow("configmaps", APPLY_AND_READ, "node files; diagnostics"),
     allow("secrets", APPLY, "node keys"),
     allow("statefulsets.apps", APPLY_AND_READ, "one per node"),
     allow(
         "persistentvolumeclaims",
-        APPLY_AND_READ,
-        "node volumes, created directly when a job populates them",
+        &["list"],
+        "diagnostics; checking the teardown",
     ),
+    allow(
+        "persistentvolumeclaims",
+        &["get", "create", "patch"],
+        "volumes that a job populates",
+    )
+    .only_for(Feature::Volumes),
     allow(
         "pods",
         &["get", "list", "watch", "create", "patch", "delete"],
         "watching pods, pod deletion faults, jobs",
     ),
-    allow("pods", &["deletecollection"], "a fast teardown").scope(Scope::OwnNamespace),
-    allow("persistentvolumeclaims", &["deletecollection"], "a fast teardown").scope(Scope::OwnNamespace),
     allow("pods/log", &["get"], "collecting logs"),
     allow("pods/portforward", CONNECT, "connecting to nodes, supervisors and jobs"),
-    allow("pods/eviction", &["create"], "eviction faults"),
+    EVICTION,
     allow("events", WATCH, "diagnosing pods that do not start"),
-    IP_ADDRESSES,
-    allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),
-    allow("persistentvolumes", &["list", "patch"], "deleting retained volumes").scope(Scope::Optional),
-    allow("storageclasses.storage.k8s.io", &["list"], "checking the storage class").scope(Scope::Optional),
 ];
 
-/// The permissions for attaching to an existing network: reading and deleting its pods.
-pub const ATTACH: &[Permission] = &[
+/// The permissions to create, renew and delete a namespace. RBAC lets a RoleBinding grant them for its own namespace.
+const OWN_NAMESPACE: &[Permission] = &[
+    allow("namespaces", &["get", "list", "create"], "one per run").scope(Scope::Cluster),
+    allow("namespaces", &["patch"], "renewing the run's namespace"),
+    DELETE_NAMESPACE,
     allow(
-        "pods",
-        &["get", "list", "watch", "delete"],
-        "discovering and watching pods, pod deletion faults",
-    ),
+        "ipaddresses.networking.k8s.io",
+        &["get"],
+        "removing the namespace of a killed run",
+    )
+    .scope(Scope::Optional),
+];
+
+/// The permissions that a network needs in addition if it has the namespace to itself.
+const WHOLE_NAMESPACE: &[Permission] = &[
+    allow("resourcequotas", APPLY_AND_READ, "namespace limits; diagnostics"),
+    allow("limitranges", APPLY, "default limits for containers"),
+    allow("pods", &["deletecollection"], "a fast teardown"),
+    allow("persistentvolumeclaims", &["deletecollection"], "a fast teardown").only_for(Feature::Volumes),
+    allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),
+    allow("persistentvolumes", &["list", "patch"], "deleting retained volumes")
+        .scope(Scope::Optional)
+        .only_for(Feature::Volumes),
+    allow("storageclasses.storage.k8s.io", &["list"], "checking the storage class")
+        .scope(Scope::Optional)
+        .only_for(Feature::Volumes),
+];
+
+/// The permissions for attaching to an existing network.
+const ATTACH: &[Permission] = &[
+    allow("pods", &["get", "list", "watch"], "discovering and watching pods"),
+    allow("pods", &["delete"], "pod deletion faults").only_for(Feature::PodDeletion),
     allow("pods/log", &["get"], "collecting logs"),
     allow("pods/portforward", CONNECT, "node RPC"),
-    allow("pods/eviction", &["create"], "eviction faults"),
+    allow("services", &["list"], "the addresses under which pods see each other"),
+    EVICTION,
     allow("events", WATCH, "diagnosing pods that do not start"),
 ];
 
-/// Additional permissions in the node agents' namespace, for plans with packet faults. Creating a privileged DaemonSet
-/// amounts to root access on the cluster nodes.
-pub const NODE_AGENTS: &[Permission] = &[
-    allow("secrets", &["get"], "the node agents' key").named(node_agents::NAME),
-    allow("daemonsets.apps", &["get", "patch"], "the node agents").named(node_agents::NAME),
-    allow("daemonsets.apps", &["create"], "deploying the node agents"),
-];
-
-/// The cluster-wide permissions with which a run on attached pods or in a shared namespace creates a namespace of its
-/// own, and uses the node agents.
-pub const CLUSTER_WIDE: &[Permission] = &[
-    NAMESPACES,
-    LEASE,
-    IP_ADDRESSES,
-    allow("secrets", APPLY, "the node agents' key"),
-    allow("pods", WATCH, "watching the node agents"),
+/// The permissions to connect to node agents, in their namespace. An agent serves only a client that has a key.
+const CONNECT_TO_AGENTS: &[Permission] = &[
+    allow("daemonsets.apps", &["get"], "finding the node agents").named(node_agents::NAME),
+    allow("pods", &["get", "list", "watch"], "watching the node agents"),
     allow("pods/portforward", CONNECT, "connecting to the node agents"),
     allow("events", WATCH, "diagnosing node agents that do not start"),
-    allow("services", APPLY_AND_READ, "the lease; finding the nodes' Service IPs"),
 ];
 
-/// The additional RBAC permissions for runs with faults on cluster nodes: to read, label and cordon Node objects.
-pub const KUBE_NODES: &[Permission] =
-    &[allow("nodes", &["get", "list", "patch"], "cluster node faults").scope(Scope::Cluster)];
+/// The permissions to deploy node agents, which amount to root access on the cluster nodes. No printed role has them.
+const DEPLOY_AGENTS: &[Permission] = &[
+    allow("daemonsets.apps", &["create", "patch", "delete"], "the node agents"),
+    allow("secrets", &["create"], "the node agents' key"),
+];
 
-/// The RBAC permission to read the Secrets named in the scenario's `pull_secrets`. It needs no separate check, because
-/// a run reads these Secrets before it starts any pod.
-const PULL_SECRETS: Permission = allow("secrets", &["get"], "copying registry credentials");
+const KUBE_NODES: &[Permission] = &[
+    allow("nodes", &["get", "list", "patch"], "cluster node faults").scope(Scope::Cluster),
+    allow("pods", &["list"], "sparing the cluster nodes of other runs").scope(Scope::Cluster),
+];
 
 /// Timeout for each `SelfSubjectAccessReview`, which checks one permission.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 const CONCURRENCY: usize = 16;
+/// The suffix of the name of the run role.
+const RUN_ROLE_SUFFIX: &str = "-run";
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+/// How long to wait until a new RoleBinding takes effect.
+const BINDING_RETRIES: ConstantBuilder = ConstantBuilder::new()
+    .with_delay(Duration::from_millis(50))
+    .with_max_times(100);
 
 /// An RBAC verb on a resource that trialnet needs, but that the kubeconfig's user is not allowed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissingPermission {
     /// The permission that lists the denied verb, with its resource and purpose.
     pub permission: Permission,
     /// The RBAC verb that the credentials are not allowed, such as `create`.
     pub verb: &'static str,
-    /// The API server's reason for denying the verb; often empty.
-    pub reason: String,
+}
+
+impl MissingPermission {
+    fn is_granted_by(&self, rule: &PolicyRule) -> bool {
+        let has = |list: &[String], item: &str| list.iter().any(|own| own == item || own == "*");
+        let (resource, group) = self.permission.resource_and_group();
+        has(&rule.verbs, self.verb)
+            && has(rule.resources.as_deref().unwrap_or_default(), resource)
+            && has(rule.api_groups.as_deref().unwrap_or_default(), group)
+            && rule.resource_names.as_ref().is_none_or(Vec::is_empty)
+    }
 }
 
 impl std::fmt::Display for MissingPermission {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Permission {
-            resource,
-            name,
-            purpose,
-            ..
-        } = self.permission;
-        let target = [self.verb, resource].into_iter().chain(name).join(" ");
-        match self.reason.as_str() {
-            "" => write!(f, "{target} ({purpose})"),
-            reason => write!(f, "{target} ({purpose}): {reason}"),
-        }
+        let target = [self.verb, self.permission.resource]
+            .into_iter()
+            .chain(self.permission.name);
+        write!(f, "{} ({})", target.format(" "), self.permission.purpose)
     }
 }
 
-/// Returns the RBAC permissions that a plan needs, as (namespace, permissions) pairs; `None` means all namespaces.
-/// `shared` is the namespace that the run shares, if any.
-#[must_use]
-pub fn required_permissions<'a>(
-    plan: &'a Plan,
-    shared: Option<&'a str>,
-) -> Vec<(Option<&'a str>, &'static [Permission])> {
-    let attached = plan.network.attach.as_ref().map(|attach| attach.namespace.as_str());
-    let mut permissions = vec![basic_permissions(attached, shared)];
-    if plan.agent_requirements().any() {
-        permissions.push((Some(SYSTEM), NODE_AGENTS));
-    }
-    if !plan.dedicated_nodes().is_empty() || plan.has_cluster_outage() {
-        permissions.push((None, KUBE_NODES));
-    }
-    if permissions.len() > 1 && attached.or(shared).is_some() {
-        permissions.push((None, CLUSTER_WIDE));
-    }
-    permissions
-}
-
-/// Returns the permissions of a run without privileged faults, and the namespace in which it needs them.
-fn basic_permissions<'a>(
-    attached: Option<&'a str>,
-    shared: Option<&'a str>,
-) -> (Option<&'a str>, &'static [Permission]) {
-    match (attached, shared) {
-        (Some(_), _) => (attached, ATTACH),
-        (None, Some(_)) => (shared, &SHARED_NAMESPACE),
-        (None, None) => (None, RUN_PERMISSIONS),
-    }
-}
-
-/// Returns the `permissions` that the credentials lack in `namespace` (`None`: all namespaces), which need not exist.
-///
-/// # Errors
-/// If the API server does not respond, or rejects the credentials.
-pub async fn check_for(
-    client: &Client,
-    namespace: Option<&str>,
-    permissions: &[Permission],
-) -> Result<Vec<MissingPermission>, InfraError> {
-    // Each review has its own timeout, so that the reviews do not share one deadline.
-    let api = &Api::new(client.clone()).with_timeout(REVIEW_TIMEOUT);
-    let mut reviews = Vec::new();
-    for &permission in permissions {
-        for &verb in permission.verbs {
-            reviews.push(async move {
-                let status = &api.create(&review(permission, verb, namespace)).await?["status"];
-                let reason = status["reason"].as_str().unwrap_or_default().to_owned();
-                Ok::<_, Failure>((status["allowed"] != true).then_some(MissingPermission {
-                    permission,
-                    verb,
-                    reason,
-                }))
-            });
-        }
-    }
-    let missing: Vec<_> = futures::stream::iter(reviews)
-        .buffered(CONCURRENCY)
-        .try_collect()
-        .await?;
-    Ok(missing.into_iter().flatten().collect())
-}
-
-/// An activity of a run that needs its own set of RBAC permissions.
-#[derive(Clone, Copy, Debug)]
+/// An activity of a run that needs its own set of RBAC permissions. The field is the namespace of the activity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need<'a> {
-    /// The permissions to deploy a network in the given namespace ([`RUN_PERMISSIONS`]).
+    /// Creating a namespace, and deploying a network in it.
     Run(&'a str),
-    /// The permissions to deploy a network in the given namespace, which trialnet does not create.
+    /// Deploying a network in a namespace that trialnet does not create.
     SharedNamespace(&'a str),
-    /// The permissions to attach to existing pods in the given namespace ([`ATTACH`]).
+    /// Attaching to existing pods.
     Attach(&'a str),
-    /// The permissions to deploy the node agents, a privileged DaemonSet ([`NODE_AGENTS`]).
-    NodeAgents,
-    /// The additional permissions for privileged faults outside a run's own namespace ([`CLUSTER_WIDE`]).
-    ClusterWide,
-    /// The permissions to cordon, drain, stop or pause cluster nodes ([`KUBE_NODES`]).
+    /// Creating an empty namespace, which owns the node agents and marks the cluster nodes of a run that has no other.
+    EmptyNamespace(&'a str),
+    /// Connecting to the node agents that an administrator has installed.
+    InstalledAgents,
+    /// Deploying node agents for this run.
+    OwnAgents(&'a str),
+    /// Cordoning, draining, stopping or pausing cluster nodes.
     KubeNodes,
 }
 
-/// Checks that the credentials have all permissions of a set that are not optional.
+impl<'a> Need<'a> {
+    /// Returns the permissions of this activity for a scenario that uses `features`.
+    #[must_use]
+    pub fn permissions(self, features: &BTreeSet<Feature>) -> Vec<Permission> {
+        let lists: &[&[Permission]] = match self {
+            Self::Run(_) => &[OWN_NAMESPACE, NETWORK, WHOLE_NAMESPACE],
+            Self::SharedNamespace(_) => &[NETWORK],
+            Self::Attach(_) => &[ATTACH],
+            Self::EmptyNamespace(_) => &[OWN_NAMESPACE],
+            Self::InstalledAgents => &[CONNECT_TO_AGENTS],
+            Self::OwnAgents(_) => &[DEPLOY_AGENTS, CONNECT_TO_AGENTS],
+            Self::KubeNodes => &[KUBE_NODES],
+        };
+        let all = lists.iter().copied().flatten().copied();
+        all.filter(|permission| permission.is_needed_by(features)).collect()
+    }
+
+    /// Returns this activity, and those of a run that `has_faults` on cluster nodes. `own` is the run's own namespace.
+    #[must_use]
+    pub fn with_kube_nodes(self, has_faults: bool, own: &'a str) -> Vec<Self> {
+        match self {
+            _ if !has_faults => vec![self],
+            Self::SharedNamespace(_) => vec![self, Self::KubeNodes, Self::EmptyNamespace(own)],
+            _ => vec![self, Self::KubeNodes],
+        }
+    }
+
+    const fn namespace(self) -> Option<&'a str> {
+        match self {
+            Self::Run(namespace)
+            | Self::SharedNamespace(namespace)
+            | Self::Attach(namespace)
+            | Self::EmptyNamespace(namespace)
+            | Self::OwnAgents(namespace) => Some(namespace),
+            Self::InstalledAgents => Some(SYSTEM),
+            Self::KubeNodes => None,
+        }
+    }
+
+    /// Returns the flags with which `trialnet rbac` prints the permissions.
+    fn rbac_flags(self) -> String {
+        match self {
+            Self::Run(_) => String::new(),
+            Self::SharedNamespace(namespace) => format!(" --namespace {namespace}"),
+            Self::Attach(namespace) => format!(" --attach {namespace}"),
+            Self::InstalledAgents | Self::OwnAgents(_) => " --node-agent".to_owned(),
+            Self::EmptyNamespace(_) | Self::KubeNodes => " --nodes".to_owned(),
+        }
+    }
+}
+
+/// Returns the permissions for `need` that the credentials lack, including optional ones. The namespace need not exist.
 ///
 /// # Errors
-/// `infra/cluster-forbidden`, naming each missing verb and resource; otherwise see [`check_for`].
-pub async fn require(client: &Client, need: Need<'_>) -> Result<(), InfraError> {
-    let (namespace, permissions, flags) = match need {
-        Need::Run(namespace) => (Some(namespace), RUN_PERMISSIONS, "".to_owned()),
-        Need::SharedNamespace(namespace) => (
-            Some(namespace),
-            &SHARED_NAMESPACE[..],
-            format!(" --namespace {namespace}"),
-        ),
-        Need::Attach(namespace) => (Some(namespace), ATTACH, format!(" --attach {namespace}")),
-        Need::NodeAgents => (Some(SYSTEM), NODE_AGENTS, " --node-agent".to_owned()),
-        Need::ClusterWide => (None, CLUSTER_WIDE, " --node-agent".to_owned()),
-        Need::KubeNodes => (None, KUBE_NODES, " --nodes".to_owned()),
-    };
-    let mut missing = check_for(client, namespace, permissions).await?;
-    missing.retain(|missing| missing.permission.scope != Scope::Optional);
+/// If the API server does not respond, or rejects the credentials.
+pub async fn find_missing(
+    api: &Api,
+    need: Need<'_>,
+    features: &BTreeSet<Feature>,
+) -> Result<Vec<MissingPermission>, InfraError> {
+    // Each review has its own timeout, so that the reviews do not share one deadline.
+    let api = &api.with_timeout(REVIEW_TIMEOUT);
+    let mut reviews = Vec::new();
+    for permission in need.permissions(features) {
+        for &verb in permission.verbs {
+            reviews.push(async move {
+                let is_allowed = is_allowed(api, permission, verb, need.namespace()).await?;
+                Ok::<_, Failure>((!is_allowed).then_some(MissingPermission { permission, verb }))
+            });
+        }
+    }
+    let reviews = futures::stream::iter(reviews).buffered(CONCURRENCY);
+    let mut missing = reviews
+        .try_collect::<Vec<_>>()
+        .await?
+        .into_iter()
+        .flatten()
+        .collect_vec();
+    let is_namespaced = |missing: &MissingPermission| missing.permission.scope == Scope::Namespace;
+    if let Need::Run(namespace) | Need::EmptyNamespace(namespace) = need
+        && missing.iter().any(is_namespaced)
+        && let Some(name) = find_run_role(api, namespace).await?
+        && let Some(role) = api.get_if_allowed::<ClusterRole>(None, &name).await?
+    {
+        let rules = role.rules.unwrap_or_default();
+        missing.retain(|missing| !is_namespaced(missing) || !rules.iter().any(|rule| missing.is_granted_by(rule)));
+    }
+    Ok(missing)
+}
+
+/// Checks that the credentials have all permissions for `need` that are not optional.
+///
+/// # Errors
+/// `infra/cluster-forbidden`, naming each missing verb and resource; otherwise see [`find_missing`].
+pub async fn require(api: &Api, need: Need<'_>, features: &BTreeSet<Feature>) -> Result<(), InfraError> {
+    reject_missing(need, &find_missing(api, need, features).await?)
+}
+
+/// Fails unless all `missing` permissions for `need` are optional.
+///
+/// # Errors
+/// `infra/cluster-forbidden`, naming each missing verb and resource.
+pub fn reject_missing(need: Need<'_>, missing: &[MissingPermission]) -> Result<(), InfraError> {
+    let missing = missing
+        .iter()
+        .filter(|missing| missing.permission.scope != Scope::Optional)
+        .collect_vec();
     if missing.is_empty() {
         return Ok(());
     }
+    let mut help = format!("`trialnet rbac{}` prints a sufficient role", need.rbac_flags());
+    let creates_namespaces =
+        |missing: &&MissingPermission| (missing.permission.resource, missing.verb) == ("namespaces", "create");
+    if matches!(need, Need::Run(_)) && missing.iter().any(creates_namespaces) {
+        let error = InfraError::new(InfraCode::ClusterForbidden, "the credentials cannot create namespaces");
+        return Err(error.with_help(format!("use an existing one with --namespace, or {help}")));
+    }
+    let settings: Option<Vec<_>> = missing
+        .iter()
+        .map(|missing| setting_that_omits(missing.permission.feature?))
+        .collect();
+    if let Some(settings) = settings {
+        help = format!("set {}, or {help}", settings.into_iter().unique().join(" and "));
+    }
     // Reports shorten long errors. One entry per resource leaves room for the help.
-    let by_resource = missing.chunk_by(|one, other| one.permission == other.permission);
+    let by_resource = missing.chunk_by(|one, other| one.permission.resource == other.permission.resource);
     let mut entries = by_resource.map(|missing| {
         let Permission { resource, name, .. } = missing[0].permission;
         let verbs = missing.iter().map(|missing| missing.verb).join(", ");
         [verbs.as_str(), resource].into_iter().chain(name).join(" ")
     });
-    let place = namespace
-        .map(|name| format!(" for the namespace {name}"))
-        .unwrap_or_default();
+    let place = (need.namespace().map(|name| format!(" for the namespace {name}"))).unwrap_or_default();
     let message = format!("the credentials are missing permissions{place}: {}", entries.join("; "));
-    let help = format!("`trialnet rbac{flags}` prints a sufficient role");
-    if matches!(need, Need::Run(_))
-        && missing
-            .iter()
-            .any(|missing| missing.permission == NAMESPACES && missing.verb == "create")
-    {
-        let error = InfraError::new(InfraCode::ClusterForbidden, "the credentials cannot create namespaces");
-        return Err(error.with_help(format!("use an existing one with --namespace, or {help}")));
-    }
     Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help))
+}
+
+/// Returns the setting with which a scenario does without a feature; `None` if a step uses the feature.
+const fn setting_that_omits(feature: Feature) -> Option<&'static str> {
+    match feature {
+        Feature::NetworkPolicy => Some("`backend.kubernetes.isolation = \"none\"`"),
+        Feature::DisruptionBudget => Some("`backend.kubernetes.disruption_budget = false`"),
+        Feature::Volumes => Some("`network.persistence = \"ephemeral\"`"),
+        Feature::Eviction | Feature::PodDeletion => None,
+    }
+}
+
+async fn is_allowed(api: &Api, permission: Permission, verb: &str, namespace: Option<&str>) -> Result<bool, Failure> {
+    Ok(api.create(&review(permission, verb, namespace)).await?["status"]["allowed"] == true)
 }
 
 fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manifest {
@@ -341,82 +435,52 @@ fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manife
         "subresource": subresource,
         "verb": verb,
         "name": permission.name,
-        "namespace": namespace.filter(|_| matches!(permission.scope, Scope::Run | Scope::OwnNamespace)),
+        "namespace": namespace.filter(|_| permission.scope == Scope::Namespace),
     } } }))
 }
 
-/// The user, group or service account that an RBAC role is bound to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RoleSubject {
-    /// A user, by the name that the API server derives from the credentials.
-    User(String),
-    /// A group of users, by its name.
-    Group(String),
-    /// A service account: namespace and name.
-    ServiceAccount(String, String),
-}
-
-const GROUP: &str = "rbac.authorization.k8s.io";
-
-/// The features that the RBAC roles from [`role`] must allow.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RoleOptions<'a> {
-    /// The namespace of existing pods that the runs attach to; `None` if the runs deploy their own networks.
-    pub attach: Option<&'a str>,
-    /// The namespace that the runs share; `None` if each creates its own.
-    pub shared: Option<&'a str>,
-    /// Additional lists of permissions that only some plans need ([`NODE_AGENTS`], [`KUBE_NODES`]).
-    pub extra: &'a [&'a [Permission]],
-    /// The pull secrets that the runs read from other namespaces.
-    pub pull_secrets: &'a [PullSecret],
-}
-
-/// Builds the least-privilege RBAC roles for trialnet, and their bindings to `subject`, as JSON. Each namespace that
-/// `options` name gets a Role; all other permissions go into one ClusterRole.
-#[must_use]
-pub fn role(name: &str, subject: &RoleSubject, options: RoleOptions<'_>) -> Vec<Value> {
-    let subject = match subject {
-        RoleSubject::User(name) => json!({ "apiGroup": GROUP, "kind": "User", "name": name }),
-        RoleSubject::Group(name) => json!({ "apiGroup": GROUP, "kind": "Group", "name": name }),
-        RoleSubject::ServiceAccount(namespace, name) => {
-            json!({ "kind": "ServiceAccount", "name": name, "namespace": namespace })
-        }
-    };
-    let rule = |permission: &Permission| {
-        let (resource, group) = permission.resource_and_group();
-        let Permission { name, verbs, .. } = permission;
-        json!({ "apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs })
-    };
-    // The rules by namespace, with those of the ClusterRole first.
-    let mut rules: BTreeMap<Option<&str>, Vec<Value>> = BTreeMap::new();
-    let (namespace, own) = basic_permissions(options.attach, options.shared);
-    rules.insert(namespace, own.iter().map(rule).collect());
-    for permission in options.extra.iter().copied().flatten() {
-        rules.entry(None).or_default().push(rule(permission));
-    }
-    let secrets = options
-        .pull_secrets
-        .iter()
-        .map(|secret| (secret.namespace.as_str(), &secret.name));
-    for (namespace, names) in secrets.into_group_map() {
-        let mut read = rule(&PULL_SECRETS);
-        read["resourceNames"] = json!(names);
-        rules.entry(Some(namespace)).or_default().push(read);
-    }
-    let objects = rules.into_iter().flat_map(|(namespace, rules)| {
-        let metadata = json!({ "name": name, "namespace": namespace, "labels": { MANAGED_BY: MANAGER } });
-        let role = json!({ "metadata": metadata, "rules": rules });
-        let reference = json!({ "apiGroup": GROUP, "kind": namespace.map_or("ClusterRole", |_| "Role"), "name": name });
-        let binding = json!({ "metadata": metadata, "roleRef": reference, "subjects": [subject] });
-        match namespace {
-            None => [
-                Manifest::new::<ClusterRole>(role),
-                Manifest::new::<ClusterRoleBinding>(binding),
-            ],
-            Some(_) => [Manifest::new::<Role>(role), Manifest::new::<RoleBinding>(binding)],
-        }
+/// Returns the name of the run role that the credentials may bind in `namespace`, if there is one.
+async fn find_run_role(api: &Api, namespace: &str) -> Result<Option<String>, Failure> {
+    let review = Manifest::new::<SelfSubjectRulesReview>(json!({ "metadata": {}, "spec": { "namespace": namespace } }));
+    let reviewed = api.create(&review).await?;
+    let rules = reviewed["status"]["resourceRules"].as_array().into_iter().flatten();
+    let binding = rules.filter(|rule| {
+        rule["verbs"]
+            .as_array()
+            .is_some_and(|verbs| verbs.contains(&json!("bind")))
     });
-    objects.map(|object| object.value).collect()
+    let names = binding.flat_map(|rule| rule["resourceNames"].as_array().into_iter().flatten());
+    let mut names = names.filter_map(Value::as_str);
+    Ok(names.find(|name| name.ends_with(RUN_ROLE_SUFFIX)).map(str::to_owned))
+}
+
+/// Gives the credentials the run role in a namespace that a run has created, and waits until it is in effect. Does
+/// nothing if they control the namespace already, or have no such role. The binding gets the namespace's `labels`.
+pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) -> Result<(), Failure> {
+    let has_control = || is_allowed(api, DELETE_NAMESPACE, "delete", Some(namespace));
+    if has_control().await? {
+        return Ok(());
+    }
+    let Some(role) = find_run_role(api, namespace).await? else {
+        return Ok(());
+    };
+    let identity = api
+        .create(&Manifest::new::<SelfSubjectReview>(json!({ "metadata": {} })))
+        .await?;
+    let binding = Manifest::new::<RoleBinding>(json!({
+        "metadata": { "generateName": format!("{role}-"), "namespace": namespace, "labels": labels },
+        "roleRef": { "apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role },
+        "subjects": [{ "apiGroup": RBAC_GROUP, "kind": "User", "name": identity["status"]["userInfo"]["username"] }],
+    }));
+    match api.create(&binding).await {
+        // Another process of the run has deleted the namespace.
+        Err(failure) if matches!(failure.cause, Cause::NamespaceGone | Cause::Missing) => return Ok(()),
+        created => created?,
+    };
+    let is_in_effect = || async { has_control().await.ok().filter(|allowed| *allowed).ok_or(()) };
+    // Otherwise the next request fails, and its error names the permission.
+    _ = is_in_effect.retry(BINDING_RETRIES).await;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Inspects a cluster's capacity, storage classes and Pod Security enforcement for `trialnet doctor`.
+//! Inspects a cluster's capacity and Pod Security enforcement for `trialnet doctor`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{self as core, Namespace, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Client, ResourceExt};
@@ -19,8 +18,6 @@ use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, patch, quant
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// The lifetime of the namespace that [`check_pod_security`] creates, in case trialnet dies before deleting it.
 const LEASE: Ms = Ms::secs(120);
-/// The annotation that marks the default storage class.
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// A cluster node and its free capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +80,8 @@ impl std::fmt::Display for ResourceAmount {
     }
 }
 
-/// Lists the cluster nodes with their free capacity.
+/// Lists the cluster nodes with their free capacity. If the credentials may not list all pods, that is their whole
+/// capacity.
 ///
 /// # Errors
 /// If an API request fails.
@@ -96,7 +94,11 @@ pub async fn kube_nodes(client: &Client, patches: &[ObjectPatch]) -> Result<Vec<
         .map(|node| patch::collect_pod_spec(patches, node))
         .collect();
     let api = api(client);
-    let (nodes, pods) = tokio::try_join!(api.list::<core::Node>(None, ""), api.list::<Pod>(None, ""))?;
+    let (nodes, pods) = tokio::join!(api.list::<core::Node>(None, ""), api.list::<Pod>(None, ""));
+    let (nodes, pods) = match pods {
+        Err(failure) if failure.cause == Cause::Forbidden => (nodes?, Vec::new()),
+        pods => (nodes?, pods?),
+    };
     let mut used: BTreeMap<String, ResourceAmount> = BTreeMap::new();
     for pod in pods {
         let phase = pod.status.and_then(|status| status.phase);
@@ -153,24 +155,6 @@ fn amount(quantities: Option<&BTreeMap<String, Quantity>>) -> ResourceAmount {
     }
 }
 
-/// Lists the storage classes, each with whether it is the default.
-///
-/// # Errors
-/// If the API request fails.
-pub async fn storage_classes(client: &Client) -> Result<Vec<(String, bool)>, InfraError> {
-    let listed = api(client).list(None, "").await?;
-    let class = |class: StorageClass| (class.name_any(), is_default_class(&class));
-    Ok(listed.into_iter().map(class).collect())
-}
-
-/// Returns whether `class` is marked as a default storage class.
-pub(crate) fn is_default_class(class: &StorageClass) -> bool {
-    class
-        .annotations()
-        .get(DEFAULT_CLASS)
-        .is_some_and(|value| value == "true")
-}
-
 /// Tests whether the cluster enforces Pod Security, with a dry run of a privileged pod in a temporary `restricted`
 /// namespace. Returns the server's rejection message, or `None` if the pod was admitted.
 ///
@@ -185,6 +169,12 @@ pub async fn check_pod_security(client: &Client) -> Result<Option<String>, Infra
         "annotations": { EXPIRES: expires_in(LEASE) },
     } }));
     api.create(&namespace).await?;
+    Box::pin(super::access::bind_run_role(
+        &api,
+        &name,
+        &namespace.value["metadata"]["labels"],
+    ))
+    .await?;
     let container = json!({ "name": "main", "image": "none.invalid/none", "securityContext": { "privileged": true } });
     let pod = Manifest::new::<Pod>(json!({
         "metadata": { "name": "privileged", "namespace": name },

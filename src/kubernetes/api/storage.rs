@@ -1,19 +1,22 @@
-//! Detects storage classes whose volumes are writable on only one cluster node.
+//! Checks the storage class of a run's volumes: that it exists, and on which cluster nodes its volumes are writable.
 //!
 //! minikube's default provisioner creates a volume's directory on the primary node and gives the volume no node
 //! affinity (minikube issues 9305 and 11765). On any other node the kubelet creates an empty directory that only root
 //! can write to, so trialnet pins its pods to the primary node.
 
-use k8s_openapi::api::core::v1::Node;
+use itertools::Itertools as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use trialnet_model::Persistence;
+use kube::api::PostParams;
+use serde_json::json;
 use trialnet_model::error::{InfraCode, InfraError};
 
-use super::inspect::is_default_class;
-use super::{Api, Cause, Failure, hostname};
+use super::{Api, Cause, Failure, Manifest, hostname};
 use crate::objects::CONTROL_PLANE;
 
+/// The annotation that marks the default storage class.
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the cluster node where minikube runs its storage provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
@@ -32,33 +35,97 @@ pub struct Pin {
     pub hostname: String,
 }
 
-impl Pin {
-    /// Returns the cluster node that all pods must run on, if volumes of the storage `class` are writable only there.
-    ///
-    /// If `class` is `None`, the default class is checked. Returns `None` if the nodes use no persistent volumes, the
-    /// cluster has only one cluster node, or the credentials may not list storage classes and cluster nodes.
-    ///
-    /// # Errors
-    /// Any other failure of the API server.
-    pub async fn find(api: &Api, persistence: Persistence, class: Option<&str>) -> Result<Option<Self>, InfraError> {
-        if persistence != Persistence::Volume {
-            return Ok(None);
-        }
-        match Self::read(api, class).await {
-            Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
-            found => Ok(found?),
-        }
-    }
+/// The storage that a run's volumes get.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Storage {
+    /// The name of the storage class; `None` if it is unknown, or if the claims bind existing volumes without one.
+    pub class: Option<String>,
+    /// The cluster node that all pods must run on, if the volumes are writable only there.
+    pub pin: Option<Pin>,
+}
 
-    async fn read(api: &Api, requested: Option<&str>) -> Result<Option<Self>, Failure> {
-        let classes = api.list::<StorageClass>(None, "").await?.into_iter();
-        // Of several defaults, Kubernetes takes the newest.
-        let class = classes
-            .filter(|class| requested.map_or_else(|| is_default_class(class), |name| class.name_any() == name))
-            .max_by_key(ResourceExt::creation_timestamp);
-        let Some(class) = class.filter(|class| class.provisioner == MINIKUBE_HOSTPATH) else {
-            return Ok(None);
+/// Checks that claims of the `requested` class, or else of the default class, can get volumes. `shared` is the existing
+/// namespace of the run, if it has one. What the credentials may not read is assumed to be in order.
+///
+/// # Errors
+/// `infra/volume` if there is no such class; any other failure of the API server.
+pub async fn check(api: &Api, requested: Option<&str>, shared: Option<&str>) -> Result<Storage, InfraError> {
+    let Some(classes) = if_allowed(api.list::<StorageClass>(None, "").await)? else {
+        return match (requested, shared) {
+            (None, Some(namespace)) if lacks_default_class(api, namespace).await => Err(missing_class(None, None)),
+            _ => Ok(Storage::default()),
         };
+    };
+    let is_default = |class: &StorageClass| {
+        class
+            .annotations()
+            .get(DEFAULT_CLASS)
+            .is_some_and(|value| value == "true")
+    };
+    // Of several defaults, Kubernetes takes the newest.
+    let class = (classes.iter())
+        .filter(|class| requested.map_or_else(|| is_default(class), |name| class.name_any() == name))
+        .max_by_key(|class| class.creation_timestamp());
+    if let Some(class) = class {
+        let pin = if_allowed(Pin::find(api, class).await)?.flatten();
+        return Ok(Storage {
+            class: Some(class.name_any()),
+            pin,
+        });
+    }
+    // A claim can also bind a volume that an administrator has created.
+    let volumes = if_allowed(api.list::<PersistentVolume>(None, "").await)?.unwrap_or_default();
+    let mut specs = volumes.into_iter().filter_map(|volume| volume.spec);
+    match specs.any(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == requested) {
+        true => Ok(Storage::default()),
+        false => Err(missing_class(requested, Some(&classes))),
+    }
+}
+
+fn if_allowed<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Returns whether a claim in `namespace` is admitted without a class in a dry run.
+async fn lacks_default_class(api: &Api, namespace: &str) -> bool {
+    let claim = Manifest::new::<PersistentVolumeClaim>(json!({
+        "metadata": { "generateName": "trialnet-", "namespace": namespace },
+        "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
+    }));
+    let dry_run = PostParams {
+        dry_run: true,
+        field_manager: None,
+    };
+    let admitted = api.post(&claim, &dry_run).await;
+    admitted.is_ok_and(|claim| claim["spec"]["storageClassName"].is_null())
+}
+
+fn missing_class(requested: Option<&str>, classes: Option<&[StorageClass]>) -> InfraError {
+    let problem = requested.map_or_else(
+        || "the cluster has no default storage class".to_owned(),
+        |name| format!("the storage class {name} does not exist"),
+    );
+    let message = match classes {
+        None | Some([]) => problem,
+        Some(classes) => format!(
+            "{problem}; available: {}",
+            classes.iter().map(ResourceExt::name_any).join(", ")
+        ),
+    };
+    let help = "set `storage_class` in [backend.kubernetes], or `persistence = \"ephemeral\"` in [network]";
+    InfraError::new(InfraCode::Volume, message).with_help(help)
+}
+
+impl Pin {
+    /// Returns the cluster node that all pods must run on, if volumes of `class` are writable only there and the
+    /// cluster has several.
+    async fn find(api: &Api, class: &StorageClass) -> Result<Option<Self>, Failure> {
+        if class.provisioner != MINIKUBE_HOSTPATH {
+            return Ok(None);
+        }
         let nodes = api.list::<Node>(None, "").await?;
         let is_primary = |node: &&Node| node.labels().get(PRIMARY).is_some_and(|value| value == "true");
         let primary = (nodes.iter().find(is_primary))
@@ -125,17 +192,48 @@ mod tests {
             class: "standard".into(),
             hostname: "host-0".into(),
         };
-        for (nodes, persistence, class, expected) in [
-            (3, Persistence::Volume, None, Some(&pin)),
-            (3, Persistence::Volume, Some("standard"), Some(&pin)),
-            (3, Persistence::Volume, Some("local-path"), None),
-            (3, Persistence::Ephemeral, None, None),
-            (1, Persistence::Volume, None, None),
+        for (nodes, class, expected) in [
+            (3, None, Some(&pin)),
+            (3, Some("standard"), Some(&pin)),
+            (3, Some("local-path"), None),
+            (1, None, None),
         ] {
-            let found = Pin::find(&minikube(nodes), persistence, class).await.unwrap();
-            assert_eq!(found.as_ref(), expected, "{nodes} nodes, {persistence:?}, {class:?}");
+            let found = check(&minikube(nodes), class, None).await.unwrap();
+            assert_eq!(found.pin.as_ref(), expected, "{nodes} nodes, {class:?}");
         }
-        let (client, _) = server(|_| status(403, "Forbidden", r#"User "ci" cannot list resource "storageclasses""#));
-        assert_eq!(Pin::find(&Api::new(client), Persistence::Volume, None).await, Ok(None));
+    }
+
+    /// Checks the default class on a cluster with these `volumes` and with one class that is not the default.
+    async fn check_without_default(volumes: Value) -> Result<Storage, InfraError> {
+        let (client, _) = server(move |request| match request.path.contains("/storageclasses") {
+            true => MockResponse::Json(
+                200,
+                json!({ "items": [{ "metadata": { "name": "slow" }, "provisioner": "p" }] }),
+            ),
+            false => MockResponse::Json(200, json!({ "items": volumes })),
+        });
+        check(&Api::new(client), None, None).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_missing_class_is_an_error_unless_a_volume_is_available() {
+        let error = check_without_default(json!([])).await.unwrap_err();
+        assert_eq!(
+            error.message(),
+            "the cluster has no default storage class; available: slow"
+        );
+        check_without_default(json!([{ "spec": {} }])).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_role_of_one_namespace_finds_the_default_class_with_a_dry_run() {
+        for class in [Some("standard"), None] {
+            let (client, _) = server(move |request| match request.method.as_str() {
+                "POST" => MockResponse::Json(201, json!({ "spec": { "storageClassName": class } })),
+                _ => status(403, "Forbidden", r#"User "ci" cannot list resource "storageclasses""#),
+            });
+            let checked = check(&Api::new(client), None, Some("team")).await;
+            assert_eq!(checked.is_ok(), class.is_some());
+        }
     }
 }

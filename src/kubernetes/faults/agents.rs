@@ -29,14 +29,14 @@ use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Ms, Stress};
 
+pub use self::connection::check_installed;
 use self::connection::{AgentConnection, Deadlines};
 pub(super) use self::rules::DesiredState;
 use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
 use crate::api::watch::{self, NamespaceView, PodWatcher};
 use crate::api::{Api, on_node};
-use crate::lifecycle::node_agents::{NAME, SYSTEM, placement};
-use crate::objects::Options;
+use crate::lifecycle::node_agents::{Agents, placement};
 
 /// A run's client for the node agents: the privileged DaemonSet pods that inject packet faults into the run's pods.
 pub(crate) struct NodeAgents {
@@ -47,8 +47,8 @@ pub(crate) struct NodeAgents {
 struct Inner {
     client: Client,
     run: String,
-    /// The node agents' shared key, from which the run derives its authentication tokens.
-    key: Vec<u8>,
+    /// The agents' DaemonSet, and the key from which the run derives its authentication tokens.
+    daemon_set: Agents,
     /// Why the last attempt to schedule node agents on the run's cluster nodes failed; `None` if it succeeded.
     placement_error: Mutex<Option<String>>,
     lease: Ms,
@@ -128,12 +128,12 @@ enum Interruption {
 }
 
 impl NodeAgents {
-    /// Creates a run's client for the node agents. `key` is the shared key from the node agents' Secret. Any
-    /// interruption of an active fault is reported to `records`.
+    /// Creates a run's client for the node agents, whose rules expire after `lease`. Any interruption of an active
+    /// fault is reported to `records`.
     pub(crate) async fn new(
         api: &Api,
-        options: &Options,
-        key: &[u8],
+        daemon_set: Agents,
+        (run, lease): (&str, Ms),
         pods: PodWatcher,
         records: mpsc::UnboundedSender<Record>,
     ) -> Result<Self, InfraError> {
@@ -146,12 +146,12 @@ impl NodeAgents {
         });
         let inner = Arc::new(Inner {
             client: api.client().clone(),
-            run: options.run.clone(),
-            key: key.to_vec(),
+            run: run.to_owned(),
             placement_error: Mutex::default(),
-            lease: options.fault_lease,
+            lease,
             records,
-            agents: PodWatcher::spawn(api, SYSTEM, None),
+            agents: PodWatcher::spawn(api, &daemon_set.namespace, Some(&daemon_set.selector())),
+            daemon_set,
             pods,
             services: services.collect(),
             desired: Mutex::default(),
@@ -162,7 +162,12 @@ impl NodeAgents {
         });
         let (api, followed) = (api.clone(), Arc::clone(&inner));
         let following = tokio::spawn(Box::pin(async move {
-            let placing = placement::follow(&api, &followed.run, followed.pods.clone(), &followed.placement_error);
+            let placing = placement::follow(
+                &api,
+                &followed.daemon_set,
+                followed.pods.clone(),
+                &followed.placement_error,
+            );
             tokio::join!(
                 Box::pin(placing),
                 Box::pin(renew_on_request(&followed)),
@@ -224,11 +229,11 @@ impl NodeAgents {
         }
         let hosts: BTreeSet<String> =
             (inner.pods).with_view(|view| node_pods(view).filter_map(|pod| pod.host.clone()).collect());
-        let commands = hosts.into_iter().map(|host| (host, Vec::new())).collect();
+        let commands = hosts.iter().map(|host| (host.clone(), Vec::new())).collect();
         let mut state = inner.applied.lock().await;
         tokio::select! {
             done = inner.send_rules(&mut state, commands, Deadlines::after(start.duration() / 2)) => done?,
-            stuck = inner.wait_for_pod_error() => return Err(stuck),
+            stuck = inner.wait_for_pod_error(&hosts) => return Err(stuck),
         }
         let features = [
             (requirements.packets, Feature::Loss, "packet loss"),
@@ -349,12 +354,12 @@ impl LazyAgents {
         self.0.get()
     }
 
-    /// Returns the client, which `join` creates unless it exists.
-    pub(crate) async fn get_or_join(
+    /// Returns the client, which `connect` creates unless it exists.
+    pub(crate) async fn get_or_connect(
         &self,
-        join: impl Future<Output = Result<NodeAgents, InfraError>>,
+        connect: impl Future<Output = Result<NodeAgents, InfraError>>,
     ) -> Result<&NodeAgents, InfraError> {
-        self.0.get_or_try_init(|| join).await
+        self.0.get_or_try_init(|| connect).await
     }
 
     fn require_for_dns(&self) -> Result<&NodeAgents, InfraError> {
@@ -563,16 +568,18 @@ impl Inner {
         on_node(error, self.pods.with_view(named))
     }
 
-    /// Waits until a node agent's pod cannot be created or cannot run, and returns the error.
-    async fn wait_for_pod_error(&self) -> InfraError {
+    /// Waits until the pod of a node agent for one of these cluster nodes cannot be created or cannot run, and returns
+    /// the error.
+    async fn wait_for_pod_error(&self, hosts: &BTreeSet<String>) -> InfraError {
         let mut agents = self.agents.clone();
+        let is_installed = self.daemon_set.is_installed();
+        let is_needed = |pod: &&watch::Pod| pod.host.as_ref().map_or(!is_installed, |host| hosts.contains(host));
         loop {
             let found = agents.with_view(|view| {
-                let stuck = view
-                    .pods
-                    .values()
-                    .find_map(|pod| view.diagnose_pod(pod, Instant::now()));
-                stuck.map(InfraError::from).or_else(|| pod_creation_error(view))
+                let mut needed = view.pods.values().filter(is_needed);
+                let stuck = needed.find_map(|pod| view.diagnose_pod(pod, Instant::now()));
+                let rejected = || pod_creation_error(view, &self.daemon_set.name());
+                stuck.map(InfraError::from).or_else(rejected)
             });
             if let Some(error) = found {
                 return error;
@@ -596,7 +603,10 @@ fn agent<'a>(view: &'a NamespaceView, host: &str) -> Option<&'a watch::Pod> {
 fn describe(view: &NamespaceView, host: &str) -> String {
     let pod = view.pods.values().find(|pod| pod.host.as_deref() == Some(host));
     let Some((pod, container)) = pod.and_then(|pod| Some((pod, pod.containers.first()?))) else {
-        return format!("the DaemonSet {NAME} in {SYSTEM} has no pod on that cluster node");
+        return format!(
+            "its DaemonSet in {} has no pod on that cluster node",
+            view.scope.namespace
+        );
     };
     let watch::Container { state, restarts, .. } = container;
     format!(
@@ -605,9 +615,9 @@ fn describe(view: &NamespaceView, host: &str) -> String {
     )
 }
 
-/// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet.
-fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
-    let event = view.events.iter().find(|event| {
+/// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet `name`.
+fn pod_creation_error(view: &NamespaceView, name: &str) -> Option<InfraError> {
+    let event = view.events.iter().filter(|event| event.name == name).find(|event| {
         event.kind == "DaemonSet" && event.warning && !event.predates_run && event.reason == "FailedCreate"
     })?;
     // This is transient right after the namespace is created.
@@ -615,8 +625,8 @@ fn pod_creation_error(view: &NamespaceView) -> Option<InfraError> {
         return None;
     }
     let message = format!(
-        "the cluster rejects the privileged pods of the DaemonSet {NAME} in {SYSTEM}: {}",
-        event.message
+        "the cluster rejects the privileged pods of the DaemonSet {name} in {}: {}",
+        view.scope.namespace, event.message
     );
     Some(InfraError::new(InfraCode::AgentTimeout, message))
 }

@@ -1,17 +1,18 @@
 //! Detects which kinds of fault a cluster supports. The checks are read-only, so kernel features are not covered: the
 //! node agents test those when a run starts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::{Kubernetes, Persistence, Provider, env};
+use trialnet_model::{Kubernetes, Provider, env};
 
 use super::kube_nodes::check_running;
 use crate::api::access::{self, Need};
-use crate::api::storage::Pin;
-use crate::api::{Api, is_schedulable};
+use crate::api::{Api, is_schedulable, storage};
+use crate::lifecycle::node_agents::{self, Source};
 use crate::lifecycle::{gc, kube_nodes};
 use crate::objects::CONTROL_PLANE;
 use crate::provider::{self, Cluster, Flags};
@@ -22,7 +23,7 @@ use crate::provider::{self, Cluster, Flags};
 pub struct ClusterCapabilities {
     /// The cluster's kubeconfig context.
     pub context: String,
-    /// Whether the node agents, which inject packet faults, can be deployed: details, or the reason why not.
+    /// Whether the node agents, which inject packet faults, can be used: details, or the reason why not.
     pub agents: Result<String, InfraError>,
     /// Whether the cluster supports `drain` and `cordon` faults: `Ok` with details, or `Err` with the reason.
     pub drains: Result<String, InfraError>,
@@ -47,7 +48,7 @@ pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCa
 
 async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
     let list_nodes = async {
-        access::require(api.client(), Need::KubeNodes).await?;
+        access::require(api, Need::KubeNodes, &BTreeSet::new()).await?;
         Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
     };
     let nodes = list_nodes.await;
@@ -63,21 +64,25 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
     };
     let spare = spare.await;
     let pin = match cluster.provider {
-        Provider::Minikube => Pin::find(api, Persistence::Volume, None).await,
-        Provider::Kind | Provider::Existing => Ok(None),
+        Provider::Minikube => storage::check(api, None, None)
+            .await
+            .ok()
+            .and_then(|storage| storage.pin),
+        Provider::Kind | Provider::Existing => None,
     };
     let workers = names(|node| is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));
     let planes = names(|node| node.labels().contains_key(CONTROL_PLANE));
-    let allowed = "the credentials have the RBAC permissions for the node agents; kernel features are checked when a \
-                   run starts";
+    let describe_agents = |source| match source {
+        Source::Installed(_) => "the node agents are installed; kernel features are checked when a run starts",
+        Source::Own(_) => "a run may deploy the node agents; kernel features are checked when it starts",
+    };
+    let agents = Box::pin(node_agents::choose(api, "check", None)).await;
     ClusterCapabilities {
         context: cluster.context.clone(),
-        agents: access::require(api.client(), Need::NodeAgents)
-            .await
-            .map(|()| allowed.to_owned()),
+        agents: agents.map(|source| describe_agents(source).to_owned()),
         outages: check_outage_targets(cluster, spare.clone().and(workers)).await,
         api_outages: check_outage_targets(cluster, planes).await,
-        drains: pin.and_then(|pin| pin.map_or(spare, |pin| Err(pin.conflict()))),
+        drains: pin.map_or(spare, |pin| Err(pin.conflict())),
     }
 }
 
@@ -100,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::mock::{MockResponse, server};
+    use crate::mock::{MockResponse, server, status};
 
     /// Returns the capabilities of a cluster with these (name, is control plane) nodes, for credentials that may access
     /// every resource except `denied`.
@@ -112,6 +117,7 @@ mod tests {
         let items: Vec<_> = kube_nodes.iter().map(node).collect();
         let (client, _) = server(move |request| match request.route().as_str() {
             "GET /api/v1/nodes" => MockResponse::Json(200, json!({ "items": items })),
+            _ if request.method == "GET" => status(404, "NotFound", ""),
             _ => {
                 let resource = &request.body["spec"]["resourceAttributes"]["resource"];
                 let allowed = resource != denied;
@@ -144,7 +150,7 @@ mod tests {
             );
         }
         let small = mock_capabilities(&[("plane", true)], "daemonsets").await;
-        assert!(small.agents.unwrap_err().to_string().contains("missing permissions"));
+        assert!(small.agents.unwrap_err().to_string().contains("may not deploy one"));
         assert!(
             small
                 .drains

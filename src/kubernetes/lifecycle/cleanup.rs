@@ -44,7 +44,7 @@ async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Dura
         Ok(api) => api,
         Err(error) => return vec![format!("namespace {namespace}: {error}")],
     };
-    let release = || Box::pin(release_shared(api, run, namespace, timeout));
+    let release = || Box::pin(release_privileged(api, run, namespace, timeout));
     // A request from a killed trialnet process may reach the API server after the first release, so there are two. The
     // namespace deletion handles such late requests itself.
     let (left, _) = tokio::join!(Box::pin(remove_objects(api, run, cluster, timeout)), release());
@@ -70,16 +70,17 @@ pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout:
     let (None, None, Ok(api)) = (&cluster.created, &cluster.shared_namespace, connect(cluster).await) else {
         return false;
     };
-    let (has_begun, left) = tokio::join!(
+    let (has_begun, agents, left) = tokio::join!(
         Box::pin(teardown::begin(&api, &cluster.namespace)),
-        Box::pin(release_shared(&api, run, &cluster.namespace, timeout)),
+        Box::pin(node_agents::begin_removal(&api, run)),
+        Box::pin(kube_nodes::release(&api, &cluster.namespace, timeout)),
     );
-    has_begun.unwrap_or(false) && left.is_empty()
+    has_begun.unwrap_or(false) && agents.is_ok() && left.is_empty()
 }
 
-/// Releases a run's share of the node agents and its cluster nodes. Returns a description of each leftover.
-async fn release_shared(api: &Api, run: &str, namespace: &str, timeout: Duration) -> Vec<String> {
-    let agents = node_agents::deregister(api, run, timeout);
+/// Removes a run's node agents and restores its cluster nodes. Returns a description of each leftover.
+async fn release_privileged(api: &Api, run: &str, namespace: &str, timeout: Duration) -> Vec<String> {
+    let agents = Box::pin(node_agents::remove(api, run, timeout));
     let (agents, kube_nodes) = tokio::join!(agents, kube_nodes::release(api, namespace, timeout));
     [agents, kube_nodes].concat()
 }

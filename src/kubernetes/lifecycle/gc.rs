@@ -17,7 +17,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, Ms};
 
 use super::lease::{self, read_expiry};
-use super::{cleanup, kube_nodes, node_agents, report, teardown};
+use super::{cleanup, kube_nodes, report, teardown};
 use crate::api::{Api, Failure, is_terminating};
 use crate::objects::{ANY_RUN, OWNER, RUN, SCENARIO};
 use crate::provider::{self, Flags};
@@ -82,8 +82,7 @@ pub(crate) fn is_expired(object: &impl Resource, older_than: Duration) -> bool {
     read_expiry(object).is_some_and(|expires| has_expired(expires, SystemTime::now(), older_than))
 }
 
-/// Lists the namespaces of all runs in a cluster, sorted by name. Also lists the node agents' namespace if no run uses
-/// the node agents any more.
+/// Lists the namespaces of all runs in a cluster, sorted by name.
 ///
 /// # Errors
 /// If the namespaces cannot be listed.
@@ -92,8 +91,6 @@ pub async fn list(api: &Api) -> Result<Vec<ClusterRun>, Failure> {
     // Without permission to list pods cluster-wide, the namespaces are still shown.
     let pods = pods.unwrap_or_default();
     let mut found: Vec<_> = namespaces?.iter().map(|run| ClusterRun::of(run, &pods)).collect();
-    // Idle node agents are omitted if the credentials cannot read them.
-    found.extend(find_unused_agents(api).await.unwrap_or_default());
     found.sort_by(|a, b| a.namespace.cmp(&b.namespace));
     Ok(found)
 }
@@ -130,27 +127,8 @@ pub async fn sweep_shared(api: &Api, namespace: Option<&str>, older_than: Durati
     swept
 }
 
-/// Returns the `trialnet ps` entry for the node agents' namespace, if it exists but no run uses the node agents.
-pub(super) async fn find_unused_agents(api: &Api) -> Result<Option<ClusterRun>, Failure> {
-    let is_unused = |(system, stale): &(Namespace, Vec<String>)| {
-        !is_terminating(system) && stale.len() == node_agents::registered(system).len()
-    };
-    let Some((system, stale)) = node_agents::stale_runs(api).await?.filter(is_unused) else {
-        return Ok(None);
-    };
-    let pods = api.list(Some(node_agents::SYSTEM), "").await.unwrap_or_default();
-    let found = ClusterRun::of(&system, &pods);
-    Ok(Some(ClusterRun {
-        run: stale.into_iter().next().unwrap_or_default(),
-        scenario: "(unused node agents)".to_owned(),
-        // Already expired, since no run needs it.
-        expires: found.created,
-        ..found
-    }))
-}
-
 /// Deletes the run namespaces that expired at least `older_than` ago, each within `timeout`. For runs whose namespace
-/// is gone, also restores their cluster nodes and removes node agents that are no longer needed.
+/// is gone, also restores their cluster nodes.
 pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Duration) -> GcReport {
     let mut expired = match api.list::<Namespace>(None, ANY_RUN).await {
         Ok(namespaces) => namespaces,
@@ -164,7 +142,6 @@ pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Dura
         removed.push(namespace);
         swept.extend(report);
     }
-    swept.extend(node_agents::sweep(api, dry_run, timeout).await);
     swept.extend(kube_nodes::sweep(api, &removed, dry_run).await);
     swept
 }
@@ -417,7 +394,7 @@ mod tests {
                 MockResponse::Json(200, json!({}))
             }
             "GET /api/v1/namespaces/over" if !gone => MockResponse::Json(200, all[1].clone()),
-            "GET /api/v1/namespaces/over" | "GET /api/v1/namespaces/trialnet-system" => status(404, "NotFound", ""),
+            "GET /api/v1/namespaces/over" => status(404, "NotFound", ""),
             "GET /api/v1/nodes" => MockResponse::Json(200, json!({ "items": [] })),
             line if line.contains("/namespaces/over/") || line == "GET /api/v1/persistentvolumes" => {
                 MockResponse::Json(200, json!({ "items": [] }))
@@ -457,7 +434,6 @@ mod tests {
                     MockResponse::Json(200, namespace("over", moment(expires)))
                 }
                 "DELETE /api/v1/namespaces/over" => status(409, "Conflict", "the object has been modified"),
-                "GET /api/v1/namespaces/trialnet-system" => status(404, "NotFound", ""),
                 "GET /api/v1/nodes" => MockResponse::Json(200, json!({ "items": [] })),
                 other => panic!("unexpected request {other}"),
             });

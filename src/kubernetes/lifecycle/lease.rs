@@ -15,7 +15,7 @@ use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 use trialnet_model::Ms;
 
-use crate::api::{Api, Cause, Failure, is_terminating};
+use crate::api::{Api, Cause, Failure, access, is_terminating};
 use crate::objects::{self, EXPIRES, LEASE, Options, RUN, RunScope, expires_in};
 
 /// Why a cluster may not remove all of an abandoned run by itself.
@@ -36,7 +36,7 @@ pub(crate) enum CleanupGap {
 pub(crate) async fn create(api: &Api, options: &mut Options, expiry: Ms) -> Result<Option<CleanupGap>, Failure> {
     options.expires = Some(expires_in(expiry));
     if !options.scope.is_shared() {
-        api.claim(&objects::namespace(options)).await?;
+        create_namespace(api, options).await?;
     }
     let job = objects::lease::job(options, expiry);
     let created = api.claim(&job).await?;
@@ -46,6 +46,18 @@ pub(crate) async fn create(api: &Api, options: &mut Options, expiry: Ms) -> Resu
         true => Ok(gap),
         false => Ok(gap.or(bind_namespace(api, options).await?)),
     }
+}
+
+/// Creates the run's own namespace, and gives the credentials their permissions in it.
+pub(crate) async fn create_namespace(api: &Api, options: &Options) -> Result<(), Failure> {
+    let namespace = objects::namespace(options);
+    api.claim(&namespace).await?;
+    Box::pin(access::bind_run_role(
+        api,
+        namespace.name(),
+        &namespace.value["metadata"]["labels"],
+    ))
+    .await
 }
 
 /// Compares the spec of the lease's Job as it was `sent` and as it was `admitted`.
@@ -168,6 +180,9 @@ mod tests {
                         MockResponse::Json(200, json!({ "metadata": { "name": "ip", "uid": "a" } }))
                     }
                     "GET" => status(404, "NotFound", ""),
+                    _ if request.path.contains("reviews") => {
+                        MockResponse::Json(201, json!({ "status": { "allowed": true } }))
+                    }
                     _ => MockResponse::Json(200, json!({ "metadata": { "uid": "job" }, "spec": spec })),
                 }
             });

@@ -1,232 +1,253 @@
-//! Deploys the node agents ([`trialnet_agent::node_agent`]), which inject packet faults into pods. In
-//! attached pods they also pause and kill processes and run probes. The first run that needs the agents creates them,
-//! all runs share them, and the last one deletes them.
+//! Finds or deploys the node agents ([`trialnet_agent::node_agent`]), which inject packet and disk faults into pods. In
+//! attached pods they also pause and kill processes and run probes.
 //!
-//! The agents are a DaemonSet in their own namespace, with a Secret from which each run derives its token. Runs
-//! register in annotations of that namespace. The last run deletes it with a resource version precondition, so a run
-//! that has just registered keeps its agents. The agents run only on cluster nodes that host pods of registered runs
-//! (`placement`).
+//! A run uses the agents that an administrator has installed, if they serve its namespace. Otherwise it deploys agents
+//! of its own, with its own image and key, on the cluster nodes that host its pods (`placement`). The run's namespace
+//! owns these, so Kubernetes deletes them even if trialnet is killed.
 
 pub(crate) mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use backon::Retryable as _;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
-use kube::{Resource as _, ResourceExt};
+use kube::Resource as _;
+use kube::api::DeleteParams;
 use serde_json::json;
-use tokio::time::Instant;
-use trialnet_agent::registry::GcReport;
-use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::teardown;
+use crate::api::access::roles::{self, Subject};
+use crate::api::access::{self, Need};
 use crate::api::{Api, Cause, Failure, is_terminating};
-pub use crate::objects::node_agents::{AGENTS, NAME, SYSTEM, objects};
-use crate::objects::node_agents::{KEY, daemon_set, namespace, pull_secrets, secret};
-use crate::objects::{ANY_RUN, Options};
+use crate::objects::lease::DEFAULT_EXPIRY;
+pub use crate::objects::node_agents::{AGENTS, INSTALLED, KEY, NAME, SYSTEM, own_namespace};
+use crate::objects::{EXPIRES, Manifest, Options, RUN, expires_in, node_agents, patch};
 
-/// The key prefix of the annotations that register runs with the node agents: `<prefix><run ID>: <run's namespace>`.
-pub const REGISTERED: &str = "run.trialnet.dev/";
-
-/// Timeout for a run to register with the node agents, including any wait for earlier agents to be deleted.
-const REGISTER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay between attempts to register a run with the node agents.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Returns the runs that use the node agents, as a map from run ID to the run's namespace. They are read from the
-/// annotations of `system`, the node agents' namespace.
-pub(super) fn registered(system: &Namespace) -> BTreeMap<String, String> {
-    let annotations = system.annotations().iter();
-    annotations
-        .filter_map(|(key, value)| Some((key.strip_prefix(REGISTERED)?.to_owned(), value.clone())))
-        .collect()
+/// The node agents that a run uses, and its key for them.
+#[derive(Clone)]
+pub struct Agents {
+    /// The namespace of the agents' pods.
+    pub(crate) namespace: String,
+    /// The value of their label [`AGENTS`].
+    pub(crate) owner: String,
+    /// The namespace that `key` belongs to.
+    pub(crate) served: String,
+    pub(crate) key: Vec<u8>,
 }
 
-fn is_ours(system: &Namespace) -> bool {
-    teardown::is_ours(system) && system.labels().contains_key(AGENTS)
-}
+impl Agents {
+    pub(crate) fn is_installed(&self) -> bool {
+        self.owner == INSTALLED
+    }
 
-/// Returns the node agents' namespace, if it exists and trialnet created it.
-async fn own_namespace(api: &Api) -> Result<Option<Namespace>, Failure> {
-    // Credentials that may not read the namespace cannot have used the node agents.
-    Ok(api.get_if_allowed::<Namespace>(None, SYSTEM).await?.filter(is_ours))
-}
-
-/// The reason why an attempt to register a run with the node agents did not succeed.
-#[derive(Debug, thiserror::Error)]
-enum NotRegistered {
-    /// The node agents' namespace is not ready yet; the text describes its state.
-    #[error("{0}")]
-    Pending(&'static str),
-    #[error(transparent)]
-    Api(#[from] Failure),
-}
-
-impl NotRegistered {
-    /// Returns whether another attempt to register may succeed, as after a race with another run that creates or
-    /// deletes the node agents.
-    const fn is_transient(&self) -> bool {
-        match self {
-            Self::Pending(_) => true,
-            Self::Api(failure) => matches!(failure.cause, Cause::NamespaceGone | Cause::Missing | Cause::Conflict),
+    /// Returns the name of the agents' DaemonSet.
+    pub(crate) fn name(&self) -> String {
+        match self.is_installed() {
+            true => NAME.to_owned(),
+            false => node_agents::own_name(&self.owner),
         }
+    }
+
+    /// Returns the label selector of the agents' pods.
+    pub(crate) fn selector(&self) -> String {
+        format!("{AGENTS}={}", self.owner)
     }
 }
 
-/// Registers a run as a user of the node agents, and deploys them if needed. The run's namespace must exist. Returns
-/// the key that authenticates requests to the node agents.
-pub(crate) async fn register(api: &Api, options: &Options) -> Result<Vec<u8>, InfraError> {
-    let deadline = Instant::now() + REGISTER_TIMEOUT;
-    let registered = (|| Box::pin(try_register(api, options)))
-        .retry(std::iter::repeat(RETRY_DELAY))
-        .when(|error| error.is_transient() && Instant::now() + RETRY_DELAY < deadline);
-    registered.await.map_err(|error| match (error.is_transient(), error) {
-        (false, NotRegistered::Api(failure)) => failure.into(),
-        (_, error) => {
-            let message = format!(
-                "the node agents' namespace {SYSTEM} was not ready within {}",
-                Ms::from(REGISTER_TIMEOUT)
-            );
-            InfraError::new(InfraCode::AgentTimeout, message).caused_by(error)
+/// Where a run gets its node agents.
+#[derive(Clone)]
+pub enum Source {
+    /// An administrator has installed them.
+    Installed(Agents),
+    /// The run deploys its own in this namespace: [`SYSTEM`] if that exists, and otherwise a new one.
+    Own(String),
+}
+
+/// Builds the objects with which an administrator installs the node agents, with new random keys. The agents serve the
+/// `namespaces`, whose service accounts may connect to them, and the namespaces that runs create.
+#[must_use]
+pub fn installation(options: &Options, namespaces: &[String]) -> Vec<Manifest> {
+    let served = namespaces.iter().map(String::as_str).chain([SYSTEM]);
+    let keys: BTreeMap<_, _> = served.map(|namespace| (namespace, generate_key())).collect();
+    let mut objects = node_agents::installation(options, &keys);
+    let accounts = namespaces
+        .iter()
+        .map(|namespace| format!("system:serviceaccounts:{namespace}"));
+    objects.extend(roles::connect_to_agents(&Vec::from_iter(accounts.map(Subject::Group))));
+    objects
+}
+
+fn generate_key() -> String {
+    hex::encode(rand::random::<[u8; 32]>())
+}
+
+/// Decides which node agents a run uses, and checks the permissions for that. `existing` is the namespace of the run's
+/// pods, unless the run creates it.
+///
+/// # Errors
+/// `infra/cluster-forbidden` if the run can neither use installed agents nor deploy its own; any API failure.
+pub async fn choose(api: &Api, run: &str, existing: Option<&str>) -> Result<Source, InfraError> {
+    let served = existing.unwrap_or(SYSTEM);
+    let (set, key) = tokio::join!(
+        api.get::<DaemonSet>(Some(SYSTEM), NAME),
+        api.get::<Secret>(Some(served), NAME)
+    );
+    let key = key.map(|secret| secret?.data?.remove(KEY));
+    let obstacle = match (set, key) {
+        (Err(failure), _) | (_, Err(failure)) if failure.cause != Cause::Forbidden => return Err(failure.into()),
+        (Ok(Some(_)), Ok(Some(key))) => {
+            access::require(api, Need::InstalledAgents, &BTreeSet::new()).await?;
+            return Ok(Source::Installed(Agents {
+                namespace: SYSTEM.to_owned(),
+                owner: INSTALLED.to_owned(),
+                served: served.to_owned(),
+                key: key.0,
+            }));
         }
+        (Ok(None), _) => "none is installed".to_owned(),
+        (_, Ok(None)) => format!("none is installed for the namespace {served}"),
+        (_, Err(_)) => format!("the credentials cannot read the Secret {NAME} in {served}"),
+        (Err(_), _) => format!("the credentials cannot connect to the one in {SYSTEM}"),
+    };
+    let system = api.get_if_allowed::<Namespace>(None, SYSTEM).await?;
+    let namespace = match system.is_some_and(|system| !is_terminating(&system)) {
+        true => SYSTEM.to_owned(),
+        false => own_namespace(run),
+    };
+    for need in [Need::OwnAgents(&namespace), Need::EmptyNamespace(&namespace)] {
+        if access::reject_missing(need, &access::find_missing(api, need, &BTreeSet::new()).await?).is_err() {
+            let flag = existing
+                .map(|namespace| format!(" --namespace {namespace}"))
+                .unwrap_or_default();
+            let message = format!("the scenario needs the node agent, but {obstacle}, and the run may not deploy one");
+            let help = format!(
+                "an administrator installs it with `trialnet render --agents --image IMAGE{flag}`, and grants access \
+                 with `trialnet rbac --node-agent`"
+            );
+            return Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help));
+        }
+    }
+    Ok(Source::Own(namespace))
+}
+
+/// Deploys a run's own agents in `namespace`, for the pods of the namespace `served`. The run's namespace must exist.
+pub(crate) async fn deploy(api: &Api, options: &Options, namespace: &str, served: &str) -> Result<Agents, InfraError> {
+    let owner = api.get::<Namespace>(None, &options.own_namespace()).await?;
+    let owner = owner.and_then(|owner| owner.owner_ref(&()));
+    let owner = owner.ok_or_else(|| crate::api::deletions::namespace_deleted(&options.own_namespace()))?;
+    let key = generate_key();
+    for mut object in own_objects(options, namespace, (served, &key)) {
+        object.value["metadata"]["ownerReferences"] = json!([owner]);
+        api.claim(&object).await?;
+    }
+    Ok(Agents {
+        namespace: namespace.to_owned(),
+        owner: options.run.clone(),
+        served: served.to_owned(),
+        key: key.into_bytes(),
     })
 }
 
-async fn try_register(api: &Api, options: &Options) -> Result<Vec<u8>, NotRegistered> {
-    let pending = |state| Err(NotRegistered::Pending(state));
-    // The runs' namespaces own that of the agents, so Kubernetes deletes it even if the last run is killed.
-    let own = api.get::<Namespace>(None, &options.own_namespace()).await?;
-    let mut owners = Vec::from_iter(own.and_then(|own| own.owner_ref(&())));
-    let system = match api.get::<Namespace>(None, SYSTEM).await? {
-        None => {
-            // Create rather than apply, since another run may create it first.
-            let mut system = namespace(options);
-            system.value["metadata"]["ownerReferences"] = json!(owners);
-            api.create(&system).await?;
-            return pending("it was just created");
-        }
-        Some(system) if !is_ours(&system) => return pending("it exists without trialnet's labels"),
-        Some(system) if is_terminating(&system) => return pending("it is still terminating after earlier runs"),
-        Some(system) => system,
-    };
-    owners.retain(|owner| !system.owner_references().contains(owner));
-    owners.extend_from_slice(system.owner_references());
-    let annotations = json!({ format!("{REGISTERED}{}", options.run): options.own_namespace() });
-    let patch = json!({ "metadata": {
-        "resourceVersion": system.resource_version(),
-        "annotations": annotations,
-        "ownerReferences": owners,
-    } });
-    api.merge::<Namespace>(None, SYSTEM, &patch).await?;
-    // No run deletes the namespace from here on, but one may just have done so.
-    match own_namespace(api).await? {
-        Some(system) if !is_terminating(&system) && registered(&system).contains_key(&options.run) => {}
-        _ => return pending("it was deleted concurrently"),
-    }
-    let Some(known) = api.get::<Secret>(Some(SYSTEM), NAME).await? else {
-        // If another run creates the Secret first, its key is used.
-        api.create(&secret(&hex::encode(rand::random::<[u8; 32]>()), options))
-            .await?;
-        return pending("its Secret was just created");
-    };
-    let Some(key) = known.data.unwrap_or_default().remove(KEY) else {
-        return pending("its Secret has no key");
-    };
-    if api.get::<DaemonSet>(Some(SYSTEM), NAME).await?.is_none() {
-        for secret in pull_secrets(options) {
-            api.apply_one(&secret).await?;
-        }
-        // Applying it would reset the placement of a run that was faster.
-        api.create(&daemon_set(options)).await?;
-    }
-    Ok(key.0)
+/// Builds the objects of a run's own agents, starting with their `namespace` unless that is the administrator's.
+fn own_objects(options: &Options, namespace: &str, key: (&str, &str)) -> Vec<Manifest> {
+    let created = (namespace != SYSTEM).then(|| node_agents::namespace(options, namespace, &options.run));
+    created
+        .into_iter()
+        .chain(node_agents::for_run(options, namespace, key))
+        .collect()
 }
 
-/// Fetches the runs that are registered with the node agents: each run's namespace, by run ID.
-pub(crate) async fn registered_runs(api: &Api) -> Result<BTreeMap<String, String>, Failure> {
-    Ok(own_namespace(api).await?.as_ref().map(registered).unwrap_or_default())
-}
-
-/// Deregisters a run from the shared node agents. If no other run uses them, deletes them and waits up to `timeout` for
-/// their namespace to disappear. Returns a description of each resource that remains.
-pub(super) async fn deregister(api: &Api, run: &str, timeout: Duration) -> Vec<String> {
-    let deregistered = async {
-        if registered_runs(api).await?.contains_key(run) {
-            let patch = json!({ "metadata": { "annotations": { format!("{REGISTERED}{run}"): null } } });
-            api.merge::<Namespace>(None, SYSTEM, &patch).await?;
-            // `gc` may lack the permission. Another run's next update then removes the agents that this one needed.
-            if let Err(failure) = placement::update(api, None).await {
-                tracing::debug!("cannot update the node affinity of the node agents: {failure}");
+/// Submits the objects and the pod of a run's own agents in `namespace` as a dry run. Creates that namespace for the
+/// time of the check, unless it exists.
+///
+/// # Errors
+/// The first rejection, or another failure of the API server.
+pub async fn check_admission(api: &Api, options: &Options, namespace: &str) -> Result<(), InfraError> {
+    let mut objects = own_objects(options, namespace, (SYSTEM, "none"));
+    objects.extend(objects.last().and_then(Manifest::to_pod));
+    let check = async {
+        for mut object in objects {
+            if object.kind() == "Namespace" {
+                // With these, `trialnet gc` removes it if this process is killed.
+                let expiry =
+                    json!({ "labels": { RUN: options.run }, "annotations": { EXPIRES: expires_in(DEFAULT_EXPIRY) } });
+                patch::merge(&mut object.value["metadata"], &expiry);
+                api.create(&object).await?;
+            } else {
+                api.dry_run(&object).await?;
             }
         }
-        // An unregistered run may still have created the namespace. A run that is about to register finds it deleted
-        // and creates a new one.
-        remove_unused(api, timeout).await
+        Ok::<_, Failure>(())
     };
-    (Box::pin(deregistered).await)
-        .unwrap_or_else(|failure| vec![format!("could not remove the node agents in {SYSTEM}: {failure}")])
+    let result = Box::pin(check).await;
+    begin_removal(api, &options.run).await?;
+    Ok(result?)
 }
 
-/// Deletes the node agents' namespace if no run is registered. Returns a description of each resource that remains.
-async fn remove_unused(api: &Api, timeout: Duration) -> Result<Vec<String>, Failure> {
-    let is_unused = |system: &Namespace| is_terminating(system) || registered(system).is_empty();
-    // The namespace changes if another run registers, or also deletes it.
-    while let Some(system) = own_namespace(api).await?.filter(is_unused) {
-        if let Some(left) = teardown::remove_if_unchanged(api, &system, timeout).await {
-            return Ok(left);
-        }
+/// Deletes a run's own agents, if it has any, without waiting. Returns whether they have a namespace of their own.
+pub(super) async fn begin_removal(api: &Api, run: &str) -> Result<bool, Failure> {
+    // Credentials that may not do this cannot have deployed agents.
+    match (api.delete::<DaemonSet>(Some(SYSTEM), &node_agents::own_name(run), &DeleteParams::background())).await {
+        Err(failure) if failure.cause != Cause::Forbidden => return Err(failure),
+        _ => {}
     }
-    Ok(Vec::new())
+    let namespace = own_namespace(run);
+    let exists = api.get_if_allowed::<Namespace>(None, &namespace).await?.is_some();
+    if exists {
+        Box::pin(teardown::begin(api, &namespace)).await?;
+    }
+    Ok(exists)
 }
 
-/// Returns the node agents' namespace and the IDs of the registered runs whose own namespaces no longer exist. `None`
-/// if the node agents are not deployed.
-pub(super) async fn stale_runs(api: &Api) -> Result<Option<(Namespace, Vec<String>)>, Failure> {
-    let Some(system) = own_namespace(api).await? else {
-        return Ok(None);
-    };
-    let existing = api.list::<Namespace>(None, ANY_RUN).await?;
-    let existing: BTreeSet<String> = existing.iter().map(ResourceExt::name_any).collect();
-    let mut runs = registered(&system);
-    runs.retain(|_, namespace| !existing.contains(namespace));
-    Ok(Some((system, runs.into_keys().collect())))
-}
-
-/// Deregisters the runs whose namespaces are gone from the shared node agents, and deletes the agents if no run is
-/// left.
-pub(super) async fn sweep(api: &Api, dry_run: bool, timeout: Duration) -> GcReport {
-    let mut swept = GcReport::default();
-    let failed = |failure| vec![format!("could not check for node agents: {failure}")];
-    let (total, stale) = match stale_runs(api).await {
-        Ok(Some((system, stale))) => (registered(&system).len(), stale),
-        Ok(None) => return swept,
-        Err(failure) => return super::report(String::new(), failed(failure)),
-    };
-    let unused = format!("the unused node agents (namespace {SYSTEM})");
-    if dry_run {
-        let would = |run| format!("run {run}: would deregister it from the node agents");
-        swept.done.extend(stale.iter().map(would));
-        swept
-            .done
-            .extend((stale.len() == total).then(|| format!("would remove {unused}")));
-        return swept;
+/// Deletes a run's own agents, and waits up to `timeout` for their namespace to disappear. Returns a description of
+/// each resource that remains.
+pub(super) async fn remove(api: &Api, run: &str, timeout: Duration) -> Vec<String> {
+    match begin_removal(api, run).await {
+        Ok(true) => teardown::remove(api, &own_namespace(run), timeout).await,
+        Ok(false) => Vec::new(),
+        Err(failure) => vec![format!("could not remove the node agents: {failure}")],
     }
-    for run in stale {
-        let left = deregister(api, &run, timeout).await;
-        swept.extend(super::report(
-            format!("run {run}: deregistered it from the node agents"),
-            left,
-        ));
-    }
-    if total == 0 {
-        let left = remove_unused(api, timeout).await.unwrap_or_else(failed);
-        swept.extend(super::report(format!("removed {unused}"), left));
-    }
-    swept
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::mock::{MockResponse, server, status};
+
+    /// Chooses the agents for a run in the namespace `team`, on a cluster where the paths in `existing` exist.
+    async fn choose_with(existing: &'static [&str], is_admin: bool) -> Result<String, InfraError> {
+        let (client, _) = server(move |request| match request.method.as_str() {
+            "POST" => {
+                let resource = &request.body["spec"]["resourceAttributes"]["resource"];
+                MockResponse::Json(
+                    201,
+                    json!({ "status": { "allowed": is_admin || resource != "secrets" } }),
+                )
+            }
+            _ if existing.iter().any(|path| request.route().ends_with(path)) => {
+                MockResponse::Json(200, json!({ "data": { KEY: "a2V5" } }))
+            }
+            _ => status(404, "NotFound", ""),
+        });
+        Ok(match choose(&Api::new(client), "cafe", Some("team")).await? {
+            Source::Installed(agents) => format!("installed for {}", agents.served),
+            Source::Own(namespace) => namespace,
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_run_prefers_installed_agents_and_then_the_administrators_namespace() {
+        const SET: &str = "daemonsets/trialnet-agent";
+        let installed = &[SET, "team/secrets/trialnet-agent"];
+        assert_eq!(choose_with(installed, false).await.unwrap(), "installed for team");
+        assert_eq!(choose_with(&[SYSTEM], true).await.unwrap(), SYSTEM);
+        assert_eq!(choose_with(&[], true).await.unwrap(), "trialnet-cafe-agent");
+        let error = choose_with(&[SET], false).await.unwrap_err().to_string();
+        assert!(
+            error.contains("none is installed for the namespace team") && error.contains("--agents"),
+            "{error}"
+        );
+    }
+}

@@ -220,6 +220,8 @@ async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
             (Ok(false), _) if had_namespace => break namespace_deleted(&cluster.namespace),
             (_, Ok(false)) if had_lease => break lease_ended(&scope.namespace),
             (_, Ok(_)) => renewed_at = Instant::now(),
+            // The run's namespace does not exist yet, so the credentials may have no role in it.
+            (Ok(false), Err(_)) if !scope.is_shared() => renewed_at = Instant::now(),
             // Report the cause while the pods still exist.
             (_, Err(failure)) if !failure.cause.is_transient() && renewed_at.elapsed() > expiry.duration() / 2 => {
                 break failure.into();

@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::Ms;
 
-use crate::api::{Api, CONCURRENCY, Cause, Failure, Kind, is_terminating, only_if};
+use crate::api::{Api, CONCURRENCY, Cause, Failure, Kind, access, is_terminating, only_if};
 use crate::objects::node_agents::AGENTS;
 use crate::objects::{LEASE, MANAGED_BY, MANAGER, RUN, RunScope};
 
@@ -88,8 +88,7 @@ pub(super) async fn begin(api: &Api, namespace: &str) -> Result<bool, Failure> {
     let Some(found) = api.get::<Namespace>(None, namespace).await?.filter(is_ours) else {
         return Ok(false);
     };
-    api.delete::<Namespace>(None, namespace, &only_if(found.uid(), None))
-        .await?;
+    delete_namespace(api, &found, &only_if(found.uid(), None)).await?;
     let scope = &RunScope::whole(namespace);
     reclaim_volumes(api, scope).await;
     let (pods, volumes) = tokio::join!(api.list::<Pod>(Some(namespace), ""), volumes(api, scope));
@@ -112,13 +111,31 @@ pub(super) async fn remove_if_unchanged(api: &Api, read: &Namespace, timeout: Du
     let namespace = read.name_any();
     if !is_terminating(read) {
         let params = only_if(read.uid(), read.resource_version());
-        match api.delete::<Namespace>(None, &namespace, &params).await {
+        match delete_namespace(api, read, &params).await {
             Err(failure) if failure.cause == Cause::Conflict => return None,
             Err(failure) => return Some(vec![failure.to_string()]),
-            Ok(_) => {}
+            Ok(()) => {}
         }
     }
     Some(Box::pin(Removal::new(api, &namespace, read.uid()).finish(timeout)).await)
+}
+
+/// Deletes a namespace. The credentials may lack the run role in it: if another user has created it, or if its run was
+/// killed at once.
+async fn delete_namespace(api: &Api, namespace: &Namespace, params: &DeleteParams) -> Result<(), Failure> {
+    let name = namespace.name_any();
+    match api.delete::<Namespace>(None, &name, params).await {
+        Err(failure) if failure.cause == Cause::Forbidden => {
+            if Box::pin(access::bind_run_role(api, &name, &json!(namespace.labels())))
+                .await
+                .is_err()
+            {
+                return Err(failure);
+            }
+            api.delete::<Namespace>(None, &name, params).await.map(drop)
+        }
+        deleted => deleted.map(drop),
+    }
 }
 
 /// Returns whether trialnet created this namespace.
@@ -212,7 +229,7 @@ impl<'a> Removal<'a> {
         if !is_terminating(&found) {
             let params = only_if(self.uid.clone(), None);
             // After a conflict, it is already terminating or has another UID. The next poll shows which.
-            if let Err(failure) = self.api.delete::<Namespace>(None, self.namespace, &params).await
+            if let Err(failure) = delete_namespace(self.api, &found, &params).await
                 && failure.cause != Cause::Conflict
             {
                 return Err(failure);

@@ -211,6 +211,9 @@ impl Network {
                     supervisor.control.wait_until_up(node.spec.started).await;
                 }
             }
+            if let Some(deployment) = &network.deployment {
+                Box::pin(network.wait_until_reachable(env, &deployment.links)).await?;
+            }
             let Some(agents) = network.agents.get() else {
                 return Ok(());
             };

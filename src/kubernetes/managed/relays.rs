@@ -40,9 +40,8 @@ pub(super) async fn expose(
         .flat_map(BTreeMap::values)
         .copied()
         .chain([monitor::PORT]);
-    env.api
-        .apply(&network_policy::connect_clusters(numbers.collect(), &options))
-        .await?;
+    let policy = network_policy::admit_clusters(numbers.collect(), &options);
+    env.api.apply(policy.as_slice()).await?;
     let ip = find_external_ip(&env.api, reserved).await?;
     let mut nodes = BTreeMap::new();
     for (node, ports) in ports {

@@ -84,7 +84,7 @@ fn keep_placement(own: &Value, patched: &mut Value) {
 }
 
 /// Merges `patch` into `target`.
-pub(super) fn merge(target: &mut Value, patch: &Value) {
+pub(crate) fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {
         return target.clone_from(patch);
     };

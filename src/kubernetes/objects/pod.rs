@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 use trialnet_agent::binary::AGENT_PATH;
+use trialnet_agent::node_agent::protocol::VOLUMES;
 use trialnet_model::containers::{INSTALL, RECEIVE};
 use trialnet_model::error::InfraError;
 use trialnet_model::spec::{Addresses, Component, NodeSpec};
@@ -36,9 +37,6 @@ pub(super) const SECRETS: &str = "/trialnet/secrets";
 pub(super) const PARAMETER_SECRET: &str = "trialnet-params";
 /// The container directory in which supervisors keep the state that must survive a container restart.
 pub(super) const STATE: &str = "/trialnet/state";
-/// The parent directory of the node's volumes. Not `/data`, which many images declare as a volume that only their own
-/// user can access.
-const DATA: &str = "/trialnet/data";
 /// The mount path of a writable temporary directory, which images built `FROM scratch` do not have.
 pub(super) const TMP: &str = "/tmp";
 
@@ -51,9 +49,10 @@ const TERMINATION_GRACE_SECS: i64 = 2;
 /// The file mode of mounted keys: readable only by their owner and the volumes' group.
 const SECRET_MODE: i32 = 0o440;
 
-/// Returns the mount path of a node's volume.
+/// Returns the mount path of a node's volume. It is not under `/data`, which many images declare as a volume that only
+/// their own user can access.
 pub(crate) fn volume_path(volume: &str) -> PathBuf {
-    Path::new(DATA).join(volume)
+    Path::new(VOLUMES).join(volume)
 }
 
 /// Returns a process's environment: `HOME`, `TMPDIR` and `USER`, which the image may not define, overridden by `own`.
@@ -368,7 +367,7 @@ pub(super) fn read_only_mount(volume: &str, path: &str) -> Value {
 
 /// Returns the `volumeMounts` entry for one of a node's data volumes.
 pub(super) fn data_mount(volume: &str) -> Value {
-    mount(volume, &format!("{DATA}/{volume}"))
+    mount(volume, &format!("{VOLUMES}/{volume}"))
 }
 
 /// Builds a PersistentVolumeClaim for one volume of a node, with the configured size and storage class.

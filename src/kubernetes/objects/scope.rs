@@ -46,6 +46,12 @@ impl RunScope {
         self.run.is_some()
     }
 
+    /// Returns the name of the namespace if it is shared.
+    #[must_use]
+    pub fn shared_namespace(&self) -> Option<&str> {
+        self.is_shared().then_some(&self.namespace)
+    }
+
     /// Checks that a network with these settings can run in this scope.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::ConfigMap;
 use trialnet_agent::supervise::protocol::Spec;
 use trialnet_model::spec::{File, Port, WritePolicy};
-use trialnet_model::{Isolation, ObjectPatch, PatchKind, Resources};
+use trialnet_model::{ObjectPatch, PatchKind, Resources};
 
 use super::*;
 
@@ -640,13 +640,13 @@ fn patches_reach_the_selected_pods_and_keep_declared_resources() {
         },
     ];
     let mut objects = network_of(&specs, &options).unwrap();
-    objects.extend(node_agents::objects(&options));
+    objects.extend(node_agents::for_run(&options, "agents", ("team", "key")));
     objects.extend(objects.iter().filter_map(Manifest::to_pod).collect_vec());
     objects.extend(objects.iter().flat_map(Manifest::to_claims).collect_vec());
     assert!(objects.iter().all(|object| object.label("team") == Some("chain")));
     let (validator, full) = (pod_of(&objects, "validator-0"), pod_of(&objects, "full-0"));
     assert!(validator["priorityClassName"].is_null() && full["priorityClassName"] == "low");
-    let agent = &find(&objects, "Pod", "trialnet-agent-0").value["spec"];
+    let agent = &find(&objects, "Pod", &format!("trialnet-agent-{}-0", options.run)).value["spec"];
     assert!(agent["serviceAccountName"].is_null());
     for (container, limit) in [
         (&full["initContainers"][0], "1Gi"),
@@ -655,26 +655,5 @@ fn patches_reach_the_selected_pods_and_keep_declared_resources() {
         (&agent["containers"][0], "1Gi"),
     ] {
         assert_eq!(container["resources"]["limits"]["memory"], limit);
-    }
-}
-
-#[test]
-fn isolation_selects_the_directions_of_the_network_policy() {
-    let mut options = options(&[]);
-    for (isolation, expected) in [
-        (Isolation::Full, Some(json!(["Ingress", "Egress"]))),
-        (Isolation::Ingress, Some(json!(["Ingress"]))),
-        (Isolation::None, None),
-    ] {
-        options.settings.isolation = isolation;
-        assert_eq!(
-            network_policy::connect_clusters([1].into(), &options).is_empty(),
-            expected.is_none()
-        );
-        let policy = network_policy::isolate(&options);
-        assert_eq!(
-            policy.map(|policy| policy.value["spec"]["policyTypes"].clone()),
-            expected
-        );
     }
 }

@@ -53,7 +53,7 @@ infra_codes! {
     DiskLost = "infra/disk-lost", "the FUSE file system of a node has stopped",
         "A node that gets disk faults reaches its home directory through a file system that a local disk server or \
          the node agent serves. That process has exited, so the node's file operations fail. Look for an OOM kill, a \
-         stray signal, or a deleted pod in the namespace trialnet-system.";
+         stray signal, or a deleted pod of the node agent.";
     StartTimeout = "infra/start-timeout", "the network was not ready in time",
         "Within `timeouts.start`, the quorum did not commit a first block, or a node returned no valid response. The \
          finding states which, and quotes any invalid response. Check the node's log.";
@@ -115,6 +115,11 @@ infra_codes! {
         "A node dials a peer in another cluster at a NodePort of one of that cluster's nodes: at its external IP \
          address, or else at its internal one. The pods must be able to reach that address, and a firewall must \
          allow the ports 30000 to 32767. A monitor pod in each cluster tests this throughout the run.";
+    PodsUnreachable = "infra/pods-unreachable", "the pods of two nodes cannot connect to each other",
+        "Before the network starts, each node's pod resolves the names of its peers and connects to their pods. This \
+         kept failing, usually because of a NetworkPolicy that denies all traffic. Trialnet's own policy allows the \
+         run's pods to reach each other, unless `isolation` is \"none\". If the cluster's DNS is not in kube-system, \
+         add its namespace or address range to `allow_egress`.";
     AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
         "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
          group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
@@ -237,22 +242,21 @@ infra_codes! {
         "The control port of a pod accepts only the run that created the pod. Another process may have replaced the \
          pod or its configuration.";
     AgentRefused = "infra/agent-refused", "a node agent rejected the run's token",
-        "Node agents (trialnet's privileged DaemonSet) serve only runs that present a valid token through a \
-         port-forward, and act only on the pods that the token names. A different version of trialnet started the \
-         agents, or their Secret in trialnet-system was changed. Wait for the runs that share them to finish, or run \
-         `trialnet gc`. If the token has expired or is not valid yet, the clocks of the host and the cluster node \
-         differ by more than 55 minutes; synchronize them.";
+        "Node agents (trialnet's privileged DaemonSet) act only on the pods of the namespace whose key has signed the \
+         run's token. The installed agents are from another version of trialnet, or their keys were replaced during \
+         the run; an administrator updates them with `trialnet render --agents`. If the token has expired or is not \
+         valid yet, the clocks of the host and the cluster node differ by more than 55 minutes; synchronize them.";
     AgentFailed = "infra/agent-failed", "a node agent could not apply a fault",
         "The cluster node's kernel rejected the rules, or the agent could not enter the pod's network namespace. The \
-         finding has the kernel's error, and the agent's log is in the trialnet-system namespace.";
+         finding has the kernel's error, and the log of the agent's pod has the request.";
     AgentUnsupported = "infra/agent-unsupported", "a cluster node does not support a fault",
         "The node agent checks for support when it starts. Dropping packets requires nf_tables with set timeouts and \
          random numbers, and pausing processes in attached pods requires ptrace. In networks that trialnet creates, \
          `delay`, `partition`, `isolate` and `pause` need no support from the cluster node.";
     AgentTimeout = "infra/agent-timeout", "a node agent is not running or does not respond",
         "Faults that drop packets, and all faults on attached pods except pod removal, need a privileged trialnet pod \
-         in the trialnet-system namespace on each cluster node that hosts a pod of the run. The finding has that \
-         pod's status. The agent's packet rules expire in the kernel unless it renews them. This code is also \
+         on each cluster node that hosts a pod of the run. The finding has that pod's status. \
+         The agent's packet rules expire in the kernel unless it renews them. This code is also \
          reported if neither a node nor its supervisor responds for a minute.";
     Prober = "infra/prober", "the probe process failed",
         "To verify faults, trialnet starts a probe process in the node's container. That process could not be started \

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_model::ScenarioPlan;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::placement::Placement;
+use trialnet_model::{NodePorts, ScenarioPlan};
 
 use super::component::include_file;
 use super::patches::add_patch;
@@ -88,12 +89,42 @@ pub(crate) fn read_settings(root: &DeTable<'_>) -> raw::Kubernetes {
         .unwrap_or_default()
 }
 
-/// Adds the patches to the networks, and checks that the networks can use the `namespace`. Returns the warnings.
+/// Returns the position of the first `context` of a group, in any network.
+pub(crate) fn find_group_context(root: &DeTable<'_>) -> Option<Span> {
+    let networks = root.get("networks").and_then(|networks| networks.get_ref().as_table());
+    let networks = (networks.into_iter().flat_map(DeTable::values)).chain(root.get("network"));
+    let groups = networks.filter_map(|network| network.get_ref().get("groups")?.get_ref().as_table());
+    (groups.flat_map(DeTable::values)).find_map(|group| Some(group.get_ref().get("context")?.span()))
+}
+
+/// Checks that the scenario allows the NodePorts that connect its clusters. `at` is the `context` of a group.
+fn check_node_ports(scenario: &ScenarioPlan, at: &Span, out: &mut Reporter<'_>) {
+    let networks = scenario.networks().iter();
+    let required = networks.map(|network| Placement { scenario, network }.required_node_ports());
+    let required = required.max().unwrap_or_default();
+    if required <= scenario.first().kubernetes.node_ports {
+        return;
+    }
+    let message = match required {
+        NodePorts::All => "this scenario's pods need all ports of the nodes in other clusters, including RPC",
+        _ => "nodes in different clusters connect through NodePorts, which the scenario does not allow",
+    };
+    let help = format!(
+        "set `node_ports = \"{}\"` in [backend.kubernetes]; every host that reaches a cluster node can then \
+         connect to these ports",
+        required.as_str()
+    );
+    out.report(code::KUBERNETES, at, message, "another cluster", help);
+}
+
+/// Adds the patches to the networks, and checks that the networks can use the `namespace` and may connect their
+/// clusters. `group_context` comes from [`find_group_context`]. Returns the warnings.
 ///
 /// # Errors
 /// All problems, if one is an error.
 pub(crate) fn apply_settings(
     settings: &raw::Kubernetes,
+    group_context: Option<&Span>,
     plan: &mut ScenarioPlan,
     source: &Source,
     options: &Options,
@@ -101,6 +132,9 @@ pub(crate) fn apply_settings(
     let mut out = Reporter::new(source, options);
     for patch in settings.patches.iter().flat_map(|list| &list.value) {
         add_patch(patch, plan, &mut out);
+    }
+    if let Some(at) = group_context {
+        check_node_ports(plan, at, &mut out);
     }
     if let Some(namespace) = &settings.namespace
         && let Some(reason) = plan

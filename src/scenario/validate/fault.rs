@@ -325,6 +325,12 @@ fn blocked_eviction(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
         let help = "remove `expect_blocked`, or run all validators in one cluster";
         return out.reject(code, step.span(), message, "has `expect_blocked`", help);
     }
+    let is_own = |node: &NodeName| !step.net.plan.is_attached(node);
+    if step.net.plan.kubernetes.omits_disruption_budget && fault.targets.nodes().iter().any(is_own) {
+        let message = "no eviction is blocked: `disruption_budget` is false";
+        let help = "remove `expect_blocked` or `disruption_budget`";
+        return out.reject(code, step.span(), message, "has `expect_blocked`", help);
+    }
     let nodes = fault.targets.nodes().to_vec();
     Some(Action::Evict { nodes, drain })
 }

@@ -1,12 +1,14 @@
 //! Validates Kubernetes settings: the cluster, pod resources, and attached pods.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use trialnet_model::capability::{NodeKind, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{
-    Action, Attach, AttachGroup, BackendKind, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
-    PullSecret, Resources, labels,
+    Action, Attach, AttachGroup, BackendKind, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName,
+    ObserveFrom, PullSecret, Resources, labels,
 };
 
 use super::checked::CheckedNetwork;
@@ -51,12 +53,50 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
         cluster_file: raw.cluster.as_ref().and_then(|cluster| cluster.file.value()),
         images: Named::to_map(table.images.as_ref()),
         isolation: table.isolation.value().unwrap_or_default(),
+        allow_egress: validate_allow_egress(table, out),
+        node_ports: table.node_ports.value().unwrap_or_default(),
+        omits_disruption_budget: table.disruption_budget.value() == Some(false),
         ..Kubernetes::default()
     };
     if let Some(method) = &table.link_faults {
         kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
     }
     kubernetes
+}
+
+/// Returns the destinations of `allow_egress`: address ranges in their canonical form, and namespaces.
+fn validate_allow_egress(table: &raw::Kubernetes, out: &mut Reporter<'_>) -> Vec<String> {
+    let Some(list) = &table.allow_egress else {
+        return Vec::new();
+    };
+    if table.isolation.value() == Some(Isolation::None) {
+        let message = "`allow_egress` needs a NetworkPolicy, but `isolation` is \"none\"";
+        out.report(
+            code::KUBERNETES,
+            &list.key,
+            message,
+            "no effect",
+            "remove one of the two keys",
+        );
+    }
+    let validate = |entry: &At<String>| {
+        let text = &entry.value;
+        if let Ok(range) = text
+            .parse::<IpNet>()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+        {
+            return range.trunc().to_string();
+        }
+        if text.contains(['.', ':', '/']) {
+            let message = format!("\"{text}\" is neither an address range nor the name of a namespace");
+            let help = "write a range such as \"10.20.0.0/16\"; a NetworkPolicy cannot match a host name";
+            out.report(code::KUBERNETES, &entry.at, message, "invalid destination", help);
+        } else {
+            check_object_name(entry, 63, out);
+        }
+        text.clone()
+    };
+    list.iter().map(validate).collect()
 }
 
 fn validate_link_faults(

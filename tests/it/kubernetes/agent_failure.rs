@@ -8,22 +8,32 @@ use kube::api::DeleteParams;
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use trialnet_kubernetes::api::Api;
-use trialnet_kubernetes::node_agents::SYSTEM;
 
 use super::attached::{self, ExternalNetwork};
 use super::cluster::wait_until;
 use super::containers::{Process, processes_in};
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
-use super::node_agent::{ONE_WAY_PARTITION, agent_pods, fault_detail, height, wait_for_deregistration};
+use super::node_agent::{ONE_WAY_PARTITION, agent_pods, fault_detail, height, wait_for_agent_removal};
 use super::opt_in::cluster;
+use super::team::InstalledAgents;
 use crate::support::{repetitions, rng};
 
 /// Kills the agent process in each agent pod of the test cluster; the kubelet restarts their containers. Returns the
 /// killed processes.
 pub(super) async fn kill_agents(api: &Api) -> Vec<Process> {
     let mut processes: Vec<Process> = agent_pods(api).await.iter().flat_map(processes_in).collect();
-    processes.retain(|process| process.has_args(&["agent", "--key"]) && process.signal(Signal::SIGKILL));
+    processes.retain(|process| process.has_args(&["agent", "--keys"]) && process.signal(Signal::SIGKILL));
     processes
+}
+
+async fn delete_agent_pods(api: &Api) {
+    let at_once = DeleteParams::default().grace_period(0);
+    for pod in agent_pods(api).await {
+        let namespace = pod.namespace();
+        api.delete::<Pod>(namespace.as_deref(), &pod.name_any(), &at_once)
+            .await
+            .unwrap();
+    }
 }
 
 /// The kubelet restarts a container immediately the first time, but later backs off for longer than a lease. By then
@@ -87,7 +97,7 @@ async fn killing_agents_at_random_times_never_causes_a_false_pass() {
             _ => panic!("{}", run.output()),
         }
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_agent_removal(&api).await;
     }
 }
 
@@ -111,13 +121,12 @@ async fn a_fault_stays_active_when_agent_pods_are_replaced() {
     run.wait_for_record("\"verified\"").await;
     let before: Vec<_> = agent_pods(&api).await.iter().filter_map(ResourceExt::uid).collect();
     assert!(!before.is_empty());
-    let at_once = DeleteParams::default().grace_period(0);
-    api.delete_all::<Pod>(SYSTEM, &at_once).await.unwrap();
+    delete_agent_pods(&api).await;
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(0), "{}", run.output());
     assert!(fault_detail(&run, "deaf", "revert-verified").contains("0.0 % lost"));
     run.assert_cleaned_up().await;
-    wait_for_deregistration(&api, &run).await;
+    wait_for_agent_removal(&api).await;
 }
 
 #[tokio::test]
@@ -126,6 +135,7 @@ async fn a_pause_interrupted_by_agent_exit_is_an_infrastructure_error() {
     let api = cluster().await;
     let network = ExternalNetwork::up(&api).await;
     let (keys, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let _agents = InstalledAgents::install(&[&network.namespace]).await;
     let credentials = network.credentials(keys.path(), &["--node-agent"]);
     let scenario = std::fs::read_to_string(attached::fixture("faults.toml")).unwrap();
     let scenario = scenario.replace("NAMESPACE", &network.namespace);
@@ -136,8 +146,7 @@ async fn a_pause_interrupted_by_agent_exit_is_an_infrastructure_error() {
     let mut run = KillOnDrop(command.env("TRIALNET_LEASE", "60").spawn().unwrap());
     let records = || std::fs::read_to_string(dir.path().join("run/records.jsonl")).unwrap_or_default();
     wait_until("the pause is verified", async || records().contains("\"verified\"")).await;
-    let at_once = DeleteParams::default().grace_period(0);
-    api.delete_all::<Pod>(SYSTEM, &at_once).await.unwrap();
+    delete_agent_pods(&api).await;
     wait_until("the run exits", async || run.0.try_wait().unwrap().is_some()).await;
     assert_eq!(run.0.wait().unwrap().code(), Some(96));
     assert!(

@@ -14,7 +14,8 @@ use trialnet_model::env;
 use trialnet_model::verdict::Verdict;
 
 use super::cluster::wait_until;
-use super::opt_in::{cluster, test_cluster, tool, trialnet};
+use super::opt_in::{cluster, test_cluster, trialnet};
+use super::team::{InstalledAgents, kubectl, write_kubeconfig};
 use crate::support::{self, assert_verdict, require_binary, with_hang_guards};
 
 const BINARY: &str = "cometbft-0.38.17";
@@ -37,9 +38,9 @@ impl ExternalNetwork {
             api: api.clone(),
             namespace: format!("found-{:08x}", rand::random::<u32>()),
         };
-        applied.kubectl(&["create", "namespace", &applied.namespace], "");
+        kubectl(&["create", "namespace", &applied.namespace], "");
         let manifest = fs::read_to_string(fixture("cometbft.yaml")).unwrap();
-        applied.kubectl(
+        kubectl(
             &["-n", &applied.namespace, "apply", "-f", "-"],
             &manifest.replace("COMETBFT", &built.tag),
         );
@@ -50,21 +51,6 @@ impl ExternalNetwork {
         applied
     }
 
-    fn kubectl(&self, args: &[&str], input: &str) -> String {
-        use std::io::Write as _;
-        let mut kubectl = tool("kubectl")
-            .args(["--context", self.api.context().unwrap()])
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        kubectl.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        let output = kubectl.wait_with_output().unwrap();
-        assert!(output.status.success(), "kubectl {args:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
     /// Writes a kubeconfig for a service account that has only the permissions from `trialnet rbac --attach`, called
     /// with the extra arguments `more`.
     pub(super) fn credentials(&self, dir: &Path, more: &[&str]) -> PathBuf {
@@ -72,15 +58,9 @@ impl ExternalNetwork {
         let account = format!("{space}/tester");
         let role = ["rbac", "--attach", space, "--service-account", &account];
         let role = support::trialnet(dir).args(role).args(more).output().unwrap().stdout;
-        self.kubectl(&["-n", space, "create", "serviceaccount", "tester"], "");
-        self.kubectl(&["apply", "-f", "-"], &String::from_utf8(role).unwrap());
-        let token = self.kubectl(&["-n", space, "create", "token", "tester"], "");
-        let config = self.kubectl(&["config", "view", "--raw", "--flatten", "--minify", "-o", "json"], "");
-        let mut config: Value = serde_json::from_str(&config).unwrap();
-        config["users"][0]["user"] = serde_json::json!({ "token": token.trim() });
-        let path = dir.join("kubeconfig");
-        fs::write(&path, config.to_string()).unwrap();
-        path
+        kubectl(&["-n", space, "create", "serviceaccount", "tester"], "");
+        kubectl(&["apply", "-f", "-"], &String::from_utf8(role).unwrap());
+        write_kubeconfig(dir, space, "tester")
     }
 
     async fn all_pods_running(&self) -> bool {
@@ -101,7 +81,7 @@ impl ExternalNetwork {
 
     /// Returns the network's objects with their field managers, and without their status.
     fn objects(&self) -> Vec<Value> {
-        let list = self.kubectl(
+        let list = kubectl(
             &[
                 "-n",
                 &self.namespace,
@@ -113,7 +93,7 @@ impl ExternalNetwork {
             ],
             "",
         );
-        let space = self.kubectl(
+        let space = kubectl(
             &[
                 "get",
                 "namespace",
@@ -148,7 +128,7 @@ impl ExternalNetwork {
 
 impl Drop for ExternalNetwork {
     fn drop(&mut self) {
-        self.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"], "");
+        kubectl(&["delete", "namespace", &self.namespace, "--wait=false"], "");
     }
 }
 
@@ -216,7 +196,7 @@ async fn run_during_rollout(invariants: &str) -> (Value, String) {
         .unwrap();
     let records = || fs::read_to_string(dir.path().join("run/records.jsonl")).unwrap_or_default();
     wait_until("the run is ready", async || records().contains("\"ready\"")).await;
-    network.kubectl(
+    kubectl(
         &["-n", &network.namespace, "rollout", "restart", "deployment/watcher"],
         "",
     );
@@ -249,6 +229,7 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     let api = cluster().await;
     let network = ExternalNetwork::up(&api).await;
     let keys = tempfile::tempdir().unwrap();
+    let _agents = InstalledAgents::install(&[&network.namespace]).await;
     let credentials = network.credentials(keys.path(), &["--node-agent"]);
     let (objects, pods) = (network.objects(), network.pods().await);
     let dir = tempfile::tempdir().unwrap();
@@ -274,16 +255,6 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     assert_eq!(code, Some(0), "{text}");
     assert_eq!(network.pods().await, pods, "only processes may be killed");
 
-    let has_run_namespace = async || {
-        let all = api
-            .list::<Namespace>(None, "app.kubernetes.io/managed-by=trialnet")
-            .await
-            .unwrap();
-        all.iter()
-            .any(|namespace| namespace.name_any().starts_with("trialnet-faults-"))
-    };
-    assert!(!has_run_namespace().await, "the run's own namespace must be deleted");
-
     // A paused node must resume after trialnet is killed.
     let head = scenario.split("[[steps]]").next().unwrap();
     let steps = "[[steps]]\npause = { nodes = [\"full\"] }\n[[steps]]\nwait = \"9m\"\n";
@@ -298,7 +269,7 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     let (code, text) = run(other.path(), &scenario, &credentials);
     assert_eq!(code, Some(96), "{text}");
     assert!(
-        text.contains("infra/attach-pods") && text.contains("tm-0 is targeted by run"),
+        text.contains("infra/attach-pods") && text.contains("is targeted by another run"),
         "{text}"
     );
 
@@ -312,16 +283,12 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
             "tm",
             "--since=2s",
         ];
-        !network.kubectl(&log, "").is_empty()
+        !kubectl(&log, "").is_empty()
     };
     wait_until("the node stops logging", async || !is_logging()).await;
     child.kill().unwrap();
     child.wait().unwrap();
     wait_until("the node resumes logging", async || is_logging()).await;
-    wait_until("the reaper has deleted the run's namespace", async || {
-        !has_run_namespace().await
-    })
-    .await;
     assert_eq!(network.objects(), objects);
     assert_eq!(network.pods().await, pods);
 }

@@ -25,7 +25,12 @@ groups.west = { role = "validator", context = "SECOND" }
 
 async fn start(tables: &str) -> Run {
     let second = env::var("TRIALNET_TEST_SECOND_CONTEXT").unwrap_or_else(|| test_cluster().context);
-    let scenario = format!("format = 2\nname = \"NAME\"\n{}", tables.replace("SECOND", &second));
+    let tables = tables.replace("SECOND", &second);
+    let scenario = match tables.contains("[backend.kubernetes]") {
+        true => tables.replace("[backend.kubernetes]", "[backend.kubernetes]\nnode_ports = 'all'"),
+        false => format!("{tables}\n[backend.kubernetes]\nnode_ports = 'all'\n"),
+    };
+    let scenario = format!("format = 2\nname = \"NAME\"\n{scenario}");
     Run::start(&cluster().await, &scenario)
 }
 

@@ -56,6 +56,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
         start: Ms::secs(120),
         voting: Vec::new(),
         min_available: None,
+        features: [].into(),
         dedicated: std::collections::BTreeSet::new(),
         fuse_nodes: [].into(),
         outages: false,

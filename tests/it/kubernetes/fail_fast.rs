@@ -6,18 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{Event, Namespace, Pod, ServiceAccount};
-use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
+use k8s_openapi::api::core::v1::{Event, Namespace, Pod};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, PostParams};
 use serde_json::{Value, json};
-use trialnet_kubernetes::access::RoleSubject;
 use trialnet_kubernetes::api::{Api, Manifest};
-use trialnet_kubernetes::{access, image};
+use trialnet_kubernetes::image;
 use trialnet_testutil::Relay;
 
-use super::cluster::wait_until;
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::{self, cluster, test_cluster, tool};
 use crate::support::{is_full_suite, require_binary};
@@ -451,108 +446,4 @@ async fn the_reaper_cleans_up_after_a_long_api_server_outage() {
     // The reaper is still retrying.
     relay.route_to(api_server());
     run.assert_cleaned_up().await;
-}
-
-/// A service account bound to a ClusterRole. Call [`Self::remove`] to delete them.
-struct Account {
-    api: Api,
-    name: String,
-}
-
-impl Account {
-    /// Creates an account with the role that `trialnet rbac` prints, minus the `(resource, verb)` in `without`.
-    async fn create(api: &Api, without: Option<(&str, &str)>) -> Self {
-        let name = format!("trialnet-shown-{:08x}", rand::random::<u32>());
-        let account = Self { api: api.clone(), name };
-        let who = RoleSubject::ServiceAccount("default".into(), account.name.clone());
-        let mut objects = access::role(&account.name, &who, access::RoleOptions::default());
-        if let Some((resource, verb)) = without {
-            for rule in objects[0]["rules"].as_array_mut().unwrap() {
-                let resources = rule["resources"].as_array().unwrap().clone();
-                if resources.contains(&json!(resource)) {
-                    rule["verbs"].as_array_mut().unwrap().retain(|known| known != verb);
-                }
-            }
-        }
-        objects.push(json!({ "apiVersion": "v1", "kind": "ServiceAccount",
-            "metadata": { "name": account.name, "namespace": "default" } }));
-        for value in objects {
-            let resource = match value["kind"].as_str().unwrap() {
-                "ClusterRole" => kube::api::ApiResource::erase::<ClusterRole>(&()),
-                "ClusterRoleBinding" => kube::api::ApiResource::erase::<ClusterRoleBinding>(&()),
-                "ServiceAccount" => kube::api::ApiResource::erase::<ServiceAccount>(&()),
-                other => panic!("{other}"),
-            };
-            api.apply(&[Manifest { resource, value }]).await.unwrap();
-        }
-        // RBAC changes take a moment to propagate.
-        let who = format!("--as=system:serviceaccount:default:{}", account.name);
-        wait_until("the role takes effect", async || {
-            let args = ["auth", "can-i", "create", "namespaces", &who];
-            tool("kubectl").args(args).output().unwrap().status.success()
-        })
-        .await;
-        account
-    }
-
-    /// Returns a kubeconfig with the account's token.
-    async fn kubeconfig(&self) -> Value {
-        let accounts = kube::Api::<ServiceAccount>::namespaced(self.api.client().clone(), "default");
-        let request = TokenRequest {
-            spec: TokenRequestSpec {
-                expiration_seconds: Some(3600),
-                ..TokenRequestSpec::default()
-            },
-            ..TokenRequest::default()
-        };
-        let granted = accounts
-            .create_token_request(&self.name, &PostParams::default(), &request)
-            .await
-            .unwrap();
-        let mut config = kubeconfig();
-        *current_entry(&mut config, "users", "user") = json!({ "token": granted.status.unwrap().token });
-        config
-    }
-
-    async fn remove(self) {
-        let params = DeleteParams::background();
-        self.api
-            .delete::<ClusterRoleBinding>(None, &self.name, &params)
-            .await
-            .unwrap();
-        self.api.delete::<ClusterRole>(None, &self.name, &params).await.unwrap();
-        self.api
-            .delete::<ServiceAccount>(Some("default"), &self.name, &params)
-            .await
-            .unwrap();
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn the_rbac_role_is_sufficient_and_a_missing_verb_fails_fast() {
-    let api = cluster().await;
-    let full_access = Account::create(&api, None).await;
-    let config = full_access.kubeconfig().await;
-    let steps = "[[steps]]\nkill = { nodes = [\"validator-0\"] }\n\
-                 [[steps]]\nexpect.progress = { blocks = 2, within = \"60s\" }\n";
-    let mut run = start_with_kubeconfig(&api, &four_devnodes(steps, ""), |dir| write_kubeconfig(dir, &config));
-    assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
-    run.assert_cleaned_up().await;
-    full_access.remove().await;
-
-    let restricted = Account::create(&api, Some(("pods/portforward", "create"))).await;
-    let config = restricted.kubeconfig().await;
-    let started = Instant::now();
-    let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_kubeconfig(dir, &config));
-    run.wait_for_exit(RUN_TIMEOUT).await;
-    let took = started.elapsed();
-    assert!(took < detection_timeout(), "{took:?}");
-    assert_infra_verdict(
-        &mut run,
-        "infra/cluster-forbidden",
-        &["create pods/portforward", "trialnet rbac"],
-    )
-    .await;
-    restricted.remove().await;
 }

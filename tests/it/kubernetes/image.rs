@@ -1,22 +1,21 @@
-//! Images built from binaries and loaded into a real cluster, RBAC permissions, and `doctor` output.
+//! Images built from binaries and loaded into a real cluster, and `doctor` output.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::{Namespace, Pod, ServiceAccount};
-use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::Client;
-use kube::api::{Api, DeleteParams, LogParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, LogParams, PostParams};
 use serde_json::json;
-use trialnet_kubernetes::access::{Need, RUN_PERMISSIONS, RoleSubject, Scope};
+use trialnet_kubernetes::access::{self, Need};
 use trialnet_kubernetes::image::BuiltImage;
 use trialnet_kubernetes::provider::{Cluster, Flags};
-use trialnet_kubernetes::{access, image, provider};
+use trialnet_kubernetes::{image, provider};
 use trialnet_model::{Kubernetes, Provider};
 
-use super::opt_in::{client_config, cluster, test_cluster, tool, trialnet};
+use super::opt_in::{cluster, test_cluster, tool, trialnet};
 use crate::support::{self, require_binary};
 
 /// A generous timeout for a busy host; the waits normally take a few seconds.
@@ -286,7 +285,12 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         cluster.create("it-created").await?;
         let client = cluster.client().await?;
         provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
-        access::require(&client, Need::Run("trialnet-any")).await?;
+        access::require(
+            &trialnet_kubernetes::api::Api::new(client.clone()),
+            Need::Run("trialnet-any"),
+            &[].into(),
+        )
+        .await?;
         let created = provider::list_created().await;
         let (name, created) = created
             .iter()
@@ -363,131 +367,4 @@ fn doctor_describes_a_working_cluster() {
     ] {
         assert!(stdout.contains(part), "{part} in\n{stdout}");
     }
-}
-
-/// Returns a client with the permissions of `trialnet rbac`, minus the `(resource, verb)` in `without`.
-async fn restricted_client(client: &Client, ns: &TestNamespace, without: Option<(&str, &str)>) -> Client {
-    let name = ns.name.clone();
-    let apply = PatchParams::apply("trialnet-tests").force();
-    let account: ServiceAccount =
-        serde_json::from_value(json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": name } }))
-            .unwrap();
-    let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &name);
-    accounts.patch(&name, &apply, &Patch::Apply(&account)).await.unwrap();
-    let mut objects = access::role(
-        &name,
-        &RoleSubject::ServiceAccount(name.clone(), name.clone()),
-        access::RoleOptions::default(),
-    );
-    if let Some((resource, verb)) = without {
-        let rules = objects[0]["rules"].as_array_mut().unwrap();
-        for rule in rules.iter_mut().filter(|rule| rule["resources"][0] == resource) {
-            rule["verbs"].as_array_mut().unwrap().retain(|one| one != verb);
-        }
-        rules.retain(|rule| !rule["verbs"].as_array().unwrap().is_empty());
-    }
-    // The owner reference deletes them with the namespace.
-    let owner = Api::<Namespace>::all(client.clone()).get(&name).await.unwrap();
-    for object in &mut objects {
-        object["metadata"]["ownerReferences"] =
-            json!([{ "apiVersion": "v1", "kind": "Namespace", "name": name, "uid": owner.metadata.uid }]);
-    }
-    Api::<ClusterRole>::all(client.clone())
-        .patch(&name, &apply, &Patch::Apply(&objects[0]))
-        .await
-        .unwrap();
-    Api::<ClusterRoleBinding>::all(client.clone())
-        .patch(&name, &apply, &Patch::Apply(&objects[1]))
-        .await
-        .unwrap();
-    let token = accounts
-        .create_token_request(
-            &name,
-            &PostParams::default(),
-            &serde_json::from_value(json!({ "spec": { "audiences": [], "expirationSeconds": 600 } })).unwrap(),
-        )
-        .await
-        .unwrap();
-    let mut config = client_config().await;
-    config.auth_info = kube::config::AuthInfo {
-        token: Some(token.status.unwrap().token.into()),
-        ..kube::config::AuthInfo::default()
-    };
-    Client::try_from(config).unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a cluster"]
-async fn the_permission_check_names_a_missing_verb() {
-    let client = cluster().await.client().clone();
-    assert_eq!(
-        access::check_for(&client, None, RUN_PERMISSIONS).await.unwrap(),
-        [],
-        "the administrator has all permissions"
-    );
-    let (whole, less, extra) = tokio::join!(
-        TestNamespace::new(&client, "whole"),
-        TestNamespace::new(&client, "less"),
-        TestNamespace::new(&client, "extra"),
-    );
-    let enough = restricted_client(&client, &whole, None).await;
-    let short = restricted_client(&client, &less, Some(("statefulsets", "patch"))).await;
-    let extra_missing = restricted_client(&client, &extra, Some(("nodes", "list"))).await;
-    // RBAC changes take a moment to propagate.
-    let forbidden = retry("the roles take effect", || async {
-        access::require(&enough, Need::Run("trialnet-not-there-yet"))
-            .await
-            .map_err(|error| error.to_string())?;
-        let short = access::require(&short, Need::Run("trialnet-not-there-yet"))
-            .await
-            .err()
-            .ok_or("everything is allowed")?;
-        // The role grants these, so an error that names one shows that the role is not in effect yet.
-        let granted = ["pods", "create namespaces"];
-        if granted.iter().any(|permission| short.to_string().contains(permission)) {
-            Err(short.to_string())
-        } else {
-            Ok(short)
-        }
-    })
-    .await;
-    assert_eq!(forbidden.code().as_str(), "infra/cluster-forbidden");
-    assert!(forbidden.to_string().contains("patch statefulsets.apps"), "{forbidden}");
-    let missing = retry("the last role takes effect", || async {
-        let missing = access::check_for(&extra_missing, None, RUN_PERMISSIONS)
-            .await
-            .map_err(|error| error.to_string())?;
-        if missing.len() == 1 {
-            Ok(missing)
-        } else {
-            Err(format!("{missing:?}"))
-        }
-    })
-    .await;
-    assert_eq!(
-        (missing[0].permission.scope, missing[0].verb),
-        (Scope::Optional, "list")
-    );
-    access::require(&extra_missing, Need::Run("trialnet-not-there-yet"))
-        .await
-        .unwrap();
-}
-
-#[test]
-fn the_printed_role_covers_every_required_resource() {
-    let dir = tempfile::tempdir().unwrap();
-    let printed = support::trialnet(dir.path())
-        .args(["rbac", "--service-account", "ci/trialnet"])
-        .output()
-        .unwrap();
-    assert!(printed.status.success(), "{printed:?}");
-    let text = String::from_utf8(printed.stdout).unwrap();
-    // The role lists a resource and its API group separately.
-    for resource in RUN_PERMISSIONS.iter().flat_map(|need| need.resource.splitn(2, '.')) {
-        assert!(text.contains(resource), "{resource} in\n{text}");
-    }
-    assert!(
-        text.contains("kind: ClusterRole\n") && text.contains("namespace: ci"),
-        "{text}"
-    );
 }

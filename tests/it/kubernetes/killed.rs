@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use trialnet_kubernetes::api::Api;
 
 use super::harness::{ACTIVE_FAULT_STEPS, CLEANUP_TIMEOUT, ForeignObjects, Run, four_devnodes};
-use super::node_agent::wait_for_deregistration;
+use super::node_agent::wait_for_agent_removal;
 use super::opt_in::cluster;
 use crate::killed::{kill_both, send_signal};
 use crate::support::{repetitions, rng};
@@ -95,7 +95,7 @@ async fn sigkill_of_trialnet_at_random_moments_leaves_nothing() {
                 assert_eq!(status.code(), Some(3), "{}", run.output());
             }
             run.assert_cleaned_up().await;
-            wait_for_deregistration(&api, &run).await;
+            wait_for_agent_removal(&api).await;
             run.assert_judged_not_passed();
         }
     }
@@ -123,7 +123,7 @@ async fn sigkill_of_the_reaper_is_an_infra_error_and_faults_are_reverted() {
         );
         assert_faults_reverted(&verdict);
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_agent_removal(&api).await;
         run.assert_judged_not_passed();
     }
 }
@@ -149,7 +149,7 @@ async fn the_cluster_removes_a_run_whose_processes_were_all_killed() {
     }
     for run in &runs {
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, run).await;
+        wait_for_agent_removal(&api).await;
         run.assert_judged_not_passed();
     }
     others.assert_unchanged().await;
@@ -180,7 +180,7 @@ async fn termination_signals_interrupt_with_a_complete_run_directory() {
             assert!(run.run_dir().join(file).is_file(), "{termination}: {file} is missing");
         }
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_agent_removal(&api).await;
     }
 }
 
@@ -203,7 +203,7 @@ async fn termination_signals_at_any_time_leave_nothing() {
             assert_eq!(run.verdict()["verdict"], "interrupted", "{}", run.output());
         }
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_agent_removal(&api).await;
     }
     others.assert_unchanged().await;
 }

@@ -16,7 +16,7 @@ use trialnet_model::record::{FaultState, Phase, Record};
 
 use super::cluster::wait_until;
 use super::harness::{CLEANUP_TIMEOUT, RUN_TIMEOUT, Run, four_devnodes};
-use super::node_agent::{lease_expiry_timeout, wait_for_deregistration};
+use super::node_agent::{lease_expiry_timeout, wait_for_agent_removal};
 use super::opt_in::{cluster, tool};
 use crate::killed::{kill_both, send_signal};
 use crate::regions;
@@ -365,8 +365,8 @@ async fn packet_loss_works_across_kube_nodes() {
     let api = multi_node_cluster().await;
     require_binary("cometbft-0.38.17");
     for path in ["network/kubernetes-one-way.toml", "network/kubernetes-packet-loss.toml"] {
-        let run = assert_passes_multi_node(&api, path).await;
-        wait_for_deregistration(&api, &run).await;
+        assert_passes_multi_node(&api, path).await;
+        wait_for_agent_removal(&api).await;
     }
 }
 
@@ -497,7 +497,7 @@ async fn agents_run_only_where_pods_are_and_follow_a_pod_that_moves() {
     // The last probe before the revert measures the loss at the new pod too.
     assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(0), "{}", run.output());
     run.assert_cleaned_up().await;
-    wait_for_deregistration(&api, &run).await;
+    wait_for_agent_removal(&api).await;
 }
 
 #[tokio::test]

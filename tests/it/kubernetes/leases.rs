@@ -12,7 +12,7 @@ use trialnet_kubernetes::api::Api;
 use super::agent_failure::kill_agents;
 use super::cluster::wait_until;
 use super::harness::{Run, four_devnodes};
-use super::node_agent::{height, lease_expiry_timeout, query_rpc, wait_for_deregistration};
+use super::node_agent::{height, lease_expiry_timeout, query_rpc, wait_for_agent_removal};
 use super::opt_in::{cluster, tool};
 use super::stress::{STRESS_BYTES, memory_stressors, stress_limits};
 use crate::killed::kill_both;
@@ -160,7 +160,7 @@ async fn faults_expire_with_their_lease() {
         api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
         run.run_gc();
         run.assert_cleaned_up().await;
-        wait_for_deregistration(&api, &run).await;
+        wait_for_agent_removal(&api).await;
         run.assert_judged_not_passed();
     }
 }

@@ -9,7 +9,7 @@ use kube::api::DeleteParams;
 
 use super::cluster::wait_until;
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
-use super::node_agent::{lease_expiry_timeout, wait_for_deregistration};
+use super::node_agent::{lease_expiry_timeout, wait_for_agent_removal};
 use super::opt_in::cluster;
 use crate::killed::kill_both;
 
@@ -53,7 +53,7 @@ async fn a_read_only_fault_without_effect_is_detected() {
     let finding = &run.verdict()["findings"][0];
     assert_eq!(finding["code"], "infra/fault-no-effect", "{finding}");
     run.assert_cleaned_up().await;
-    wait_for_deregistration(&api, &run).await;
+    wait_for_agent_removal(&api).await;
 }
 
 #[tokio::test]
@@ -99,5 +99,5 @@ async fn volume_is_writable_again_after_sigkill_of_trialnet_and_reaper() {
     api.delete::<Namespace>(None, &namespace, &background).await.unwrap();
     run.run_gc();
     run.assert_cleaned_up().await;
-    wait_for_deregistration(&api, &run).await;
+    wait_for_agent_removal(&api).await;
 }

@@ -350,18 +350,24 @@ fn the_in_cluster_observer_complies_with_the_policy() {
 }
 
 #[test]
-fn node_agents_are_rendered_separately() {
-    let shown = |file: &str| render(&root().join("scenarios").join(file), &["--agents"]);
-    assert_eq!(shown("quickstart.toml").trim(), "");
-    let agents = documents(&shown("network/kubernetes-packet-loss.toml"));
-    let kinds: Vec<&str> = agents.iter().map(|object| object["kind"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["Namespace", "Secret", "DaemonSet"]);
-    let violations = policy_violations(&agents).join("; ");
-    assert!(
-        violations.contains("privileged") && !violations.contains("hostPath"),
-        "{violations}"
-    );
-    assert_eq!(agents[1]["stringData"]["key"], "REDACTED");
+fn the_node_agents_are_rendered_with_one_key_for_each_namespace() {
+    let flags = ["--agents", "--image", "agent:1", "--namespace", "a", "--namespace", "b"];
+    let objects = documents(&render(&root().join("scenarios/quickstart.toml"), &flags));
+    let of_kind = |kind: &'static str| objects.iter().filter(move |object| object["kind"] == kind);
+    let keys: std::collections::BTreeMap<_, _> = of_kind("Secret")
+        .filter_map(|secret| {
+            Some((
+                secret["stringData"]["key"].as_str()?,
+                secret["metadata"]["namespace"].as_str()?,
+            ))
+        })
+        .collect();
+    let namespaces = std::collections::BTreeSet::from_iter(keys.into_values());
+    assert_eq!(Vec::from_iter(namespaces), ["a", "b", "trialnet-system"]);
+    let pod = &of_kind("DaemonSet").next().unwrap()["spec"]["template"]["spec"];
+    assert_eq!(pod["containers"][0]["image"], "agent:1");
+    assert!(pod["affinity"].is_null() && pod["automountServiceAccountToken"] == false);
+    assert_eq!(of_kind("ClusterRole").count(), 0);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use trialnet_model::env;
 use trialnet_model::verdict::Verdict;
 
 use super::harness::{ACTIVE_FAULT_STEPS, ForeignObjects, RUN_TIMEOUT, Run};
-use super::node_agent::{fault_detail, wait_for_deregistration};
+use super::node_agent::{fault_detail, wait_for_agent_removal};
 use super::opt_in::cluster;
 use crate::killed::send_signal;
 use crate::support::{assert_verdict, require_binary, with_hang_guards};
@@ -131,7 +131,7 @@ expect.recovery = { of = "loss", within = "2m" }
     );
     let reverted = fault_detail(&run, "loss", "revert-verified");
     assert!(reverted.contains("0.0 % lost in 12 link directions"), "{reverted}");
-    wait_for_deregistration(&api, &run).await;
+    wait_for_agent_removal(&api).await;
 }
 
 #[tokio::test]

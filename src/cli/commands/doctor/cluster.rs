@@ -2,27 +2,28 @@
 
 use futures::future::OptionFuture;
 use itertools::Itertools;
-use trialnet_kubernetes::access::{MissingPermission, Permission, Scope};
+use trialnet_kubernetes::access::{Feature, MissingPermission, Need};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
 use trialnet_kubernetes::kube_nodes::check_outage_supported;
-use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, quantity};
+use trialnet_kubernetes::node_agents::Source;
+use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, Options, namespace_name, quantity};
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
-use trialnet_kubernetes::storage::{Pin, REMEDY};
-use trialnet_kubernetes::{Client, access, dry_run, image, inspect, provider};
+use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
+use trialnet_kubernetes::{
+    Client, access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage,
+};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::{ObserveFrom, Persistence, Plan, Provider, Resources};
+use trialnet_model::{ObserveFrom, Plan, Provider, Resources};
 use trialnet_report::describe::count;
 
 use super::Check;
-use crate::commands::render::{PodImages, objects_with_images};
+use crate::backend::used_features;
+use crate::commands::render::{PodImages, network_options, objects_with_images};
 
 /// The minor version of the oldest Kubernetes 1.x release that trialnet supports.
 const MIN_MINOR_VERSION: u32 = 27;
-
-/// Permissions, grouped by the namespace that they are needed in; `None` stands for the whole cluster.
-type Requirements<'a> = [(Option<&'a str>, &'static [Permission])];
 
 /// Checks the cluster that the `networks` would use, which are an example unless the user `has_scenario`. Returns the
 /// results and the cluster's type, such as kind; the type is `None` if no cluster could be selected.
@@ -51,33 +52,32 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
             return (checks, Some(cluster.provider));
         }
     }
-    let required = access::required_permissions(largest, shared);
-    let (missing, kube_nodes, classes, security, loading, platform) = Box::pin(async {
+    let (kube_nodes, security, loading, platform) = Box::pin(async {
         tokio::join!(
-            missing_permissions(&client, &required),
             inspect::kube_nodes(&client, &settings.patches),
-            inspect::storage_classes(&client),
             OptionFuture::from(shared.is_none().then(|| inspect::check_pod_security(&client))),
             image::check_loading(&cluster),
             Platform::read(cluster.provider, &client),
         )
     })
     .await;
-    checks.extend(check_permissions(missing, &required));
     let is_attached = plan.is_some_and(|plan| plan.network.attach.is_some());
-    let persistence = plan.map_or(Persistence::Volume, |plan| plan.network.persistence);
     let api = Api::new(client).in_context(&cluster.context);
-    let pin = match is_attached {
-        true => Ok(None),
-        false => Pin::find(&api, persistence, settings.storage_class.as_deref()).await,
-    };
-    checks.extend(check_kube_nodes(
-        kube_nodes,
-        plan,
-        pin.as_ref().ok().and_then(Option::as_ref),
-    ));
-    checks.push(check_storage_class(classes, plan));
-    checks.extend(pin.transpose().map(|pin| check_placement(pin, plan)));
+    for network in networks
+        .iter()
+        .unique_by(|network| (used_features(network), &network.scenario, network.network_name()))
+    {
+        checks.extend(Box::pin(check_permissions(&api, network, shared)).await);
+    }
+    let uses_volumes = networks
+        .iter()
+        .any(|network| used_features(network).contains(&Feature::Volumes));
+    let storage = uses_volumes.then(|| storage::check(&api, settings.storage_class.as_deref(), shared));
+    let storage = OptionFuture::from(storage).await;
+    let pin = storage.as_ref().and_then(|storage| storage.as_ref().ok()?.pin.as_ref());
+    checks.extend(check_kube_nodes(kube_nodes, plan, pin));
+    checks.extend(storage.as_ref().map(describe_storage));
+    checks.extend(pin.map(|pin| check_placement(pin, plan)));
     if plan.is_some_and(Plan::has_cluster_outage)
         && let Err(error) = check_outage_supported(&cluster)
     {
@@ -104,6 +104,13 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
     let own_pods = networks.iter().filter(|network| network.network.attach.is_none());
     for network in own_pods.unique_by(|network| network.network_name()) {
         checks.extend(Box::pin(check_admission(&api, network, shared, platform.clone())).await);
+    }
+    let agent_users = networks
+        .iter()
+        .filter(|network| !has_scenario || network.agent_requirements().any());
+    for network in agent_users.unique_by(|network| network.network_name()) {
+        let check = Box::pin(check_node_agent(&api, network, shared, platform.clone())).await;
+        checks.push(check.required_if(has_scenario));
     }
     (checks.into_iter().unique().collect(), Some(cluster.provider))
 }
@@ -135,6 +142,31 @@ async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform:
     ]
 }
 
+/// Checks the node agents that a network would use: the installed ones, or else the admission of its own.
+async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> Check {
+    let (run, exe) = (crate::run::run_id(), std::env::current_exe().unwrap_or_default());
+    let existing = plan
+        .network
+        .attach
+        .as_ref()
+        .map(|attach| attach.namespace.as_str())
+        .or(shared);
+    let check = async {
+        match node_agents::choose(api, &run, existing).await? {
+            Source::Installed(agents) => Ok(format!("installed, {}", check_installed_agents(api, &agents).await?)),
+            Source::Own(namespace) => {
+                let options: Options = network_options(plan, &run, PodImages::choose(plan, &[], platform, &exe)?);
+                node_agents::check_admission(api, &options, &namespace).await?;
+                Ok("not installed; a run can deploy its own".to_owned())
+            }
+        }
+    };
+    match Box::pin(check).await {
+        Ok(detail) => Check::pass("node agent", detail),
+        Err(error) => Check::error("node agent", &error),
+    }
+}
+
 async fn check_version(client: &Client) -> Result<Check, InfraError> {
     let info = provider::server_version(client, API_SERVER_TIMEOUT).await?;
     let minor = info.minor.trim_end_matches(|c: char| !c.is_ascii_digit());
@@ -143,35 +175,37 @@ async fn check_version(client: &Client) -> Result<Check, InfraError> {
     Ok(Check::new("Kubernetes version", is_supported, info.git_version, help))
 }
 
-/// Returns the required RBAC permissions that the current credentials lack.
-async fn missing_permissions(
-    client: &Client,
-    required: &Requirements<'_>,
-) -> Result<Vec<MissingPermission>, InfraError> {
+/// Checks the permissions that a run of the network checks, and the optional ones.
+async fn check_permissions(api: &Api, plan: &Plan, shared: Option<&str>) -> Vec<Check> {
+    let own = namespace_name(&plan.title(), "doctor");
+    let need = match (&plan.network.attach, shared) {
+        (Some(attach), _) => Need::Attach(&attach.namespace),
+        (None, Some(shared)) => Need::SharedNamespace(shared),
+        (None, None) => Need::Run(&own),
+    };
     let mut missing = Vec::new();
-    for (namespace, permissions) in required {
-        missing.extend(access::check_for(client, *namespace, permissions).await?);
+    for need in need.with_kube_nodes(!plan.dedicated_nodes().is_empty() || plan.has_cluster_outage(), &own) {
+        match access::find_missing(api, need, &used_features(plan)).await {
+            Ok(found) => missing.push((need, found)),
+            Err(error) => return vec![Check::error("permissions", &error)],
+        }
     }
-    Ok(missing)
+    describe_permissions(&missing)
 }
 
-fn check_permissions(missing: Result<Vec<MissingPermission>, InfraError>, required: &Requirements<'_>) -> Vec<Check> {
-    let (optional, essential): (Vec<_>, Vec<_>) = match missing {
-        Ok(missing) => missing
-            .into_iter()
-            .partition(|missing| missing.permission.scope == Scope::Optional),
-        Err(error) => return vec![Check::error("permissions", &error)],
-    };
-    let fail = |name, missing: &[MissingPermission]| {
+fn describe_permissions(missing: &[(Need<'_>, Vec<MissingPermission>)]) -> Vec<Check> {
+    let essential = missing
+        .iter()
+        .try_for_each(|(need, missing)| access::reject_missing(*need, missing));
+    if let Err(error) = essential {
+        return vec![Check::error("permissions", &error)];
+    }
+    let mut checks = vec![Check::pass("permissions", "all required permissions granted")];
+    let optional = missing.iter().flat_map(|(_, missing)| missing).join(", ");
+    if !optional.is_empty() {
         let help = "bind the role from `trialnet rbac` to these credentials";
-        (!missing.is_empty()).then(|| Check::fail(name, format!("missing: {}", missing.iter().join(", ")), help))
-    };
-    let permissions = required.iter().flat_map(|(_, permissions)| *permissions);
-    let permissions = permissions.filter(|permission| permission.scope != Scope::Optional);
-    let total: usize = permissions.map(|permission| permission.verbs.len()).sum();
-    let granted = Check::pass("permissions", format!("all {total} required permissions granted"));
-    let mut checks = vec![fail("permissions", &essential).unwrap_or(granted)];
-    checks.extend(fail("optional permissions", &optional).map(Check::optional));
+        checks.push(Check::fail("optional permissions", format!("missing: {optional}"), help).optional());
+    }
     checks
 }
 
@@ -251,38 +285,24 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
     nodes.chain(observer).collect()
 }
 
-/// Checks the storage classes, given as their names and whether each is the default.
-fn check_storage_class(classes: Result<Vec<(String, bool)>, InfraError>, plan: Option<&Plan>) -> Check {
-    let classes = match classes {
-        Ok(classes) => classes,
-        Err(error) => return Check::error("storage class", &error).optional(),
-    };
-    let requested = plan.and_then(|plan| plan.kubernetes.storage_class.as_ref());
-    let is_usable = |(name, is_default): &(String, bool)| requested.map_or(*is_default, |requested| requested == name);
-    let label = |(name, is_default): &(String, bool)| format!("{name}{}", if *is_default { " (default)" } else { "" });
-    let (found, names) = (classes.iter().any(is_usable), classes.iter().map(label).join(", "));
-    let detail = match requested {
-        _ if found => names,
-        _ if classes.is_empty() => "none found".to_owned(),
-        Some(requested) => format!("{requested} not found; available: {names}"),
-        None => format!("no default class; available: {names}"),
-    };
-    let help = "set `storage_class` in [backend.kubernetes], or set persistence = \"ephemeral\"";
-    let uses_volumes = plan.is_none_or(|plan| plan.network.persistence == Persistence::Volume);
-    Check::new("storage class", found, detail, help).required_if(uses_volumes)
+fn describe_storage(storage: &Result<Storage, InfraError>) -> Check {
+    match storage {
+        Ok(storage) => Check::pass(
+            "storage class",
+            storage.class.as_deref().unwrap_or("none is known to be missing"),
+        ),
+        Err(error) => Check::error("storage class", error),
+    }
 }
 
 /// Reports that the storage class restricts all pods to one cluster node (`pin`). This is only a warning, unless the
 /// plan needs several cluster nodes.
-fn check_placement(pin: Result<Pin, InfraError>, plan: Option<&Plan>) -> Check {
+fn check_placement(pin: &Pin, plan: Option<&Plan>) -> Check {
     let name = "multi-node volumes";
     let help =
         format!("all pods share one cluster node, which limits capacity and rules out `drain` and `cordon`; {REMEDY}");
     let needs_several = plan.is_some_and(|plan| !plan.dedicated_nodes().is_empty());
-    match pin {
-        Ok(pin) => Check::fail(name, pin.to_string(), help).required_if(needs_several),
-        Err(error) => Check::error(name, &error),
-    }
+    Check::fail(name, pin.to_string(), help).required_if(needs_several)
 }
 
 /// Checks that Pod Security is enforced. `rejection` is the API server's reason for rejecting a privileged test pod, or
@@ -304,8 +324,6 @@ fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_kubernetes::access::RUN_PERMISSIONS;
-
     use super::*;
     use crate::commands::doctor;
 
@@ -332,7 +350,7 @@ mod tests {
     #[test]
     fn suitable_cluster_passes_all_checks() {
         let plan = trialnet_report::sample::plan();
-        let checks: Vec<Check> = check_permissions(Ok(Vec::new()), &[(None, RUN_PERMISSIONS)])
+        let checks: Vec<Check> = describe_permissions(&[])
             .into_iter()
             .chain(check_kube_nodes(
                 Ok(vec![
@@ -343,7 +361,10 @@ mod tests {
                 None,
             ))
             .chain([
-                check_storage_class(Ok(vec![("standard".into(), true)]), Some(&plan)),
+                describe_storage(&Ok(Storage {
+                    class: Some("standard".into()),
+                    pin: None,
+                })),
                 check_pod_security(Ok(Some("violates PodSecurity \"restricted:latest\"".into()))),
             ])
             .collect();
@@ -357,31 +378,30 @@ mod tests {
 
     #[test]
     fn unsuitable_cluster_fails_checks() {
+        let need = Need::Run("trialnet-test");
         let missing = |resource: &str, verb| MissingPermission {
-            permission: *RUN_PERMISSIONS.iter().find(|need| need.resource == resource).unwrap(),
+            permission: need
+                .permissions(&[].into())
+                .into_iter()
+                .find(|one| one.resource == resource)
+                .unwrap(),
             verb,
-            reason: String::new(),
         };
         let plan = trialnet_report::sample::plan();
         let small = ResourceAmount { cpu: 60, ..CAPACITY };
-        let checks: Vec<Check> = check_permissions(
-            Ok(vec![missing("statefulsets.apps", "patch"), missing("nodes", "list")]),
-            &[(None, RUN_PERMISSIONS)],
-        )
-        .into_iter()
-        .chain(check_kube_nodes(
-            Ok(vec![
-                test_kube_node("one", false, true, CAPACITY),
-                test_kube_node("two", true, true, small),
-            ]),
-            Some(&plan),
-            None,
-        ))
-        .chain([
-            check_storage_class(Ok(vec![("slow".into(), false)]), Some(&plan)),
-            check_pod_security(Ok(None)),
-        ])
-        .collect();
+        let checks: Vec<Check> = [missing("statefulsets.apps", "patch"), missing("nodes", "list")]
+            .into_iter()
+            .flat_map(|missing| describe_permissions(&[(need, vec![missing])]))
+            .chain(check_kube_nodes(
+                Ok(vec![
+                    test_kube_node("one", false, true, CAPACITY),
+                    test_kube_node("two", true, true, small),
+                ]),
+                Some(&plan),
+                None,
+            ))
+            .chain([check_pod_security(Ok(None))])
+            .collect();
         insta::assert_snapshot!(rendered(&checks));
         assert_eq!(doctor::exit_code(&checks), crate::exit::INFRASTRUCTURE);
     }

@@ -1,176 +1,115 @@
-use std::collections::BTreeSet;
-
+use super::roles::{Options, Place, Subject};
 use super::*;
+use crate::mock::{MockResponse, server};
 
-#[test]
-fn resources_are_unique_and_verbs_are_valid() {
-    let known = [
-        "get",
-        "list",
-        "watch",
-        "create",
-        "patch",
-        "update",
-        "delete",
-        "deletecollection",
-    ];
-    let mut visited = BTreeSet::new();
-    for permission in RUN_PERMISSIONS {
-        assert!(
-            visited.insert((permission.resource, permission.name, permission.verbs)),
-            "{} is listed twice",
-            permission.resource
-        );
-        let verbs: BTreeSet<_> = permission.verbs.iter().collect();
-        assert!(
-            !verbs.is_empty() && verbs.len() == permission.verbs.len(),
-            "{permission:?}"
-        );
-        assert!(
-            permission.verbs.iter().all(|verb| known.contains(verb)),
-            "{permission:?}"
-        );
+fn all_features() -> BTreeSet<Feature> {
+    Feature::all().collect()
+}
+
+fn build(options: &Options<'_>) -> Vec<Manifest> {
+    roles::build("trialnet", &Subject::User("me".into()), options)
+}
+
+/// Returns what the role with this name and namespace grants, as `verb resource[/name]`.
+fn granted(objects: &[Manifest], name: &str, namespace: Option<&str>) -> BTreeSet<String> {
+    let is_role = |object: &&Manifest| object.kind().ends_with("Role") && object.name() == name;
+    let roles = objects
+        .iter()
+        .filter(is_role)
+        .filter(|role| role.namespace() == namespace);
+    let mut rights = BTreeSet::new();
+    for rule in roles.flat_map(|role| role.value["rules"].as_array().unwrap()) {
+        let target = [&rule["resources"][0], &rule["resourceNames"][0]]
+            .into_iter()
+            .filter_map(Value::as_str)
+            .join("/");
+        let verbs = rule["verbs"].as_array().unwrap().iter().filter_map(Value::as_str);
+        rights.extend(verbs.map(|verb| format!("{verb} {target}")));
     }
+    rights
 }
 
 #[test]
-fn the_role_grants_the_table_and_nothing_else() {
-    let subject = RoleSubject::ServiceAccount("ci".into(), "trialnet".into());
-    let objects = role("trialnet", &subject, RoleOptions::default());
-    let [role, binding] = objects.as_slice() else {
-        panic!("{objects:#?}")
-    };
-    let granted: BTreeSet<String> = role["rules"]
-        .as_array()
-        .unwrap()
+fn the_default_role_has_no_cluster_wide_access_to_workloads_or_secrets() {
+    let objects = build(&Options::default());
+    assert_eq!(objects[0].kind(), "ValidatingAdmissionPolicy");
+    assert_eq!(
+        Vec::from_iter(granted(&objects, "trialnet", None)),
+        [
+            "bind clusterroles/trialnet-run",
+            "create namespaces",
+            "create rolebindings",
+            "get clusterroles/trialnet-run",
+            "get ipaddresses",
+            "get namespaces",
+            "list namespaces",
+            "list nodes",
+            "list persistentvolumes",
+            "list storageclasses",
+            "patch persistentvolumes",
+        ]
+    );
+    let bound = objects
         .iter()
-        .flat_map(|rule| {
-            assert_eq!(rule["apiGroups"].as_array().unwrap().len(), 1);
-            let of = format!(
-                "{}/{}/{}",
-                rule["apiGroups"][0].as_str().unwrap(),
-                rule["resources"][0].as_str().unwrap(),
-                rule["resourceNames"][0].as_str().unwrap_or_default()
-            );
-            let verbs: Vec<_> = rule["verbs"].as_array().unwrap().clone();
-            verbs
-                .into_iter()
-                .map(move |verb| format!("{of} {}", verb.as_str().unwrap()))
-        })
-        .collect();
-    let needed = RUN_PERMISSIONS.iter().flat_map(|permission| {
-        permission.verbs.iter().map(move |verb| {
-            format!(
-                "{}/{}/{} {verb}",
-                permission.resource_and_group().1,
-                permission.resource_and_group().0,
-                permission.name.unwrap_or_default()
-            )
-        })
+        .filter_map(|object| object.value["roleRef"]["name"].as_str());
+    assert_eq!(bound.collect_vec(), ["trialnet"], "only a run binds the run role");
+}
+
+#[test]
+fn cluster_node_faults_need_no_access_to_secrets_outside_the_shared_namespace() {
+    let objects = build(&Options {
+        place: Place::Shared("team"),
+        kube_nodes: true,
+        ..Options::default()
     });
-    assert_eq!(granted, needed.collect());
-    assert!(!granted.iter().any(|right| right.contains('*')), "{granted:?}");
+    let rights = &granted(&objects, "trialnet", None) | &granted(&objects, "trialnet-run", None);
     assert!(
-        !granted.contains("/secrets/ get"),
-        "the role must not read other namespaces' Secrets: {granted:?}"
+        rights.contains("patch nodes") && !rights.iter().any(|right| right.contains("secrets")),
+        "{rights:?}"
     );
-    assert_eq!(binding["subjects"][0]["kind"], "ServiceAccount");
-    assert_eq!(binding["subjects"][0]["namespace"], "ci");
-    assert!(binding["subjects"][0].get("apiGroup").is_none());
 }
 
 #[test]
-fn pull_secrets_are_granted_by_name() {
-    let secrets = ["registry", "ci/one", "ci/two"].map(PullSecret::of);
-    let objects = role(
-        "trialnet",
-        &RoleSubject::User("me".into()),
-        RoleOptions {
-            pull_secrets: &secrets,
-            ..RoleOptions::default()
-        },
-    );
-    assert_eq!(objects.len(), 6);
-    let (ci, objects) = (&objects[2], [&objects[..2], &objects[4..]].concat());
-    assert_eq!(ci["metadata"]["namespace"], "ci");
-    assert_eq!(ci["rules"][0]["resourceNames"], json!(["one", "two"]));
-    assert_eq!(objects[2]["kind"], "Role");
-    assert_eq!(objects[2]["metadata"]["namespace"], "default");
-    assert_eq!(objects[2]["rules"][0]["resourceNames"], json!(["registry"]));
-    assert_eq!(objects[3]["subjects"][0]["apiGroup"], GROUP);
+fn the_node_agent_adds_only_a_key_and_a_port_forward() {
+    let objects = build(&Options {
+        place: Place::Attached("team"),
+        node_agent: true,
+        ..Options::default()
+    });
+    assert!(objects.iter().all(|object| object.namespace().is_some()));
+    assert!(granted(&objects, "trialnet", Some("team")).contains("get secrets/trialnet-agent"));
+    let mut in_system = granted(&objects, "trialnet", Some(SYSTEM));
+    in_system.retain(|right| {
+        right.contains("secrets") || !["get", "list", "watch"].iter().any(|verb| right.starts_with(verb))
+    });
+    assert_eq!(Vec::from_iter(in_system), ["create pods/portforward"]);
 }
 
 #[test]
-fn node_agent_access_is_granted_by_name() {
-    let subject = RoleSubject::User("me".into());
-    let rules = |more: &[&[Permission]]| {
-        role(
-            "trialnet",
-            &subject,
-            RoleOptions {
-                extra: more,
-                ..RoleOptions::default()
-            },
-        )[0]["rules"]
-            .as_array()
-            .unwrap()
-            .clone()
-    };
-    let more = &rules(&[NODE_AGENTS])[rules(&[]).len()..];
-    let actual: Vec<_> = (more.iter())
-        .map(|rule| {
-            (
-                rule["resources"][0].as_str().unwrap(),
-                &rule["verbs"],
-                &rule["resourceNames"],
-            )
-        })
-        .collect();
-    let named = json!(["trialnet-agent"]);
-    let expected = [
-        ("secrets", &json!(["get"]), &named),
-        ("daemonsets", &json!(["get", "patch"]), &named),
-        ("daemonsets", &json!(["create"]), &Value::Null),
-    ];
-    assert_eq!(actual, expected);
-    let with_kube_nodes = rules(&[NODE_AGENTS, KUBE_NODES]);
-    let last = &with_kube_nodes[with_kube_nodes.len() - 1];
-    assert_eq!(last["resources"], json!(["nodes"]));
-    assert_eq!(last["verbs"], json!(["get", "list", "patch"]));
-}
-
-#[test]
-fn missing_permission_names_verb_and_resource() {
-    let permission = *RUN_PERMISSIONS
-        .iter()
-        .find(|permission| permission.resource == "statefulsets.apps")
-        .unwrap();
-    let missing = MissingPermission {
-        permission,
-        verb: "patch",
-        reason: String::new(),
-    };
-    assert_eq!(missing.to_string(), "patch statefulsets.apps (one per node)");
-    let permission = *NODE_AGENTS.iter().find(|permission| permission.name.is_some()).unwrap();
-    let of = &review(permission, "get", None).value["spec"]["resourceAttributes"];
-    assert_eq!(of["name"], node_agents::NAME);
-    let missing = MissingPermission {
-        permission,
-        verb: "get",
-        reason: String::new(),
-    };
-    let message = missing.to_string();
+fn features_can_be_left_out_and_pull_secrets_are_granted_by_name() {
+    let objects = build(&Options {
+        place: Place::Shared("team"),
+        without: &[Feature::NetworkPolicy, Feature::DisruptionBudget],
+        pull_secrets: &[trialnet_model::PullSecret::of("ci/registry")],
+        ..Options::default()
+    });
+    let rights = granted(&objects, "trialnet", Some("team")).into_iter().join(",");
     assert!(
-        message.starts_with(&format!("get secrets {} (", node_agents::NAME)),
-        "{message}"
+        !rights.contains("networkpolicies") && !rights.contains("poddisruptionbudgets"),
+        "{rights}"
+    );
+    assert_eq!(
+        Vec::from_iter(granted(&objects, "trialnet", Some("ci"))),
+        ["get secrets/registry"]
     );
 }
 
 #[test]
 fn reviews_include_subresource_and_namespace() {
     let of = |resource: &str| {
-        let permission = *RUN_PERMISSIONS
-            .iter()
+        let all = Need::Run("").permissions(&all_features());
+        let permission = all
+            .into_iter()
             .find(|permission| permission.resource == resource)
             .unwrap();
         review(permission, "get", Some("trialnet-a-1")).value["spec"]["resourceAttributes"].take()
@@ -183,13 +122,57 @@ fn reviews_include_subresource_and_namespace() {
     assert!(of("persistentvolumes")["namespace"].is_null());
 }
 
-#[tokio::test]
+/// Returns a cluster that denies the requests for which `is_denied` holds, and that lets the client bind `run_role`.
+fn cluster(is_denied: fn(&Value) -> bool, run_role: Value) -> Api {
+    let (client, _) = server(move |request| {
+        let binding = json!([{ "verbs": ["bind"], "resourceNames": ["trialnet-run"] }]);
+        let is_allowed = !is_denied(&request.body["spec"]["resourceAttributes"]);
+        match request.method.as_str() {
+            "GET" => MockResponse::Json(200, run_role.clone()),
+            _ => MockResponse::Json(
+                201,
+                json!({ "status": { "allowed": is_allowed, "resourceRules": binding } }),
+            ),
+        }
+    });
+    Api::new(client)
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_permissions_are_listed_by_resource_with_the_namespace() {
-    let denied = json!({ "spec": {}, "status": { "allowed": false } });
-    let (client, _) = crate::mock::server(move |_| crate::mock::MockResponse::Json(201, denied.clone()));
-    let error = require(&client, Need::Attach("chain")).await.unwrap_err().to_string();
+    let api = cluster(|_| true, Value::Null);
+    let error = require(&api, Need::Attach("chain"), &all_features()).await.unwrap_err();
+    let expected = "for the namespace chain: get, list, watch, delete pods; get pods/log;";
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_scenario_with_a_policy_needs_the_permission_for_it() {
+    let api = cluster(|request| request["resource"] == "networkpolicies", Value::Null);
+    let need = Need::SharedNamespace("team");
+    require(&api, need, &[Feature::Volumes].into()).await.unwrap();
+    let error = require(&api, need, &all_features()).await.unwrap_err();
+    assert!(error.to_string().contains("isolation = \"none\""), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_run_role_counts_before_it_is_bound() {
+    let check = async |without| {
+        let objects = build(&Options {
+            without,
+            ..Options::default()
+        });
+        let role = objects
+            .into_iter()
+            .find(|object| object.name() == "trialnet-run")
+            .unwrap();
+        let api = cluster(|request| !request["namespace"].is_null(), role.value);
+        require(&api, Need::Run("trialnet-a-1"), &all_features()).await
+    };
+    check(&[]).await.unwrap();
+    let error = check(&[Feature::Eviction]).await.unwrap_err();
     assert!(
-        error.contains("for the namespace chain: get, list, watch, delete pods; get pods/log;"),
+        error.message().ends_with("trialnet-a-1: create pods/eviction"),
         "{error}"
     );
 }

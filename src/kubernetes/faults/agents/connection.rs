@@ -15,8 +15,9 @@ use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
 use super::{Inner, RENEW_TIMEOUT, REQUEST_TIMEOUT, agent, describe, node_pods};
-use crate::api::port_forward;
-use crate::lifecycle::node_agents::SYSTEM;
+use crate::api::watch::convert_pod;
+use crate::api::{Api, port_forward};
+use crate::lifecycle::node_agents::Agents;
 
 /// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,9 +136,9 @@ impl Inner {
         let now = SystemTime::now();
         let is_current = |claims: &Claims| claims.pods == pods && !claims.needs_renewal(now);
         if !agent.claims.as_ref().is_some_and(is_current) {
-            let claims = Claims::new(&self.run, pods, now);
+            let claims = Claims::new(&self.run, &self.daemon_set.served, pods, now);
             let hello = AgentRequest::Hello {
-                token: claims.sign(&self.key),
+                token: claims.sign(&self.daemon_set.key),
             };
             agent.info = wire::decode(agent.connection.call(&hello, CALL_TIMEOUT).await??)?;
             agent.claims = Some(claims);
@@ -154,12 +155,54 @@ impl Inner {
 
     async fn connect(&self, host: &str) -> Result<AgentConnection, AttemptError> {
         let pod = self.agents.with_view(|view| Some(agent(view, host)?.name.clone()));
-        let stream = port_forward::connect(self.client.clone(), SYSTEM, &pod.ok_or(AttemptError::NoAgent)?, PORT).await;
+        let pod = pod.ok_or(AttemptError::NoAgent)?;
+        let stream = port_forward::connect(self.client.clone(), &self.daemon_set.namespace, &pod, PORT).await;
         Ok(AgentConnection {
             connection: Connection::new(stream.map_err(|(cause, reason)| AttemptError::Connect(cause, reason))?),
             claims: None,
             info: AgentInfo::default(),
         })
+    }
+}
+
+/// Checks that all installed node agents run, and that one of them accepts this version of trialnet and its key.
+/// Returns their image.
+///
+/// # Errors
+/// `infra/agent-timeout` with the state of an agent's pod, `infra/agent-refused`, or any API failure.
+pub async fn check_installed(api: &Api, agents: &Agents) -> Result<String, InfraError> {
+    let pods = api.list(Some(&agents.namespace), &agents.selector()).await?;
+    let pods = Vec::from_iter(pods.into_iter().map(|pod| convert_pod(pod, None)));
+    let describe = api.kubectl(Some(&agents.namespace), "describe daemonsets,pods");
+    let unusable = |message: String| {
+        InfraError::new(InfraCode::AgentTimeout, message).with_help(format!("for details, run `{describe}`"))
+    };
+    if let Some(stopped) = pods.iter().find(|pod| !pod.is_running()) {
+        return Err(unusable(format!(
+            "the pod {} of the installed node agent is not running",
+            stopped.name
+        )));
+    }
+    let pod = pods
+        .first()
+        .ok_or_else(|| unusable("the installed node agent has no pod".to_owned()))?;
+    let greet = async {
+        let stream = port_forward::connect(api.client().clone(), &agents.namespace, &pod.name, PORT).await;
+        let mut connection = Connection::new(stream.map_err(|(cause, reason)| AttemptError::Connect(cause, reason))?);
+        let token = Claims::new("doctor", &agents.served, BTreeSet::new(), SystemTime::now()).sign(&agents.key);
+        Ok(connection.call(&AgentRequest::Hello { token }, CALL_TIMEOUT).await??)
+    };
+    match Box::pin(greet).await {
+        Ok(_) => Ok(pod
+            .containers
+            .first()
+            .map(|container| container.image.clone())
+            .unwrap_or_default()),
+        Err(AttemptError::Agent(refusal)) => Err(refusal),
+        Err(error) => Err(unusable(format!(
+            "the node agent in the pod {} does not respond: {error}",
+            pod.name
+        ))),
     }
 }
 

@@ -99,3 +99,41 @@ fn a_shared_namespace_cannot_have_a_quota() {
             .contains("`quota` needs a namespace of its own")
     );
 }
+
+/// Returns the rendered errors of a scenario.
+fn errors(tables: &str) -> String {
+    load(tables, "")
+        .err()
+        .map(|errors| errors.render(RenderStyle::PLAIN))
+        .unwrap_or_default()
+}
+
+#[test]
+fn node_ports_are_used_only_if_the_scenario_allows_them() {
+    let network = format!("{NETWORK}groups.west = {{ role = 'full', context = 'west' }}\n");
+    let service = "[services.indexer]\nimage = 'indexer'\nprogram = 'indexer'\n";
+    let allow = |ports: &str| format!("[backend.kubernetes]\nnode_ports = '{ports}'\n");
+    assert!(errors(&network).contains("node_ports = \"peers\""));
+    assert_eq!(errors(&format!("{network}{}", allow("peers"))), "");
+    assert!(errors(&format!("{network}{service}{}", allow("peers"))).contains("node_ports = \"all\""));
+    assert_eq!(errors(&format!("{network}{service}{}", allow("all"))), "");
+}
+
+#[test]
+fn allow_egress_takes_address_ranges_and_namespaces() {
+    let with = |keys: &str| format!("{NETWORK}[backend.kubernetes]\n{keys}");
+    let loaded = load(&with("allow_egress = ['10.1.2.3/16', '192.0.2.1', 'monitoring']"), "").unwrap();
+    assert_eq!(
+        settings(&loaded, 0).allow_egress,
+        ["10.1.0.0/16", "192.0.2.1/32", "monitoring"]
+    );
+    assert!(errors(&with("allow_egress = ['example.com']")).contains("neither an address range"));
+    assert!(errors(&with("allow_egress = ['a']\nisolation = 'none'")).contains("needs a NetworkPolicy"));
+}
+
+#[test]
+fn no_eviction_is_blocked_without_a_disruption_budget() {
+    let step = "[[steps]]\nkill = { nodes = 'v-0', method = 'evict', expect_blocked = true }\n";
+    let text = format!("{NETWORK}[backend.kubernetes]\ndisruption_budget = false\n{step}");
+    assert!(errors(&text).contains("`disruption_budget` is false"));
+}
