@@ -1,15 +1,14 @@
 //! Corrupts a node's files by inverting bytes, and hashes the files to verify the corruption.
 
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use fs_err::os::unix::fs::FileExt;
 use sha2::{Digest as _, Sha256};
-use trialnet_model::Corrupt;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::volume::{Damage, Digest};
 
-use super::files::ignore_not_found;
 use super::snapshots::NOT_DATA;
 
 /// Returns the size and SHA-256 of each file under `root` that matches `pattern`.
@@ -17,9 +16,12 @@ use super::snapshots::NOT_DATA;
 /// # Errors
 /// `infra/home`, with the pattern and the OS error.
 pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
-    let hash = |file: String| digest(&root.join(&file)).map(|(size, sha256)| Digest { file, size, sha256 });
-    let digests: io::Result<_> = matching_files(root, pattern).and_then(|files| files.into_iter().map(hash).collect());
-    digests.context(InfraCode::Home, format!("cannot read {pattern}"))
+    let hash_all = || -> io::Result<Vec<Digest>> {
+        let root = ConfinedDir::create(root)?;
+        let hash = |file: String| digest(&root, &file).map(|(size, sha256)| Digest { file, size, sha256 });
+        matching_files(&root, pattern)?.into_iter().map(hash).collect()
+    };
+    hash_all().context(InfraCode::Home, format!("cannot read {pattern}"))
 }
 
 /// Inverts the bytes that `damages` lists in files under `root`. Skips a file whose SHA-256 differs from the one that
@@ -30,15 +32,11 @@ pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), Infra
 }
 
 fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Result<()> {
-    // The path comes from a request: match it like a pattern, so that it cannot escape the root.
-    if !matching_files(root, file)?.contains(file) {
-        return Err(io::ErrorKind::NotFound.into());
-    }
-    let path = root.join(file);
-    if digest(&path)?.1 != *sha256 {
+    let root = ConfinedDir::create(root)?;
+    if digest(&root, file)?.1 != *sha256 {
         return Ok(());
     }
-    let file = fs_err::OpenOptions::new().read(true).write(true).open(path)?;
+    let file = root.edit_file(file)?;
     for offset in offsets {
         let mut byte = [0];
         file.read_exact_at(&mut byte, *offset)?;
@@ -48,10 +46,7 @@ fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Res
 }
 
 /// Returns the sorted relative paths of the regular files that match `pattern`. Skips symlinks and snapshots.
-fn matching_files(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
-    if !Corrupt::is_path(pattern) {
-        return Ok(Vec::new());
-    }
+fn matching_files(root: &ConfinedDir, pattern: &str) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     collect_matches(root, "", pattern, &mut found)?;
     found.sort();
@@ -59,14 +54,13 @@ fn matching_files(root: &Path, pattern: &str) -> io::Result<Vec<String>> {
 }
 
 /// Appends the files that match `pattern` in the directory `prefix`, which is relative to `root` and ends with a slash.
-fn collect_matches(root: &Path, prefix: &str, pattern: &str, found: &mut Vec<String>) -> io::Result<()> {
-    let entries = match fs_err::read_dir(root.join(prefix)) {
-        Ok(entries) => entries,
-        Err(error) => return ignore_not_found(error),
+fn collect_matches(root: &ConfinedDir, prefix: &str, pattern: &str, found: &mut Vec<String>) -> io::Result<()> {
+    let entries = match root.list(prefix) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
     };
-    for entry in entries {
-        let entry = entry?;
-        let (Ok(name), kind) = (entry.file_name().into_string(), entry.file_type()?) else {
+    for (name, kind) in entries {
+        let Ok(name) = name.into_os_string().into_string() else {
             continue;
         };
         match pattern.split_once('/') {
@@ -92,9 +86,9 @@ fn matches_glob(pattern: &str, name: &str) -> bool {
     })
 }
 
-fn digest(path: &Path) -> io::Result<(u64, String)> {
+fn digest(root: &ConfinedDir, file: &str) -> io::Result<(u64, String)> {
     let mut sha256 = Sha256::new();
-    let size = io::copy(&mut fs_err::File::open(path)?, &mut sha256)?;
+    let size = io::copy(&mut root.open_file(file)?, &mut sha256)?;
     Ok((size, hex::encode(sha256.finalize())))
 }
 
@@ -122,7 +116,7 @@ mod tests {
     #[test]
     fn pattern_matches_only_regular_files_under_the_root() {
         let dir = files();
-        let named = |pattern: &str| matching_files(dir.path(), pattern).unwrap();
+        let named = |pattern: &str| matching_files(&ConfinedDir::open(dir.path()).unwrap(), pattern).unwrap();
         assert_eq!(named("data/*.ldb"), ["data/a.ldb", "data/b.ldb"]);
         assert_eq!(named("data/b.*"), ["data/b.ldb", "data/b.log"]);
         assert_eq!(named("*/*.l*g"), ["data/b.log"]);

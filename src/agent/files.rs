@@ -2,35 +2,40 @@
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use fs_err::os::unix::fs::OpenOptionsExt;
+use trialnet_model::confined::{ConfinedDir, ESCAPE};
 use trialnet_model::spec::WritePolicy;
 
-/// Writes or removes a node's file according to `policy`, before the node starts. A write-once file is never
-/// overwritten, but is recreated if it was deleted. Only the owner can read a `secret` file.
+/// Writes or removes the file `to` in a node's `volume` according to `policy`, before the node starts. A write-once
+/// file is never overwritten, but is recreated if it was deleted. Only the owner can read a `secret` file.
 ///
 /// # Errors
-/// The OS error, with the path.
+/// The OS error, with the path; or if the path leads outside the volume.
 pub fn write<C: AsRef<[u8]>>(
+    volume: &ConfinedDir,
     to: &Path,
     policy: WritePolicy,
     secret: bool,
     content: impl FnOnce() -> io::Result<C>,
 ) -> io::Result<()> {
     match policy {
-        WritePolicy::Absent => remove_if_exists(to),
+        WritePolicy::Absent => volume.remove_file(to),
         WritePolicy::Unpack => Err(io::Error::other("an archive must be a large file")),
         WritePolicy::Once | WritePolicy::Always => {
-            to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
+            let parent = to.parent().unwrap_or(to);
+            volume.create_dir_all(parent)?;
             // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.
-            let directory = to.parent().and_then(|parent| std::fs::File::open(parent).ok());
-            let _lock = directory.filter(lock_briefly);
-            if policy == WritePolicy::Once && to.try_exists()? {
+            let _lock = volume.open_for_locking(parent).ok().filter(lock_briefly);
+            let exists = || match volume.exists(to) {
+                // The node has linked the file to one outside, which is left alone.
+                Err(error) if error.kind() == ESCAPE => Ok(true),
+                result => result,
+            };
+            if policy == WritePolicy::Once && exists()? {
                 return Ok(());
             }
-            let content = content()?;
-            write_atomically(to, content.as_ref(), if secret { 0o600 } else { 0o644 })
+            volume.write(to, content()?, if secret { 0o600 } else { 0o644 })
         }
     }
 }
@@ -39,19 +44,6 @@ pub fn write<C: AsRef<[u8]>>(
 #[must_use]
 pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
     run_dir.join(format!("logs/{node}.{component}.log"))
-}
-
-/// Joins the relative `path` to `directory`.
-///
-/// # Errors
-/// If `path` is absolute or contains `..`, so that the result could be outside `directory`.
-pub fn join_inside(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
-    let path = path.as_ref();
-    if (path.components()).all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
-        return Ok(directory.join(path));
-    }
-    let message = format!("{} is outside {}", path.display(), directory.display());
-    Err(io::Error::other(message))
 }
 
 /// Tries to lock a directory for up to a second, because a node's database may hold the lock for as long as it runs.
@@ -65,10 +57,6 @@ fn lock_briefly(directory: &std::fs::File) -> bool {
     false
 }
 
-pub(crate) fn remove_if_exists(file: &Path) -> io::Result<()> {
-    fs_err::remove_file(file).or_else(ignore_not_found)
-}
-
 pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::NotFound => Ok(()),
@@ -76,18 +64,10 @@ pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
     }
 }
 
-/// Writes a file atomically through a temporary file, which also replaces a read-only file.
+/// Writes one of trialnet's own files atomically, which also replaces a read-only file.
 pub(crate) fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut name = to.file_name().unwrap_or_default().to_owned();
-    name.push(".trialnet-next");
-    let next = to.with_file_name(name);
-    remove_if_exists(&next)?;
-    let mut options = fs_err::OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(mode).open(&next)?;
-    io::Write::write_all(&mut file, content)?;
-    // Override the umask.
-    file.set_permissions(std::fs::Permissions::from_mode(mode))?;
-    fs_err::rename(next, to)
+    let (directory, name) = (to.parent().zip(to.file_name())).ok_or(io::ErrorKind::InvalidInput)?;
+    ConfinedDir::open(directory)?.write(name, content, mode)
 }
 
 /// Copies a directory tree, writing each file atomically with its mode.
@@ -121,7 +101,8 @@ mod tests {
     fn files_are_written_once_or_always_with_their_mode() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("f0"), dir.path().join("home/config/key.json"));
-        let copy = |secret, policy| write(&to, policy, secret, || fs::read(&from));
+        let home = ConfinedDir::create(&dir.path().join("home")).unwrap();
+        let copy = |secret, policy| write(&home, "config/key.json".as_ref(), policy, secret, || fs::read(&from));
         fs::write(&from, "one").unwrap();
         copy(true, WritePolicy::Once).unwrap();
         assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("one", 0o600));

@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use trialnet_model::format_size;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::progress::Progress;
 use trialnet_model::spec::{Content, WritePolicy};
+use trialnet_model::{archive, format_size};
 
 /// The directory for large files in a pod's first volume. Wipes and snapshots skip it.
 pub const DIRECTORY: &str = ".trialnet-files";
@@ -47,7 +48,8 @@ pub fn derive_name(content: &Content) -> String {
 /// # Errors
 /// The OS error, with the path; or if the file on the host is shorter than `content` states.
 pub fn import(scratch: &Path, content: &Content) -> io::Result<PathBuf> {
-    let to = scratch.join(derive_name(content));
+    let name = derive_name(content);
+    let to = scratch.join(&name);
     match content {
         Content::Path { path, .. } if path.starts_with(scratch) => {
             return make_read_only(path).map(|()| path.clone());
@@ -55,72 +57,69 @@ pub fn import(scratch: &Path, content: &Content) -> io::Result<PathBuf> {
         _ if to.try_exists()? => {}
         Content::Path { path, size } => {
             let progress = Progress::start(format!("copying {}", path.display()), *size);
-            store(progress.track(fs_err::File::open(path)?), *size, &to)?;
+            store(
+                progress.track(fs_err::File::open(path)?),
+                *size,
+                &ConfinedDir::create(scratch)?,
+                &name,
+            )?;
         }
-        Content::Bytes(bytes) => store(&bytes[..], content.size(), &to)?,
+        Content::Bytes(bytes) => store(&bytes[..], content.size(), &ConfinedDir::create(scratch)?, &name)?,
     }
     Ok(to)
 }
 
-/// Makes the `stored` file available to a node at the path `at`: as a link or, for an archive, unpacked next to it.
+/// Makes the `stored` file available in a node's `volume`: as a link at the path `at` or, for an archive, unpacked.
 ///
 /// # Errors
-/// The OS error, with the path.
-pub fn install(stored: &Path, at: &Path, policy: WritePolicy) -> io::Result<()> {
-    match at.parent().filter(|_| policy == WritePolicy::Unpack) {
-        Some(volume) => unpack_once(stored, volume),
-        None => link(stored, at),
+/// The OS error, with the path; or if the path or an entry of the archive leads outside the volume.
+pub fn install(stored: &Path, volume: &ConfinedDir, at: &Path, policy: WritePolicy) -> io::Result<()> {
+    match policy {
+        WritePolicy::Unpack => unpack_once(stored, volume),
+        _ => link(stored, volume, at),
     }
 }
 
-fn unpack_once(archive: &Path, volume: &Path) -> io::Result<()> {
-    let directory = volume.join(DIRECTORY);
-    fs_err::create_dir_all(&directory)?;
+fn unpack_once(stored: &Path, volume: &ConfinedDir) -> io::Result<()> {
+    volume.create_dir_all(DIRECTORY)?;
     // The containers of a pod start concurrently. Some file systems cannot lock a directory.
-    let _lock = std::fs::File::open(&directory)
-        .ok()
-        .filter(|directory| directory.lock().is_ok());
-    let marker = directory.join("unpacked");
-    if marker.try_exists()? {
+    let _lock = (volume.open_for_locking(DIRECTORY).ok()).filter(|directory| directory.lock().is_ok());
+    let marker = Path::new(DIRECTORY).join("unpacked");
+    if volume.metadata(&marker)?.is_some() {
         return Ok(());
     }
-    let file = fs_err::File::open(archive)?;
+    let file = fs_err::File::open(stored)?;
     let progress = Progress::start("unpacking the initial data", file.metadata()?.len());
-    tar::Archive::new(progress.track(file)).unpack(volume)?;
-    fs_err::write(marker, "")
+    archive::unpack(progress.track(file), volume)?;
+    volume.write(marker, "", MODE)
 }
 
 /// Makes `at` a symbolic link to `target`, replacing any file there atomically.
-///
-/// # Errors
-/// The OS error, with the path.
-fn link(target: &Path, at: &Path) -> io::Result<()> {
-    if fs_err::read_link(at).is_ok_and(|current| current == target) {
+fn link(target: &Path, volume: &ConfinedDir, at: &Path) -> io::Result<()> {
+    if volume.read_link(at).is_ok_and(|current| current == target) {
         return Ok(());
     }
-    at.parent().map_or(Ok(()), fs_err::create_dir_all)?;
     // The containers of a pod may create the same link at once.
     let next = at.with_extension(format!("trialnet-{:08x}", rand::random::<u32>()));
-    fs_err::os::unix::fs::symlink(target, &next)?;
-    fs_err::rename(next, at)
+    volume.symlink(target, &next)?;
+    volume.rename(&next, at)
 }
 
 fn make_read_only(path: &Path) -> io::Result<()> {
     fs_err::set_permissions(path, std::fs::Permissions::from_mode(MODE))
 }
 
-/// Copies exactly `size` bytes to the read-only file `to`, which exists only once it is complete.
-fn store(from: impl Read, size: u64, to: &Path) -> io::Result<()> {
-    to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
-    let partial = to.with_extension("partial");
+/// Copies exactly `size` bytes to the read-only file `name`, which exists only once it is complete.
+fn store(from: impl Read, size: u64, directory: &ConfinedDir, name: &str) -> io::Result<()> {
     let mut from = io::BufReader::with_capacity(CHUNK, from.take(size));
-    let copied = io::copy(&mut from, &mut fs_err::File::create(&partial)?)?;
-    if copied < size {
-        let message = format!("the content ends after {copied} of {size} bytes");
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
-    }
-    fs_err::rename(partial, to)?;
-    make_read_only(to)
+    let copy = |file: &mut std::fs::File| match io::copy(&mut from, file)? {
+        copied if copied < size => {
+            let message = format!("the content ends after {copied} of {size} bytes");
+            Err(io::Error::new(io::ErrorKind::UnexpectedEof, message))
+        }
+        _ => Ok(()),
+    };
+    directory.replace_file(name, MODE, copy).map(drop)
 }
 
 /// Arguments of the subcommand `supervise-receive`, which receives a node's large files from trialnet.
@@ -160,7 +159,7 @@ fn receive_from(listener: &TcpListener, ReceiveArgs { directory, files }: &Recei
             None => listener.accept()?.0,
         };
         stream.set_read_timeout(Some(STALL_TIMEOUT))?;
-        match writeln!(stream, "{name}").and_then(|()| store(&stream, *size, &directory.join(name))) {
+        match writeln!(stream, "{name}").and_then(|()| store(&stream, *size, &ConfinedDir::create(directory)?, name)) {
             Ok(()) => client = Some(stream),
             // Trialnet connects again.
             Err(error) if BROKEN.contains(&error.kind()) => {}
@@ -211,7 +210,12 @@ mod tests {
         let stored = import(&volume.path().join(DIRECTORY), &"state".into()).unwrap();
         let genesis = volume.path().join("config/genesis.json");
         for _ in 0..2 {
-            link(&stored, &genesis).unwrap();
+            link(
+                &stored,
+                &ConfinedDir::open(volume.path()).unwrap(),
+                "config/genesis.json".as_ref(),
+            )
+            .unwrap();
             assert_eq!(fs::read_to_string(&genesis).unwrap(), "state");
             snapshots::wipe(volume.path(), &[]).unwrap();
             assert!(!genesis.exists());

@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::env::STATE_DIR;
 use trialnet_model::error::{InfraCode, InfraError};
 
@@ -361,18 +362,12 @@ fn remove_homes(homes: &Path, run: &str) -> io::Result<()> {
         )));
     }
     // Remove the marker last, so that an interrupted removal can be resumed.
-    for child in std::fs::read_dir(homes)? {
-        let child = child?;
-        if child.file_name() == MARKER {
-            continue;
+    let directory = ConfinedDir::open(homes)?;
+    for (name, _) in directory.list("")? {
+        if name != Path::new(MARKER) {
+            // Trialnet may consider the local supervisor dead and remove the same files concurrently.
+            directory.remove_all(name).or_else(ignore_not_found)?;
         }
-        let removed = if child.file_type()?.is_dir() {
-            std::fs::remove_dir_all(child.path())
-        } else {
-            std::fs::remove_file(child.path())
-        };
-        // Trialnet may consider the local supervisor dead and remove the same files concurrently.
-        removed.or_else(ignore_not_found)?;
     }
     std::fs::remove_dir_all(homes).or_else(ignore_not_found)
 }

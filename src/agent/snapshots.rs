@@ -2,17 +2,17 @@
 //! so they work with any kind of storage.
 
 mod archive;
+#[cfg(test)]
+mod hostile_tests;
 
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use cap_std::fs::MetadataExt as _;
 use sha2::{Digest as _, Sha256};
-use trialnet_model::Corrupt;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::volume::SnapshotOp;
-
-use crate::files::ignore_not_found;
 
 /// Top-level entries of a volume that are not node data: the snapshots, the large files and file system metadata.
 pub(super) const NOT_DATA: [&str; 3] = [SNAPSHOTS, crate::large_files::DIRECTORY, "lost+found"];
@@ -26,7 +26,7 @@ pub(crate) fn copy(volume: &Path, op: &SnapshotOp) -> Result<(), InfraError> {
             restore_snapshot(volume, name, signed),
             format!("restore snapshot {name}"),
         ),
-        SnapshotOp::Pack { paths } => (archive::pack(volume, paths), format!("pack {}", paths.join(", "))),
+        SnapshotOp::Pack { paths } => (archive::pack(volume, paths), "pack the node's data".to_owned()),
         SnapshotOp::Unpack { paths } => (archive::unpack(volume, paths), format!("unpack {}", paths.join(", "))),
         SnapshotOp::Write { file, text } => (write(volume, file, text), format!("write {file}")),
     };
@@ -35,131 +35,110 @@ pub(crate) fn copy(volume: &Path, op: &SnapshotOp) -> Result<(), InfraError> {
 
 /// Returns the text of `file`, a path relative to `volume`.
 pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
-    let text = resolve_path(volume, file).and_then(fs_err::read_to_string);
+    let text = ConfinedDir::create(volume).and_then(|volume| io::read_to_string(volume.open_file(file)?));
     text.context(InfraCode::Home, format!("cannot read {file}"))
 }
 
 /// Removes the node's data from a volume. Keeps the relative paths in `keep`, the snapshots, and the volume itself,
 /// which may be a mount point.
 pub fn wipe(volume: &Path, keep: &[String]) -> Result<(), InfraError> {
-    let keep: Vec<PathBuf> = keep.iter().map(|path| volume.join(path)).collect();
-    let wiped = fs_err::create_dir_all(volume).and_then(|()| wipe_data(volume, &keep));
+    let keep = Vec::from_iter(keep.iter().map(PathBuf::from));
+    let wiped = ConfinedDir::create(volume).and_then(|volume| wipe_data(&volume, Path::new(""), &keep));
     wiped.context(InfraCode::Home, format!("cannot wipe {}", volume.display()))
 }
 
 /// Removes everything in `directory` except the paths in `keep`.
-fn wipe_data(directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
-    for entry in data_entries(directory)? {
-        let path = entry.path();
-        if keep.contains(&path) {
+fn wipe_data(volume: &ConfinedDir, directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
+    for (name, kind) in volume.list(directory)? {
+        let path = directory.join(name);
+        if keep.contains(&path) || !is_data(&path) {
             continue;
         }
-        if !entry.file_type()?.is_dir() {
-            fs_err::remove_file(path)?;
-        } else if keep.iter().any(|kept| kept.starts_with(&path)) {
-            wipe_data(&path, keep)?;
+        if kind.is_dir() && keep.iter().any(|kept| kept.starts_with(&path)) {
+            wipe_data(volume, &path, keep)?;
         } else {
-            remove_tree(&path)?;
+            volume.remove_all(&path)?;
         }
     }
     Ok(())
 }
 
-/// Removes a file, a symbolic link or a directory tree, even if it has read-only directories.
-fn remove_tree(path: &Path) -> io::Result<()> {
-    let metadata = fs_err::symlink_metadata(path)?;
-    if !metadata.is_dir() {
-        return fs_err::remove_file(path);
-    }
-    if metadata.permissions().readonly() {
-        fs_err::set_permissions(path, std::fs::Permissions::from_mode(0o700))?;
-    }
-    for entry in fs_err::read_dir(path)? {
-        remove_tree(&entry?.path())?;
-    }
-    fs_err::remove_dir(path)
-}
-
 fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
-    let to = snapshot_dir(volume, name);
-    remove_tree(&to).or_else(ignore_not_found)?;
-    fs_err::create_dir_all(&to)?;
-    data_entries(volume)?
-        .iter()
-        .try_for_each(|entry| copy_all(entry, &to, &[]))
+    let (volume, to) = (ConfinedDir::create(volume)?, snapshot_dir(name));
+    volume.remove_all(&to)?;
+    volume.create_dir_all(&to)?;
+    // The copy would contain itself if the snapshots were linked into the data.
+    if volume.resolve(&to)? != to {
+        return Err(io::Error::other(format!("{SNAPSHOTS} is a link; remove it")));
+    }
+    copy_entries(&volume, &volume.open_dir(to)?, Path::new(""), &[])
 }
 
 fn restore_snapshot(volume: &Path, name: &str, signed: &[String]) -> io::Result<()> {
-    let volume = &fs_err::canonicalize(volume)?;
-    let from = snapshot_dir(volume, name);
+    let volume = ConfinedDir::create(volume)?;
     // Fail before removing anything if the snapshot does not exist.
-    let entries = data_entries(&from)?;
+    let snapshot = volume.open_dir(snapshot_dir(name))?;
     // The signing state stays in place, so that it also survives an interrupted restore. It may be behind a link.
-    let keep: Vec<PathBuf> = signed
-        .iter()
-        .filter_map(|path| volume.join(path).canonicalize().ok())
-        .collect();
-    wipe_data(volume, &keep)?;
-    entries.iter().try_for_each(|entry| copy_all(entry, volume, &keep))
+    let existing = signed.iter().filter(|path| volume.exists(path).unwrap_or(false));
+    let keep = existing
+        .map(|path| volume.resolve(path))
+        .collect::<io::Result<Vec<_>>>()?;
+    wipe_data(&volume, Path::new(""), &keep)?;
+    copy_entries(&snapshot, &volume, Path::new(""), &keep)
 }
 
 /// Replaces the content of `file`, a path relative to `volume`, atomically.
 fn write(volume: &Path, file: &str, text: &str) -> io::Result<()> {
-    let to = resolve_path(volume, file)?;
-    to.parent().map_or(Ok(()), fs_err::create_dir_all)?;
-    let next = to.with_extension("trialnet-next");
-    fs_err::write(&next, text)?;
-    fs_err::rename(next, to)
+    ConfinedDir::create(volume)?.write(file, text, 0o644)
 }
 
-/// Joins the relative path `file` to `volume`. Fails if the path could lead outside the volume.
-fn resolve_path(volume: &Path, file: &str) -> io::Result<PathBuf> {
-    if Corrupt::is_path(file) {
-        Ok(volume.join(file))
-    } else {
-        Err(io::ErrorKind::InvalidInput.into())
-    }
+/// Returns the directory of a snapshot in its volume. The name is hashed because it can be any text.
+fn snapshot_dir(name: &str) -> PathBuf {
+    Path::new(SNAPSHOTS).join(hex::encode(Sha256::digest(name)))
 }
 
-/// Returns the directory of a snapshot. The name is hashed because it can be any text.
-fn snapshot_dir(volume: &Path, name: &str) -> PathBuf {
-    volume.join(SNAPSHOTS).join(hex::encode(Sha256::digest(name)))
+fn is_data(path: &Path) -> bool {
+    !NOT_DATA.iter().any(|name| path == Path::new(name))
 }
 
-/// Lists the top-level entries of a volume or a snapshot, except those in [`NOT_DATA`].
-fn data_entries(volume: &Path) -> io::Result<Vec<fs_err::DirEntry>> {
-    let mut entries = fs_err::read_dir(volume)?.collect::<io::Result<Vec<_>>>()?;
-    entries.retain(|entry| !NOT_DATA.iter().any(|name| entry.file_name() == *name));
-    Ok(entries)
-}
-
-/// Copies a file, a symbolic link or a directory tree into the directory `into`, with its modes. Skips the destinations
-/// in `keep`, and special files such as sockets, which the node recreates.
-fn copy_all(entry: &fs_err::DirEntry, into: &Path, keep: &[PathBuf]) -> io::Result<()> {
-    let (kind, to) = (entry.file_type()?, into.join(entry.file_name()));
-    if keep.contains(&to) {
-        return Ok(());
-    }
-    if kind.is_dir() {
-        fs_err::create_dir_all(&to)?;
-        for below in fs_err::read_dir(entry.path())? {
-            copy_all(&below?, &to, keep)?;
+/// Copies the files, symbolic links and trees in `directory`, with their modes. Skips the paths in `keep`, and special
+/// files such as sockets, which the node recreates.
+fn copy_entries(from: &ConfinedDir, to: &ConfinedDir, directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
+    for (name, _) in from.list(directory)? {
+        let path = directory.join(name);
+        let Some(metadata) = from
+            .metadata(&path)?
+            .filter(|_| is_data(&path) && !keep.contains(&path))
+        else {
+            continue;
+        };
+        if metadata.is_dir() {
+            to.create_dir_all(&path)?;
+            copy_entries(from, to, &path, keep)?;
+            // Last, because the mode may forbid writing.
+            to.set_mode(&path, metadata.mode())?;
+        } else if keep.iter().any(|kept| kept.starts_with(&path)) {
+            let message = format!(
+                "{} holds the signing state, but is no directory in the snapshot",
+                path.display()
+            );
+            return Err(io::Error::other(message));
+        } else if metadata.is_symlink() {
+            to.symlink(&from.read_link(&path)?, &path)?;
+        } else if metadata.is_file() {
+            io::copy(
+                &mut from.open_file(&path)?,
+                &mut to.create_file(&path, metadata.mode())?,
+            )?;
         }
-        // Last, because the mode may forbid writing. A directory that was kept may belong to another user.
-        let permissions = entry.metadata()?.permissions();
-        if fs_err::metadata(&to)?.permissions() != permissions {
-            fs_err::set_permissions(&to, permissions)?;
-        }
-    } else if kind.is_symlink() {
-        fs_err::os::unix::fs::symlink(fs_err::read_link(entry.path())?, to)?;
-    } else if kind.is_file() {
-        fs_err::copy(entry.path(), to)?;
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]
@@ -292,7 +271,8 @@ mod tests {
             }
             let resolve = |path| root.join(path).canonicalize().unwrap();
             assert_eq!(resolve("data/absolute"), resolve("data/v1"));
-            remove_tree(root).unwrap();
+            wipe(root, &[]).unwrap();
+            ConfinedDir::open(root).unwrap().remove_all(SNAPSHOTS).unwrap();
         }
     }
 

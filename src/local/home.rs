@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{find_program, is_executable};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files, large_files};
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::spec::{Content, NodeSpec, Program, SCRATCH};
 
@@ -70,17 +71,16 @@ pub(super) fn environment(
 pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
-        let path = Path::new(&file.volume).join(&file.path);
-        let write = |to: PathBuf| match &file.content {
-            Content::Bytes(bytes) => files::write(&to, file.write, file.secret, || Ok(bytes)),
+        let write = |volume: ConfinedDir| match &file.content {
+            Content::Bytes(bytes) => files::write(&volume, &file.path, file.write, file.secret, || Ok(bytes)),
             Content::Path { .. } => {
                 let stored = large_files::import(&home.with_file_name(SCRATCH), &file.content)?;
-                large_files::install(&stored, &to, file.write)
+                large_files::install(&stored, &volume, &file.path, file.write)
             }
         };
-        files::join_inside(home, &path)
-            .and_then(write)
-            .context(InfraCode::Home, format!("cannot write {}", home.join(&path).display()))?;
+        let path = home.join(&file.volume).join(&file.path);
+        let written = create_volume(home, &file.volume).and_then(write);
+        written.context(InfraCode::Home, format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
@@ -88,10 +88,16 @@ pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
 /// Creates a node's home and its volume directories, if they are missing.
 pub(super) fn create_volumes(home: &Path, volumes: &[String]) -> Result<(), InfraError> {
     for dir in std::iter::once("").chain(volumes.iter().map(String::as_str)) {
-        let created = files::join_inside(home, dir).and_then(std::fs::create_dir_all);
-        created.context(InfraCode::Home, format!("cannot create {}", home.join(dir).display()))?;
+        create_volume(home, dir).context(InfraCode::Home, format!("cannot create {}", home.join(dir).display()))?;
     }
     Ok(())
+}
+
+fn create_volume(home: &Path, volume: &str) -> std::io::Result<ConfinedDir> {
+    std::fs::create_dir_all(home)?;
+    let home = ConfinedDir::open(home)?;
+    home.create_dir_all(volume)?;
+    home.open_dir(volume)
 }
 
 /// Returns the working directory of nodes, jobs and commands: as in a pod, the first of the node's volumes.
@@ -193,7 +199,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (home, outside) = (dir.path().join("home"), dir.path().join("out"));
         std::fs::write(&outside, "kept").unwrap();
-        for path in ["../../out", outside.to_str().unwrap()] {
+        std::fs::create_dir_all(home.join("data")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), home.join("data/link")).unwrap();
+        for path in ["../../out", outside.to_str().unwrap(), "link/out"] {
             for policy in [WritePolicy::Always, WritePolicy::Absent] {
                 let error = write(&home, &spec(Program::Trialnet, vec![file(path, "x", false, policy)])).unwrap_err();
                 assert_eq!(error.code(), InfraCode::Home);

@@ -1,9 +1,13 @@
 //! The data that nodes start with: the saved state of an earlier run, or a directory that another tool has made.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+
+use crate::archive::Selection;
+use crate::confined::ConfinedDir;
 
 /// The sources and the destination of a network's data. All paths are absolute, and on the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +29,16 @@ pub struct DataDirectory {
     pub from: PathBuf,
     /// The destination, relative to the home; empty for the home itself.
     pub to: String,
+}
+
+impl DataDirectory {
+    /// Lists the files to copy.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or has a link that leads outside it.
+    pub fn select_files(&self) -> io::Result<Selection> {
+        Selection::new(ConfinedDir::open(&self.from)?, &[String::new()])
+    }
 }
 
 impl Data {

@@ -3,12 +3,14 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
+pub mod archive;
 pub mod assertions;
 pub mod binary;
 pub mod capability;
 pub mod clock;
 pub mod codes;
 pub mod command;
+pub mod confined;
 pub mod crash;
 pub mod data;
 pub mod definition;

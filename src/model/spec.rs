@@ -180,7 +180,7 @@ pub enum WritePolicy {
     /// The file is never written, but deleted before each start: for example, a socket that a killed process left.
     Absent,
     /// The content, a [`Content::Path`], is a tar archive. It is unpacked into the volume before the first start,
-    /// and not again after a wipe.
+    /// and not again after a wipe. The file's path only names it in messages.
     Unpack,
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use trialnet_model::Ms;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::disk::{DiskOperation, DiskSample, PROBE_FILE_PREFIX, SYNCED_MARKER, UNSYNCED_MARKER};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
@@ -25,7 +26,7 @@ pub async fn measure(directory: PathBuf, operation: DiskOperation) -> Result<Dis
         let file = File::options()
             .read(true)
             .write(true)
-            .custom_flags(nix::libc::O_DIRECT)
+            .custom_flags(nix::libc::O_DIRECT | nix::libc::O_NOFOLLOW)
             .open(named.path())?;
         named.close()?;
         let mut block = [0; 512];
@@ -61,10 +62,11 @@ pub async fn measure(directory: PathBuf, operation: DiskOperation) -> Result<Dis
 /// `infra/prober` if a file cannot be written.
 pub async fn write_markers(directory: PathBuf) -> Result<(), InfraError> {
     run_blocking(move || {
-        let mut synced = fs_err::File::create(directory.join(SYNCED_MARKER))?;
+        let directory = ConfinedDir::open(&directory)?;
+        let mut synced = directory.create_file(SYNCED_MARKER, 0o644)?;
         synced.write_all(b"synced")?;
         synced.sync_all()?;
-        fs_err::write(directory.join(UNSYNCED_MARKER), "unsynced")
+        directory.create_file(UNSYNCED_MARKER, 0o644)?.write_all(b"unsynced")
     })
     .await
 }

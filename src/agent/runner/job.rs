@@ -1,10 +1,11 @@
 //! The parts of the runner that only setup jobs use: input files, output files, and the job's log.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use trialnet_model::command::Exit;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::spec::{File, Job, JobOutput, WritePolicy};
 
@@ -67,8 +68,8 @@ impl TaskOutput {
 
 pub(super) fn write_files(task: &Task) -> io::Result<()> {
     task.files.iter().try_for_each(|(path, content)| {
-        let to = files::join_inside(&task.directory, path)?;
-        files::write(&to, WritePolicy::Always, true, || Ok(content))
+        let directory = ConfinedDir::create(&task.directory)?;
+        files::write(&directory, path.as_ref(), WritePolicy::Always, true, || Ok(content))
     })
 }
 
@@ -78,22 +79,28 @@ pub(super) fn read_outputs(task: &Task) -> io::Result<BTreeMap<String, Vec<u8>>>
     let (mut found, mut size) = (BTreeMap::new(), 0);
     let root = glob::Pattern::escape(&task.directory.to_string_lossy());
     for pattern in &task.outputs {
-        let plain = files::join_inside(&task.directory, pattern)?;
-        if !pattern.contains(['*', '?', '[']) && !plain.exists() {
+        let directory = ConfinedDir::create(&task.directory)?;
+        if !directory.exists(pattern)? && !pattern.contains(['*', '?', '[']) {
             return Err(io::Error::other(format!("the commands did not create {pattern}")));
         }
         let expand = |suffix| glob::glob(&format!("{root}/{}{suffix}", pattern.trim_end_matches('/')));
         let (direct, nested) = (expand(""), expand("/**/*"));
         for path in direct.map_err(io::Error::other)?.chain(nested.into_iter().flatten()) {
             let path = path.map_err(io::Error::other)?;
-            let Some(relative) = path.strip_prefix(&task.directory).ok().filter(|_| path.is_file()) else {
+            let Ok(relative) = path.strip_prefix(&task.directory) else {
                 continue;
             };
-            size += fs_err::metadata(&path)?.len();
+            let metadata = directory.metadata(directory.resolve(relative)?)?;
+            let Some(metadata) = metadata.filter(cap_std::fs::Metadata::is_file) else {
+                continue;
+            };
+            size += metadata.len();
             if size > MAX_FILES {
                 return Err(io::Error::other(format!("the files exceed {} MiB", MAX_FILES >> 20)));
             }
-            found.insert(relative.to_string_lossy().into_owned(), fs_err::read(&path)?);
+            let mut content = Vec::new();
+            directory.open_file(relative)?.read_to_end(&mut content)?;
+            found.insert(relative.to_string_lossy().into_owned(), content);
         }
     }
     Ok(found)
@@ -117,7 +124,12 @@ mod tests {
         let found = read_outputs(&task).unwrap();
         assert_eq!(Vec::from_iter(found.keys()), ["config/a.json", "keys/deep/.key"]);
         assert_eq!(found["config/a.json"], b"config/a.json");
-        for (pattern, error) in [("gone", "did not create gone"), ("../*", "../* is outside")] {
+        std::os::unix::fs::symlink("/etc/passwd", directory.path().join("keys/out")).unwrap();
+        for (pattern, error) in [
+            ("gone", "did not create gone"),
+            ("../*", "`../*` leads outside"),
+            ("keys", "the link `keys/out`"),
+        ] {
             task.outputs = vec![pattern.to_owned()];
             assert!(read_outputs(&task).unwrap_err().to_string().contains(error));
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::time::UNIX_EPOCH;
 
 use trialnet_model::command::Exec;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::link::LinkShape;
@@ -19,6 +20,7 @@ use crate::runner::{Runner, Task};
 use crate::supervise::children::Children;
 use crate::supervise::node::{Exit, Process};
 use crate::supervise::probe::Prober;
+use crate::supervise::protocol::SpecFile;
 use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
 use crate::supervise::supervisor::Platform;
 use crate::wire::{Outbox, Responder};
@@ -137,16 +139,23 @@ impl Container {
     fn write_files(&self) -> Result<(), InfraError> {
         fs_err::create_dir_all(&self.spec.home).context(InfraCode::Home, "cannot create the home directory")?;
         for file in &self.spec.files {
-            let written = match file.link {
-                true => large_files::install(&file.from, &file.to, file.write),
-                false => files::write(&file.to, file.write, file.secret, || fs_err::read(&file.from)),
-            };
-            match written {
+            match self.write_file(file) {
                 Err(error) if self.read_only && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
                 result => result.context(InfraCode::Home, format!("cannot write {}", file.to.display()))?,
             }
         }
         Ok(())
+    }
+
+    fn write_file(&self, file: &SpecFile) -> io::Result<()> {
+        let mut roots = self.spec.volumes.iter().chain([&self.spec.home]);
+        let found = roots.find_map(|root| Some((root, file.to.strip_prefix(root).ok()?)));
+        let (volume, to) = found.ok_or_else(|| io::Error::other("it is outside the node's volumes"))?;
+        let volume = ConfinedDir::create(volume)?;
+        match file.link {
+            true => large_files::install(&file.from, &volume, to, file.write),
+            false => files::write(&volume, to, file.write, file.secret, || fs_err::read(&file.from)),
+        }
     }
 
     /// Returns the OOM kill that caused a child's `exit`, if there was one.
