@@ -4,12 +4,19 @@
 //! directory that has kept its homes holds the same manifest in `homes`.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Plan;
+use trialnet_model::archive::{self, Selection, reject};
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::spec::JobOutput;
+
+use crate::{Chain, HOME};
 
 /// The file name of the [`Manifest`].
 pub const MANIFEST: &str = "state.json";
@@ -33,26 +40,144 @@ impl Manifest {
     /// Reads the manifest of an archive or of a run directory.
     ///
     /// # Errors
-    /// If it is missing or truncated, or was written by a version of trialnet with another format.
+    /// If it is missing or truncated, was written by a version of trialnet with another format, or has an entry that
+    /// trialnet does not save. The kind of the last two errors is `InvalidData`.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let parse = |from: &mut dyn Read| Ok(serde_json::from_reader(io::BufReader::new(from))?);
         if path.is_dir() {
-            return parse(&mut fs_err::File::open(path.join("homes").join(MANIFEST))?);
+            return Self::parse(ConfinedDir::open(path)?.open_file(Path::new("homes").join(MANIFEST))?);
         }
-        let file = fs_err::File::open(path)?;
-        let size = file.metadata()?.len();
-        let mut archive = tar::Archive::new(file);
-        let mut entries = archive.entries_with_seek()?;
-        let manifest: Self = match entries.next() {
-            Some(Ok(mut entry)) if *entry.path_bytes() == *MANIFEST.as_bytes() => parse(&mut entry)?,
-            _ => return Err(io::Error::other("the file is not a state that trialnet has saved")),
+        Ok(read_index(path)?.0)
+    }
+
+    fn parse(from: impl Read) -> io::Result<Self> {
+        Ok(serde_json::from_reader(io::BufReader::new(from))?)
+    }
+}
+
+/// Returns the manifest of an archive, and the position of the files of each node and service in it.
+fn read_index(path: &Path) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>)> {
+    let file = fs_err::File::open(path)?;
+    let size = file.metadata()?.len();
+    let mut archive = tar::Archive::new(file);
+    let mut entries = archive.entries_with_seek()?;
+    let manifest = match entries.next() {
+        Some(Ok(entry)) if *entry.path_bytes() == *MANIFEST.as_bytes() => Manifest::parse(entry)?,
+        _ => return Err(io::Error::other("the file is not a state that trialnet has saved")),
+    };
+    let mut index = BTreeMap::new();
+    for entry in entries.map_while(Result::ok) {
+        let (path, start) = (entry.path()?, entry.raw_file_position());
+        let name = path.to_str().and_then(|path| path.strip_suffix(".tar"));
+        let Some(name) = name.filter(|name| manifest.heights.contains_key(*name)) else {
+            return Err(reject(&path, "belongs to no node or service"));
         };
-        let complete = entries
-            .map_while(Result::ok)
-            .filter(|entry| entry.raw_file_position() + entry.size() <= size);
-        if complete.count() < manifest.heights.len() {
-            return Err(io::Error::other("the archive is truncated"));
+        if !entry.header().entry_type().is_file() {
+            return Err(reject(&path, "is not a regular file"));
         }
-        Ok(manifest)
+        if (index.insert(name.to_owned(), start..start.saturating_add(entry.size()))).is_some() {
+            return Err(reject(&path, "occurs twice"));
+        }
+    }
+    if index.values().filter(|range| range.end <= size).count() < manifest.heights.len() {
+        return Err(io::Error::other("the archive is truncated"));
+    }
+    Ok((manifest, index))
+}
+
+/// Returns the paths in the home of a node or service that belong to its state. An empty path stands for all.
+#[must_use]
+pub fn saved_paths(plan: &Plan, chain: &dyn Chain, name: &str) -> Vec<String> {
+    let definition = chain.definition(&plan.network);
+    // A job may have left files anywhere, and does not run again.
+    if plan.service(name).is_some()
+        || definition.data_files.is_empty()
+        || definition.jobs.iter().any(|job| job.per_node)
+    {
+        return vec![String::new()];
+    }
+    [definition.data_files, definition.signing_state, definition.key_files].concat()
+}
+
+/// The saved files of one node or service.
+#[derive(Debug)]
+pub enum SavedFiles {
+    /// A tar file in an archive.
+    Packed(Section),
+    /// Files in a home that a run directory has kept.
+    Kept(Selection),
+}
+
+/// Checks the saved files of each node and service that `plan` starts from a saved state, and passes them to `visit`.
+///
+/// # Errors
+/// Names the node, and the entry or link that could reach outside its home.
+pub fn visit_saved_files(
+    plan: &Plan,
+    chain: &dyn Chain,
+    mut visit: impl FnMut(&str, SavedFiles) -> io::Result<()>,
+) -> io::Result<()> {
+    let Some(from) = &plan.network.data.from else {
+        return Ok(());
+    };
+    let index = (!from.is_dir()).then(|| read_index(from)).transpose()?;
+    let open = |name: &str| -> io::Result<SavedFiles> {
+        let Some((_, index)) = &index else {
+            let home = ConfinedDir::open(from)?.open_dir(Path::new("homes").join(name).join(HOME))?;
+            return Ok(SavedFiles::Kept(Selection::new(home, &saved_paths(plan, chain, name))?));
+        };
+        let mut section = Section {
+            file: File::open(from)?,
+            range: index.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
+            position: 0,
+        };
+        archive::check(&mut section)?;
+        section.rewind()?;
+        Ok(SavedFiles::Packed(section))
+    };
+    for name in plan.network.data.heights.keys() {
+        let in_node = |error: io::Error| io::Error::new(error.kind(), format!("in the home of {name}, {error}"));
+        visit(name, open(name).map_err(in_node)?)?;
+    }
+    Ok(())
+}
+
+/// Reads a range of a file as if it were a file of its own.
+#[derive(Debug)]
+pub struct Section {
+    file: File,
+    range: Range<u64>,
+    /// The offset from the start of the range.
+    position: u64,
+}
+
+impl Section {
+    /// Returns the size in bytes.
+    #[must_use]
+    pub const fn size(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+}
+
+impl Read for Section {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = (self.size() - self.position).min(buffer.len() as u64) as usize;
+        let read = self
+            .file
+            .read_at(&mut buffer[..length], self.range.start + self.position)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl Seek for Section {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+            SeekFrom::End(offset) => self.size().checked_add_signed(offset),
+        };
+        let position = position.filter(|position| *position <= self.size());
+        self.position = position.ok_or_else(|| io::Error::other("the archive is truncated"))?;
+        Ok(self.position)
     }
 }

@@ -6,28 +6,16 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
-use trialnet_chain::saved_state::{MANIFEST, Manifest};
+use trialnet_chain::saved_state::{MANIFEST, Manifest, SavedFiles, saved_paths, visit_saved_files};
 use trialnet_chain::{Chain, HOME};
 use trialnet_model::Plan;
+use trialnet_model::archive::Selection;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::progress::Progress;
 use trialnet_model::spec::{Content, File, NodeSpec, WritePolicy};
 use trialnet_model::volume::SnapshotOp;
 
 use crate::network::Network;
-
-/// Returns the paths in the home of a node or service that belong to its state. An empty path stands for all.
-fn saved_paths(plan: &Plan, chain: &dyn Chain, name: &str) -> Vec<String> {
-    let definition = chain.definition(&plan.network);
-    // A job may have left files anywhere, and does not run again.
-    if plan.service(name).is_some()
-        || definition.data_files.is_empty()
-        || definition.jobs.iter().any(|job| job.per_node)
-    {
-        return vec![String::new()];
-    }
-    [definition.data_files, definition.signing_state, definition.key_files].concat()
-}
 
 async fn describe_state(network: &Network) -> Option<Manifest> {
     let inputs = network.prepared.inputs.as_ref()?;
@@ -116,7 +104,8 @@ fn file_header(size: u64) -> tar::Header {
 async fn download(network: &Network, name: &str, archive: &mut tar::Builder<fs_err::File>) -> Result<(), BoxError> {
     let volumes = network.ops.volumes()?;
     let paths = saved_paths(&network.plan, network.chain, name);
-    volumes.copy(name, &SnapshotOp::Pack { paths }).await?;
+    let packed = volumes.copy(name, &SnapshotOp::Pack { paths }).await;
+    packed.map_err(|error| error.prefixed(name))?;
     let size: u64 = volumes.read(name, SnapshotOp::ARCHIVE_SIZE).await?.parse()?;
     let progress = Progress::start(format!("saving the data of {name}"), size);
     // This writes only the header. A tar file consists of whole blocks, so the content needs no padding.
@@ -142,29 +131,16 @@ pub(crate) fn add_initial_data(
     let data = &plan.network.data;
     let of_target = |name: &str| scratch.join(format!("{name}.tar"));
     let of_group = |name: &str| scratch.join(format!("{name}.group.tar"));
-    match &data.from {
-        Some(run_dir) if run_dir.is_dir() => {
-            for name in data.heights.keys() {
-                let home = run_dir.join("homes").join(name).join(HOME);
-                fs_err::metadata(&home)?;
-                let trees = saved_paths(plan, chain, name)
-                    .into_iter()
-                    .map(|path| (home.join(&path), path.into()));
-                pack(trees.collect(), &of_target(name))?;
-            }
+    visit_saved_files(plan, chain, |name, files| match files {
+        SavedFiles::Kept(selection) => pack(&selection, "", &of_target(name)),
+        SavedFiles::Packed(section) => {
+            let progress = Progress::start(format!("reading the data of {name}"), section.size());
+            let mut reader = io::BufReader::with_capacity(1 << 20, progress.track(section));
+            io::copy(&mut reader, &mut create_private(&of_target(name))?).map(drop)
         }
-        Some(archive) => {
-            let file = fs_err::File::open(archive)?;
-            let progress = Progress::start(format!("reading {}", archive.display()), file.metadata()?.len());
-            tar::Archive::new(progress.track(file)).unpack(scratch)?;
-        }
-        None => {}
-    }
+    })?;
     for (group, directory) in &data.groups {
-        pack(
-            vec![(directory.from.clone(), directory.to.clone().into())],
-            &of_group(group),
-        )?;
+        pack(&directory.select_files()?, &directory.to, &of_group(group))?;
     }
     let mut specs = specs.to_vec();
     for (index, spec) in specs.iter_mut().enumerate() {
@@ -189,32 +165,8 @@ pub(crate) fn add_initial_data(
     Ok(specs)
 }
 
-/// Writes a tar file of these trees, each given as its path on the host and its name in the archive. Follows symbolic
-/// links, and skips missing and special files.
-fn pack(mut pending: Vec<(PathBuf, PathBuf)>, to: &Path) -> io::Result<()> {
-    let mut entries = Vec::new();
-    while let Some((path, name)) = pending.pop() {
-        let is_trialnets = name
-            .file_name()
-            .is_some_and(|name| name.as_encoded_bytes().starts_with(b".trialnet-"));
-        if is_trialnets || !fs_err::exists(&path)? {
-            continue;
-        }
-        let metadata = fs_err::metadata(&path)?;
-        if metadata.is_dir() {
-            for entry in fs_err::read_dir(&path)? {
-                let entry = entry?;
-                pending.push((entry.path(), name.join(entry.file_name())));
-            }
-        }
-        if (metadata.is_file() || metadata.is_dir()) && !name.as_os_str().is_empty() {
-            entries.push((path, name, metadata.len()));
-        }
-    }
-    let progress = Progress::start("packing the initial data", entries.iter().map(|(.., size)| size).sum());
-    let mut archive = tar::Builder::new(progress.track(create_private(to)?));
-    for (path, name, _) in entries {
-        archive.append_path_with_name(path, name)?;
-    }
-    archive.finish()
+/// Writes the tar file `to`, in which the selected files are below `prefix`.
+fn pack(selection: &Selection, prefix: &str, to: &Path) -> io::Result<()> {
+    let progress = Progress::start("packing the initial data", selection.size);
+    selection.pack(prefix.as_ref(), progress.track(create_private(to)?))
 }

@@ -98,6 +98,75 @@ fn only_a_passed_run_saves_its_state_and_later_runs_continue_it() {
     assert!(run(dir.path(), "cut", read, 94).contains("truncated"));
 }
 
+/// Returns an archive with a symbolic link to `target` in place of the entry `name`, or else at its end.
+fn with_link(archive: &[u8], name: &str, target: &Path) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for entry in tar::Archive::new(archive).entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let (mut header, path) = (entry.header().clone(), entry.path().unwrap().into_owned());
+        let mut content = Vec::new();
+        std::io::copy(&mut entry, &mut content).unwrap();
+        if let Ok(inner) = Path::new(name).strip_prefix(&path) {
+            match inner.to_str().unwrap() {
+                "" => continue,
+                inner if header.entry_type().is_file() => content = with_link(&content, inner, target),
+                _ => {}
+            }
+        }
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, path, &content[..]).unwrap();
+    }
+    if !name.contains(".tar/") {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Symlink);
+        header.set_size(0);
+        builder.append_link(&mut header, name, target).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn saved_states_and_data_directories_are_only_data() {
+    let dir = suite("chain = 'devnode'");
+    let (dir, steps) = (dir.path(), "steps = [{ expect.progress.blocks = 1 }]");
+    let bystander = dir.join("bystander");
+    fs::write(&bystander, "kept").unwrap();
+    let permissions = bystander.metadata().unwrap().permissions();
+
+    let in_node =
+        |script: &str| format!("steps = [{{ run = {{ node = 'validator-0', command = ['sh', '-c', '{script}'] }} }}]");
+    let link = in_node("mkdir v1 && echo one >v1/bin && ln -s $PWD/v1 data/current");
+    run(dir, "save", &format!("network.data.save = 'state.tar'\n{link}"), 0);
+    let read = in_node("grep one data/current/bin");
+    run(dir, "load", &format!("network.data.from = 'state.tar'\n{read}"), 0);
+    let link = in_node("ln -s /etc data/out");
+    let printed = run(dir, "unsaved", &format!("network.data.save = 'other.tar'\n{link}"), 96);
+    assert!(
+        printed.contains("`data/out`") && !dir.join("other.tar").exists(),
+        "{printed}"
+    );
+
+    let state = fs::read(dir.join("state.tar")).unwrap();
+    for (name, shown) in [
+        ("validator-0.tar", "`validator-0.tar`"),
+        ("extra", "`extra`"),
+        ("validator-0.tar/.trialnet-files/unpacked", "`.trialnet-files/unpacked`"),
+        ("validator-0.tar/config", "`config`"),
+    ] {
+        fs::write(dir.join("bad.tar"), with_link(&state, name, &bystander)).unwrap();
+        let printed = run(dir, "bad", &format!("network.data.from = 'bad.tar'\n{steps}"), 94);
+        assert!(printed.contains(shown), "{printed}");
+    }
+    fs::create_dir(dir.join("snapshot")).unwrap();
+    std::os::unix::fs::symlink(&bystander, dir.join("snapshot/stolen")).unwrap();
+    let group = format!("network.groups.validator.data.from = './snapshot'\n{steps}");
+    assert!(run(dir, "bad", &group, 94).contains("`stolen`"));
+
+    assert_eq!(fs::read_to_string(&bystander).unwrap(), "kept");
+    assert_eq!(bystander.metadata().unwrap().permissions(), permissions);
+}
+
 #[test]
 #[ignore = "needs CometBFT and tmkms"]
 fn the_signing_state_of_tmkms_survives_a_kill() {

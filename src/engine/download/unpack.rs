@@ -1,13 +1,14 @@
-//! Unpacks a downloaded binary, `.tar.gz` or `.zip` so that no entry or link reaches outside the target directory.
+//! Unpacks a downloaded binary, `.gz`, `.tar.gz` or `.zip`.
 
 use std::fs::{File, Permissions};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use tar::EntryType;
+use trialnet_model::archive::{Kind, Unpacker, describe_entry};
 use trialnet_model::binary::Download;
+use trialnet_model::confined::ConfinedDir;
 use trialnet_model::progress::Progress;
 
 /// The first bytes of an ELF file, a script, a 64-bit Mach-O file and a universal Mach-O file.
@@ -21,130 +22,76 @@ pub(super) fn unpack(mut file: File, name: &str, directory: &Path) -> io::Result
     file.rewind()?;
     let signature = read_signature(&mut file)?;
     file.rewind()?;
+    if signature.starts_with(ZIP_SIGNATURE) {
+        return unpack_zip(file, &ConfinedDir::create(&directory.join(Download::ARCHIVE_DIR))?);
+    }
     if is_program(&signature) {
-        // The suffix keeps the name of any program apart from the directory of an archive.
-        let name = if name == Download::ARCHIVE_DIR {
-            "archive.bin"
-        } else {
-            name
-        };
-        return write_file(&directory.join(name), file, true);
+        return store_program(file, name, directory);
     }
-    let mut tree = Tree::create(&directory.join(Download::ARCHIVE_DIR))?;
-    if signature.starts_with(GZIP_SIGNATURE) {
-        let progress = Progress::start(format!("unpacking {name}"), file.metadata()?.len());
-        unpack_tar(MultiGzDecoder::new(progress.track(file)), &mut tree)?;
-    } else if signature.starts_with(ZIP_SIGNATURE) {
-        unpack_zip(file, &mut tree)?;
-    } else {
-        return Err(io::Error::other("it is not a binary, a .tar.gz or a .zip"));
+    if !signature.starts_with(GZIP_SIGNATURE) {
+        return Err(io::Error::other("it is not a binary, a .gz, a .tar.gz or a .zip"));
     }
-    tree.create_symlinks()
+    let progress = Progress::start(format!("unpacking {name}"), file.metadata()?.len());
+    let mut decoder = MultiGzDecoder::new(progress.track(file));
+    let signature = read_signature(&mut decoder)?;
+    let content = signature.as_slice().chain(decoder);
+    if is_program(&signature) {
+        return store_program(content, name, directory);
+    }
+    unpack_tar(content, &ConfinedDir::create(&directory.join(Download::ARCHIVE_DIR))?)
 }
 
-fn unpack_tar(reader: impl Read, tree: &mut Tree) -> io::Result<()> {
+fn store_program(content: impl Read, name: &str, directory: &Path) -> io::Result<()> {
+    // The suffix keeps the name of any program apart from the directory of an archive.
+    let name = if name == Download::ARCHIVE_DIR {
+        "archive.bin"
+    } else {
+        name
+    };
+    write_file(ConfinedDir::open(directory)?.create_file(name, 0o600)?, content, true)
+}
+
+fn unpack_tar(reader: impl Read, into: &ConfinedDir) -> io::Result<()> {
+    let mut unpacker = Unpacker::new(into);
     for entry in tar::Archive::new(reader).entries()? {
         let entry = entry?;
-        let name = entry.path()?.into_owned();
-        let target = entry.link_name()?.unwrap_or_default().into_owned();
-        match entry.header().entry_type() {
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                let mode = entry.header().mode()?;
-                tree.add_file(&name, entry, mode)?;
-            }
-            EntryType::Directory => fs_err::create_dir_all(tree.resolve(&name)?)?,
-            EntryType::Link => fs_err::hard_link(tree.resolve(&target)?, tree.create_parent(&name)?)?,
-            EntryType::Symlink => tree.add_symlink(&name, target)?,
-            // A program needs no devices or pipes.
-            _ => {}
+        if let Some((name, kind)) = describe_entry(&entry)? {
+            add_entry(&mut unpacker, &name, kind, entry)?;
         }
     }
-    Ok(())
+    unpacker.finish()
 }
 
-fn unpack_zip(file: File, tree: &mut Tree) -> io::Result<()> {
-    let mut archive = zip::ZipArchive::new(BufReader::new(file))?;
+fn unpack_zip(file: File, into: &ConfinedDir) -> io::Result<()> {
+    let (mut archive, mut unpacker) = (zip::ZipArchive::new(BufReader::new(file))?, Unpacker::new(into));
     for index in 0..archive.len() {
-        let entry = archive.by_index(index)?;
+        let mut entry = archive.by_index(index)?;
         let name = PathBuf::from(entry.name());
-        if entry.is_dir() {
-            fs_err::create_dir_all(tree.resolve(&name)?)?;
+        let kind = if entry.is_dir() {
+            Kind::Directory(None)
         } else if entry.is_symlink() {
-            tree.add_symlink(&name, io::read_to_string(entry)?.into())?;
+            Kind::Symlink(io::read_to_string(&mut entry)?.into())
         } else {
-            let mode = entry.unix_mode().unwrap_or_default();
-            tree.add_file(&name, entry, mode)?;
-        }
+            Kind::File(entry.unix_mode().unwrap_or_default())
+        };
+        add_entry(&mut unpacker, &name, kind, entry)?;
     }
-    Ok(())
+    unpacker.finish()
 }
 
-/// The directory into which an archive is unpacked. Symbolic links are created last, so nothing is written through one.
-struct Tree {
-    /// The canonical path of the directory.
-    root: PathBuf,
-    /// The name and the target of each symbolic link.
-    symlinks: Vec<(PathBuf, PathBuf)>,
+/// Adds an entry. Of its mode, only the permission to execute a file is kept.
+fn add_entry(unpacker: &mut Unpacker<'_>, name: &Path, kind: Kind, content: impl Read) -> io::Result<()> {
+    let (kind, is_executable) = match kind {
+        Kind::Directory(_) => (Kind::Directory(None), false),
+        Kind::File(mode) => (Kind::File(0o600), mode & 0o111 != 0),
+        link => (link, false),
+    };
+    (unpacker.add(name, kind)?).map_or(Ok(()), |file| write_file(file, content, is_executable))
 }
 
-impl Tree {
-    fn create(root: &Path) -> io::Result<Self> {
-        fs_err::create_dir(root)?;
-        Ok(Self {
-            root: fs_err::canonicalize(root)?,
-            symlinks: Vec::new(),
-        })
-    }
-
-    /// Returns the path of the entry `name`. Fails if that is absolute or contains `..`.
-    fn resolve(&self, name: &Path) -> io::Result<PathBuf> {
-        let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
-        if !name.components().all(is_plain) {
-            let message = format!("the path {} leads out of the archive", name.display());
-            return Err(io::Error::other(message));
-        }
-        Ok(self.root.join(name))
-    }
-
-    /// Creates the directory that contains the entry `name`, and returns the entry's path.
-    fn create_parent(&self, name: &Path) -> io::Result<PathBuf> {
-        let path = self.resolve(name)?;
-        fs_err::create_dir_all(path.parent().unwrap_or(&self.root))?;
-        Ok(path)
-    }
-
-    fn add_file(&self, name: &Path, content: impl Read, mode: u32) -> io::Result<()> {
-        write_file(&self.create_parent(name)?, content, mode & 0o111 != 0)
-    }
-
-    fn add_symlink(&mut self, name: &Path, target: PathBuf) -> io::Result<()> {
-        // A link cannot replace this directory later.
-        self.create_parent(name)?;
-        self.symlinks.push((name.to_owned(), target));
-        Ok(())
-    }
-
-    /// Creates the symbolic links. They are checked when all exist, because one can lead through another.
-    fn create_symlinks(self) -> io::Result<()> {
-        for (name, target) in &self.symlinks {
-            fs_err::os::unix::fs::symlink(target, self.root.join(name))?;
-        }
-        for (name, target) in &self.symlinks {
-            let resolved = self.root.join(name).canonicalize();
-            if !resolved.is_ok_and(|path| path.starts_with(&self.root)) {
-                let (name, target) = (name.display(), target.display());
-                let message = format!("the link {name} points to {target}, which is not in the archive");
-                return Err(io::Error::other(message));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Writes a file. A program is always made executable, because many `.zip` files have no permissions.
-fn write_file(path: &Path, mut content: impl Read, is_executable: bool) -> io::Result<()> {
+/// Fills a file. A program is always made executable, because many `.zip` files have no permissions.
+fn write_file(mut file: File, mut content: impl Read, is_executable: bool) -> io::Result<()> {
     let signature = read_signature(&mut content)?;
-    let mut file = fs_err::File::create(path)?;
     io::copy(&mut signature.as_slice().chain(content), &mut file)?;
     let is_executable = is_executable || is_program(&signature);
     file.set_permissions(Permissions::from_mode(if is_executable { 0o755 } else { 0o644 }))?;
@@ -166,6 +113,7 @@ fn is_program(signature: &[u8]) -> bool {
 mod tests {
     use std::io::Write as _;
 
+    use tar::EntryType;
     use zip::write::SimpleFileOptions;
 
     use super::*;
@@ -211,9 +159,13 @@ mod tests {
             (EntryType::Symlink, "bin/soft", "../hard"),
             (EntryType::Regular, "./bin/noded", ""),
             (EntryType::Link, "hard", "bin/noded"),
+            (EntryType::Symlink, "bin/dangling", "../lib/missing"),
         ]);
+        let mut gzipped = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzipped.write_all(SCRIPT.as_bytes()).unwrap();
         for (bytes, path) in [
             (SCRIPT.into(), "noded"),
+            (gzipped.finish().unwrap(), "noded"),
             (with_links, "archive/bin/soft"),
             (zip_of("bin/noded", "bin/noded"), "archive/link"),
         ] {

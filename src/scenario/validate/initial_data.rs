@@ -1,9 +1,10 @@
 //! Validates `data`: the saved state or the directories that nodes start from, and the archive to save.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 
-use trialnet_chain::saved_state::{MANIFEST, Manifest};
+use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::data::DataDirectory;
@@ -17,6 +18,9 @@ use crate::raw::{self, At, OptionalKey as _};
 
 /// The number of accounts that the genesis of a saved state funds for the steps of later runs. Each `load` uses 64.
 const SAVED_SENDERS: usize = 400;
+
+const SAVE_AGAIN: &str =
+    "save the state again; trialnet accepts only files, directories and links inside a node's home";
 
 /// Adds the `data` of the network and of its groups to the plan, with the settings that a saved state fixes.
 pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
@@ -48,6 +52,9 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
         path.pop();
     }
     let (message, help) = match Manifest::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+        }
         Err(error) => (
             format!("cannot read the saved state: {error}"),
             "first run only the file that has this path as its `data.save`, or keep a run with `--keep always`; for \
@@ -58,7 +65,13 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
                 difference,
                 "use the settings of the run that saved the state, or save it again",
             ),
-            None => return inherit(plan, manifest, path, chain),
+            None => {
+                inherit(plan, manifest, path, chain);
+                let Err(error) = visit_saved_files(plan, chain, |_, _| Ok(())) else {
+                    return;
+                };
+                (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+            }
         },
     };
     out.report(code::DATA, &from.at, message, "this state", help);
@@ -100,10 +113,14 @@ fn validate_directory(plan: &Plan, data: &At<raw::GroupData>, out: &mut Reporter
             help,
         );
     }
-    Some(DataDirectory {
-        from,
-        to: data.to.value().unwrap_or_default(),
-    })
+    let to = data.to.value().unwrap_or_default();
+    let directory = DataDirectory { from, to };
+    if let Err(error) = directory.select_files() {
+        let help = "the directory must be readable, and its links must stay inside it; `cp -rL` copies their targets";
+        let message = format!("cannot copy the directory: {error}");
+        return out.reject(code::DATA, &written.at, message, "this directory", help);
+    }
+    Some(directory)
 }
 
 /// Formats the validators after the steps of `plan`, such as `validator-0=10, validator-1=10`.
@@ -122,6 +139,12 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
     }
     if own.overrides.genesis_file.is_some() && own.overrides.genesis_file != old.overrides.genesis_file {
         return Some("the saved state was not made from this genesis file".to_owned());
+    }
+    // Only the scenario may name a file of this host.
+    if old.overrides.genesis_source.is_some() && own.overrides.genesis_source.is_none() {
+        return Some(
+            "the saved state does not contain its large genesis file, so `genesis.from` must name it".to_owned(),
+        );
     }
     let genesis_keys = |node: &Node| {
         let mut values = node.config.clone();
@@ -205,8 +228,7 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
     let own = std::mem::take(&mut network.overrides);
     network.overrides = trialnet_model::overrides::Overrides {
         chain_id: Some(chain_id(&saved)),
-        // The same file may have another path on this host.
-        genesis_source: own.genesis_source.or(old.overrides.genesis_source),
+        genesis_source: own.genesis_source,
         network: own.network,
         versions: own.versions,
         groups: own.groups,
