@@ -41,8 +41,9 @@ infra_codes! {
          and how to install the binary.";
     Download = "infra/download", "a binary could not be downloaded",
         "The request for a `url` failed, the transfer ended early, the cache is not writable, or the file cannot be \
-         unpacked. It must be a binary, a `.tar.gz` or a `.zip`, and no path or link in it may lead outside. Trialnet \
-         uses the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, except for the hosts in NO_PROXY. Nothing was cached.";
+         unpacked. It must be a binary, a `.gz` of one, a `.tar.gz` or a `.zip`, and no path or link in it may lead \
+         outside. Trialnet uses the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, except for the hosts in NO_PROXY. \
+         Nothing was cached.";
     Checksum = "infra/checksum", "a download does not have the expected checksum",
         "The file at `url` differs from the one that `sha256` describes, so trialnet has discarded it. The URL may \
          name another version or platform, or the file was truncated or replaced. `sha256` is the checksum of the \
@@ -154,7 +155,8 @@ infra_codes! {
     SupervisorSetup = "infra/supervisor-setup", "the local supervisor could not be started",
         "The finding has the operating system's error. `trialnet doctor` checks the local supervisor's requirements.";
     Home = "infra/home", "a node's home directory could not be written or removed",
-        "The finding has the operating system's error, usually missing permissions or a full disk.";
+        "The finding has the operating system's error, usually missing permissions or a full disk. Or it names a \
+         symbolic link that leads out of the home, which trialnet never follows.";
     JobTimeout = "infra/job-timeout", "a setup job timed out",
         "A chain command that runs before the nodes start did not finish. The finding has its output.";
     NoAddresses = "infra/no-addresses", "all loopback address ranges are in use",
