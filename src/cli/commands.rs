@@ -154,7 +154,11 @@ pub(crate) enum Command {
     Shrink(shrink::ShrinkArgs),
     /// Check that this host or a cluster meets the requirements for runs.
     Doctor(doctor::DoctorArgs),
-    /// Print the minimal RBAC role for Kubernetes runs, as YAML.
+    /// Print the RBAC roles for Kubernetes runs, as YAML.
+    ///
+    /// With --namespace, the role is confined to that namespace. Otherwise a ValidatingAdmissionPolicy confines it to
+    /// the namespaces of runs; without that policy, it amounts to cluster-admin. A comment in the output says what the
+    /// roles allow.
     Rbac(rbac::RbacArgs),
     /// Build a container image of trialnet or another binary, and write it as an archive.
     Image(image::ImageArgs),

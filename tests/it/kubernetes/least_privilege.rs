@@ -61,7 +61,7 @@ run = {{ node = "validator-0", command = "{AGENT_PATH} testnode --connect {}:808
 run = {{ node = "validator-0", command = "{AGENT_PATH} testnode --connect {}:8080", exit_code = 1 }}
 [[steps]]
 id = "deleted"
-kill = {{ nodes = "validator-1", method = "delete", for = "1s" }}
+kill = {{ nodes = "validator-1", method = "delete" }}
 [[steps]]
 expect.recovery = {{ of = "deleted", within = "2m" }}
 [[steps]]
@@ -142,7 +142,7 @@ async fn the_cluster_wide_role_runs_a_network_and_reaches_nothing_else() {
         ("-n kube-system patch secret a -p {}", String::new()),
     ] {
         let error = team.kubectl(args, &input).unwrap_err();
-        assert!(error.contains("Forbidden"), "{args} {input}: {error}");
+        assert!(error.contains("is forbidden"), "{args} {input}: {error}");
     }
 }
 
