@@ -103,7 +103,7 @@ pub trait Deployer: Send + Sync {
         Ok(())
     }
 
-    /// Describes why nodes are still pending, for the message of a start timeout; empty if unknown.
+    /// Describes why setup jobs or nodes are still pending, for the message of a start timeout; empty if unknown.
     fn pending_reason(&self) -> String {
         String::new()
     }

@@ -328,11 +328,15 @@ impl RunDriver {
             let message = format!("the network was not ready within timeouts.start = {limit}: {reason}");
             InfraError::new(InfraCode::StartTimeout, message)
         };
+        let late_in_backend = |summary: &str| match deployer.pending_reason().as_str() {
+            "" => late(summary),
+            reason => late(&format!("{summary}: {reason}")),
+        };
         engine.record(Record::Phase(Phase::Preparing));
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
         let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
-        let prepared = prepared.map_err(|_| late("preparation did not finish"))??;
+        let prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared
             .inputs
@@ -350,10 +354,7 @@ impl RunDriver {
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
-        let ops = applied.map_err(|_| match deployer.pending_reason().as_str() {
-            "" => late("not every process could be started"),
-            reason => late(&format!("not every process could be started: {reason}")),
-        })??;
+        let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
         let network = self.connect(ops, prepared, dialer)?;
         environment.publish(&network);
         self.control.set_inspector(Some(Inspector {

@@ -297,7 +297,8 @@ impl Deployer for Kubernetes {
 
     fn pending_reason(&self) -> String {
         let Some(pods) = self.0.run.pods() else {
-            return "images are still being built and loaded".to_owned();
+            let job = self.0.jobs.describe_pending();
+            return job.unwrap_or_else(|| "images are still being built and loaded".to_owned());
         };
         pods.watcher
             .with_view(NamespaceView::describe_pending)

@@ -610,8 +610,10 @@ fn describe(view: &NamespaceView, host: &str) -> String {
     };
     let watch::Container { state, restarts, .. } = container;
     format!(
-        "its pod {} is {}, and its container {state}; restart count: {restarts}",
-        pod.name, pod.phase
+        "its pod {} is {}, and its container {state}; restart count: {restarts}{}",
+        pod.name,
+        pod.phase,
+        view.describe_last_failure([pod])
     )
 }
 

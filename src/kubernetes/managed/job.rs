@@ -4,6 +4,7 @@
 //! when the node starts. Trialnet reads the result through a port-forward with the run's token, saves the output of the
 //! commands in the run directory, and deletes the pod.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct Jobs {
     /// The options for building a job's pod, cached per binary so that its image is built and loaded once.
     prepared: tokio::sync::Mutex<Vec<(Program, Options)>>,
+    /// The watch on the pod of each running job, by job name. A job that a timeout has cancelled stays here.
+    running: Mutex<BTreeMap<String, PodWatcher>>,
 }
 
 impl Jobs {
@@ -55,18 +58,30 @@ impl Jobs {
         let output = async {
             // Start the watch before creating the pod, so that no state change is missed.
             let watcher = env.watch_pods(Some(&format!("{JOB}={label}")));
+            lock(&self.running).insert(job.name.clone(), watcher.clone());
             let mut objects = object::claims(job, &options);
             objects.extend([object::secret(job, image, &options)?, object::pod(job, image, &options)]);
             env.api.apply(&objects).await?;
             wait_for_output(env, watcher, job, &name).await
         };
         let output = Box::pin(output).await;
+        lock(&self.running).remove(&job.name);
         // The pod runs until it is deleted. If that fails, it is deleted with the run.
         let params = DeleteParams::default().grace_period(0);
         if let Err(failure) = env.api.delete::<Pod>(Some(&env.scope.namespace), &name, &params).await {
             tracing::debug!("{failure}");
         }
         output
+    }
+
+    /// Describes an unfinished job, preferably one whose pod has a failure, for the message of a start timeout.
+    pub(super) fn describe_pending(&self) -> Option<String> {
+        let running = lock(&self.running);
+        let failures = running
+            .iter()
+            .map(|(job, watcher)| (job, describe_last_failure(watcher)));
+        let (job, failure) = failures.min_by_key(|(_, failure)| failure.is_empty())?;
+        Some(format!("the job {job} has not finished{failure}"))
     }
 
     /// Returns the options for a job's pod. On a binary's first use, loads its image and creates the namespace.
@@ -80,6 +95,10 @@ impl Jobs {
         prepared.push((job.program.clone(), options.clone()));
         Ok(options)
     }
+}
+
+fn describe_last_failure(watcher: &PodWatcher) -> String {
+    watcher.with_view(|view| view.describe_last_failure(view.pods.values()))
 }
 
 /// Waits for the output of the job in the pod `name`, and saves it in the run directory.
@@ -184,7 +203,7 @@ async fn wait_for_failure(
             };
             let attempt = match lock(&progress.last_failure).take() {
                 Some(failure) => format!("; the last request failed: {failure}"),
-                None => String::new(),
+                None => describe_last_failure(&watcher),
             };
             let message = format!("the job {} did not {late}: the pod {name} {state}{attempt}", job.name);
             return InfraError::new(InfraCode::JobTimeout, message);

@@ -142,11 +142,9 @@ impl Network {
                 return Err(error);
             }
             if Instant::now() > deadline {
-                return Err(timed_out(
-                    env,
-                    name,
-                    &format!("{component} has not started in a new container"),
-                ));
+                let failure = watcher.with_view(|view| view.describe_last_failure(view.pod_of(name)));
+                let state = format!("{component} has not started in a new container{failure}");
+                return Err(timed_out(env, name, &state));
             }
             watcher.tick().await;
         }
@@ -182,7 +180,8 @@ impl Network {
                 },
             };
             if Instant::now() > deadline {
-                return Err(timed_out(env, node, &state));
+                let failure = watcher.with_view(|view| view.describe_last_failure(view.pod_of(node)));
+                return Err(timed_out(env, node, &(state + &failure)));
             }
             watcher.tick().await;
         }

@@ -97,14 +97,15 @@ async fn assert_infra_verdict(run: &mut Run, code: &str, fragments: &[&str]) {
     run.assert_cleaned_up().await;
 }
 
+/// The kubelet's health port stands in for a registry that responds with "not found".
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn a_missing_image_fails_fast() {
     let api = cluster().await;
-    let image = "image = \"localhost:1/missing/image:1\"";
+    let image = "image = \"127.0.0.1:10248/missing/image:1\"";
     let run = Run::start(&api, &scenario_with_version(image, ""));
     let fragments = [
-        "localhost:1/missing/image:1",
+        "127.0.0.1:10248/missing/image:1",
         "kubectl --context",
         " -n trialnet-shown-",
         "describe pod",
@@ -124,11 +125,11 @@ async fn an_upgrade_to_a_missing_image_fails_fast() {
     require_binary("cometbft-0.38.17");
     let steps = "[[steps]]\nupgrade = { to = \"0.38.26\", nodes = [\"full-0\"] }\n";
     let scenario = format!(
-        "format = 2\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"localhost:1/missing/image:2\"\n\
+        "format = 2\nname = \"NAME\"\n[versions.\"0.38.26\"]\nimage = \"127.0.0.1:10248/missing/image:2\"\n\
          [network]\nchain = \"cometbft\"\nversion = \"0.38.17\"\n\
          groups = {{ validator.role = \"validator\", full.role = \"full\" }}\n{steps}"
     );
-    let fragments = ["localhost:1/missing/image:2", "objects/pod.full-0"];
+    let fragments = ["127.0.0.1:10248/missing/image:2", "objects/pod.full-0"];
     assert_fails_fast(
         &api,
         Run::start(&api, &scenario),

@@ -2,6 +2,8 @@
 //! insufficient capacity and so on. A crash that a step causes is not an error, so callers must skip nodes with an
 //! active fault.
 
+mod attempts;
+
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -16,9 +18,9 @@ use crate::api::{kubectl, on_node};
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an autoscaler may take to react to an unschedulable pod. Cluster Autoscaler checks every 10 s by default.
 const AUTOSCALER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a pod may be unschedulable because its PersistentVolumeClaim is still being created or provisioned.
+/// How long a pod may be unschedulable because its PersistentVolumeClaim is missing, or has no provisioner yet.
 const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a warning about a pod's creation, volumes or sandbox may persist before it counts as an error.
+/// How long a warning about a pod's creation may persist before it counts as an error.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error that keeps a pod from running and that waiting will not resolve, such as a missing image.
@@ -137,6 +139,19 @@ impl NamespaceView {
         })
     }
 
+    /// Describes the most recent failed attempt, such as an image pull, that one of `pods` has not overcome, as a
+    /// clause to append to the message of a timeout. Returns an empty text if there is none.
+    pub(crate) fn describe_last_failure<'a>(&self, pods: impl IntoIterator<Item = &'a Pod>) -> String {
+        let pending = pods.into_iter().filter(|pod| pod.is_live() && !pod.is_running());
+        let failures = pending.filter_map(|pod| Some((pod, attempts::last_failure(pod, &self.events)?)));
+        match failures.max_by_key(|(_, event)| event.received) {
+            Some((pod, Event { reason, message, .. })) => {
+                format!("; the last failure of pod {} was {reason}: {message}", pod.name)
+            }
+            None => String::new(),
+        }
+    }
+
     /// Describes why each node's pod is not running yet, for the message of a startup timeout. Returns `None` if
     /// all are running.
     pub(crate) fn describe_pending(&self) -> Option<String> {
@@ -159,24 +174,31 @@ impl NamespaceView {
             Some(format!("{node}: only {found} of {} pods exist", group.awaited.len()))
         });
         let waiting: Vec<String> = awaited.chain(self.pods.values().filter_map(of_pod)).collect();
+        let failure = self.describe_last_failure(self.pods.values());
         match waiting.as_slice() {
-            [] => self.pods.is_empty().then(|| "no pod exists yet".to_owned()),
-            waiting => Some(waiting.join(", ")),
+            [] if self.pods.is_empty() => Some("no pod exists yet".to_owned()),
+            [] => (!failure.is_empty()).then(|| format!("not every pod is running{failure}")),
+            waiting => Some(waiting.join(", ") + &failure),
         }
     }
+}
+
+/// Returns whether the scheduler's `message` is about a PersistentVolumeClaim.
+fn is_about_claim(message: &str) -> bool {
+    message.to_lowercase().contains("persistentvolumeclaim")
 }
 
 /// Returns how long a pod with this scheduler message may stay unschedulable.
 fn scheduling_timeout(message: &str) -> Duration {
     // An operator may create a pod before its claim.
-    match message.to_lowercase().contains("persistentvolumeclaim") {
+    match is_about_claim(message) {
         true => UNBOUND_CLAIM_TIMEOUT,
         false => UNSCHEDULABLE_TIMEOUT,
     }
 }
 
 /// Returns the error that keeps a pod from running, if waiting will not resolve it.
-fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now: Instant) -> Option<PodError> {
+fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event> + Copy, now: Instant) -> Option<PodError> {
     if pod.deleting {
         return None;
     }
@@ -192,63 +214,14 @@ fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>, now:
     }
     if let Some((since, message)) = &pod.unschedulable
         && (now.saturating_duration_since(*since) >= scheduling_timeout(message) || never_fits(message))
+        && !(is_about_claim(message) && attempts::is_provisioning(pod, events))
     {
         return Some(pod.error(InfraCode::Unschedulable, &format!("cannot be scheduled: {message}")));
     }
-    if pod.has_started() {
+    if pod.is_running() {
         return None;
     }
-    let claim = format!("-{}", pod.name);
-    let is_failure = |event: &&Event| {
-        let own = event.uid == pod.uid || event.kind == "PersistentVolumeClaim" && event.name.ends_with(&claim);
-        // The API server does not know yet that the pod is on this cluster node. The kubelet retries.
-        let early = event.message.contains("no relationship found between node") || is_transient(&event.message);
-        own && event.warning && !event.predates_run && !early
-    };
-    let failures = Vec::from_iter(events.into_iter().filter(is_failure));
-    let attempts = |event: &Event| match event.reason.as_str() {
-        // The message names the sandbox, so each attempt is an event of its own.
-        "FailedCreatePodSandBox" => failures
-            .iter()
-            .filter(|other| other.reason == event.reason)
-            .map(|other| other.count)
-            .sum(),
-        _ => event.count,
-    };
-    let is_stuck = |event: &&Event| match failure_threshold(&event.reason) {
-        Some(tries) => attempts(event) >= tries,
-        None => now.saturating_duration_since(event.received) >= STUCK_TIMEOUT,
-    };
-    failures.iter().copied().filter(is_stuck).find_map(|event| {
-        let (code, missing) = match event.reason.as_str() {
-            "FailedMount" | "FailedAttachVolume" | "ProvisioningFailed" | "VolumeFailedDelete" | "FailedBinding" => {
-                (InfraCode::Volume, "its volumes")
-            }
-            "FailedCreatePodSandBox" | "NetworkNotReady" => (InfraCode::Container, "a sandbox"),
-            // Once the init container has finished, the pod's status shows this only at the kubelet's next sync, up to
-            // 15 s later.
-            "Failed" if event.message.starts_with("Failed to pull image") => (InfraCode::Image, "its images"),
-            "ErrImageNeverPull" => (InfraCode::Image, "its images"),
-            _ => return None,
-        };
-        Some(pod.error(
-            code,
-            &format!("cannot get {missing}: {}: {}", event.reason, event.message),
-        ))
-    })
-}
-
-/// Returns how many warning events with this `reason` make a pod count as stuck; `None` if the pod instead counts as
-/// stuck after [`STUCK_TIMEOUT`].
-///
-/// A busy kubelet fails once or twice and then succeeds. It retries a mount after 0.5, 1, 2, 4 … s, and a sandbox about
-/// every 10 s.
-fn failure_threshold(reason: &str) -> Option<i32> {
-    match reason {
-        "FailedMount" | "FailedAttachVolume" => Some(5),
-        "FailedCreatePodSandBox" => Some(2),
-        _ => None,
-    }
+    attempts::diagnose(pod, events)
 }
 
 /// Returns an error if the cluster refuses to create the pod of a node's StatefulSet `set`.
@@ -258,10 +231,11 @@ fn creation_error<'a>(
     events: impl IntoIterator<Item = &'a Event>,
     now: Instant,
 ) -> Option<PodError> {
-    let mut refused = events.into_iter().filter(|event| {
-        let is_own = event.kind == "StatefulSet" && event.name == set;
-        is_own && event.warning && !event.predates_run && event.reason == "FailedCreate"
-    });
+    let own = (events.into_iter()).filter(|event| event.kind == "StatefulSet" && event.name == set);
+    let own = Vec::from_iter(own);
+    let since_last_pod = own.rsplit(|event| event.reason == "SuccessfulCreate");
+    let mut refused = (since_last_pod.take(1).flatten())
+        .filter(|event| event.warning && !event.predates_run && event.reason == "FailedCreate");
     refused.find_map(|event| {
         let message = event.message.as_str();
         let code = if message.contains("exceeded quota") || message.contains("must specify") {
@@ -288,6 +262,12 @@ fn diagnose_container(pod: &Pod, container: &Container) -> Option<PodError> {
         State::Terminated(_) | State::Running => ("", ""),
     };
     let (code, missing) = match reason {
+        // The kubelet retries, and only its events show how often it has failed.
+        "ErrImagePull" | "ImagePullBackOff" | "ImageInspectError" | "RegistryUnavailable"
+            if !attempts::is_certain_pull_failure(message) =>
+        {
+            return None;
+        }
         "ErrImagePull"
         | "ImagePullBackOff"
         | "ErrImageNeverPull"
@@ -357,8 +337,8 @@ fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodEr
     Some(found)
 }
 
-/// Returns whether a kubelet `message` reports a temporary failure that the kubelet will retry: a timeout, or a
-/// container name that a timed-out request still reserves.
+/// Returns whether a kubelet `message` reports a temporary failure that the kubelet will retry: a timeout, a
+/// container name that a timed-out request still reserves, or the kubelet's own limit on image pulls.
 fn is_transient(message: &str) -> bool {
     [
         "context deadline exceeded",
@@ -366,6 +346,9 @@ fn is_transient(message: &str) -> bool {
         "context canceled",
         "timed out waiting for the condition",
         "is reserved for",
+        "pull QPS exceeded",
+        // The API server does not know yet that the pod is on this cluster node.
+        "no relationship found between node",
     ]
     .iter()
     .any(|pattern| message.contains(pattern))

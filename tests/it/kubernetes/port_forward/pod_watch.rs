@@ -11,7 +11,8 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
         let never = |image: &str| one(json!({ "image": image }));
         let cases = [
             ("absent", "true", never("localhost/trialnet-test/none:1"), "infra/image", "ErrImageNeverPull"),
-            ("pulled", "true", one(json!({ "image": "127.0.0.1:1/none:1", "imagePullPolicy": "Always" })), "infra/image", "127.0.0.1:1"),
+            // The kubelet's health port stands in for a registry without the image.
+            ("pulled", "true", one(json!({ "image": "127.0.0.1:10248/none:1", "imagePullPolicy": "Always" })), "infra/image", "not found"),
             ("named", "true", never("No Image"), "infra/image", "InvalidImageName"),
             ("crash", "echo the last words; exit 7", json!({}), "infra/crash-loop", "the last words"),
             ("program", "true", one(json!({ "command": ["/none"] })), "infra/container", "/none"),

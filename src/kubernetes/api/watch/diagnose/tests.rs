@@ -57,8 +57,8 @@ fn container_states_map_to_error_codes() {
     let none = json!({});
     let running = json!({ "running": { "startedAt": "2026-01-01T00:00:00Z" } });
     for (state, last, restarts, code) in [
-        (waiting("ErrImagePull"), none.clone(), 0, "infra/image"),
-        (waiting("ImagePullBackOff"), none.clone(), 0, "infra/image"),
+        (waiting("ErrImagePull"), none.clone(), 0, ""),
+        (waiting("ImagePullBackOff"), none.clone(), 0, ""),
         (waiting("ErrImageNeverPull"), none.clone(), 0, "infra/image"),
         (waiting("InvalidImageName"), none.clone(), 0, "infra/image"),
         (
@@ -129,7 +129,7 @@ fn a_node_that_reaches_its_memory_limit_is_not_a_pod_error() {
 fn pod_errors_include_a_kubectl_hint() {
     let known = Instant::now();
     let quota = warning("FailedCreate", "exceeded quota", "StatefulSet", "validator-1", known);
-    let pod = pod(waiting("ErrImagePull"), json!({}), 0);
+    let pod = pod(waiting("InvalidImageName"), json!({}), 0);
     let view = NamespaceView {
         context: Some("kind-x".to_owned()),
         scope: RunScope::whole("space"),
@@ -287,57 +287,201 @@ fn unschedulable_time_is_counted_per_pod_uid() {
     assert!(with("2", Some(&first)).unschedulable.unwrap().0 > long_ago);
 }
 
-#[test]
-fn volume_failures_are_detected_from_events() {
-    let pod = pod(waiting("ContainerCreating"), json!({}), 0);
-    let known = Instant::now();
-    let later = known + STUCK_TIMEOUT;
-    for (reason, kind, name, code) in [
-        ("FailedMount", "Pod", "validator-0-0", Some("infra/volume")),
-        ("FailedAttachVolume", "Pod", "validator-0-0", Some("infra/volume")),
-        (
-            "ProvisioningFailed",
-            "PersistentVolumeClaim",
-            "data-validator-0-0",
-            Some("infra/volume"),
-        ),
-        (
-            "FailedCreatePodSandBox",
-            "Pod",
-            "validator-0-0",
-            Some("infra/container"),
-        ),
-        (
-            "ProvisioningFailed",
-            "PersistentVolumeClaim",
-            "data-validator-1-0",
-            None,
-        ),
-        ("Unhealthy", "Pod", "validator-0-0", None),
-    ] {
-        let mut events = [warning(reason, "words", kind, name, known)];
-        assert_eq!(diagnose_pod(&pod, &events, known), None, "the kubelet retries");
-        if let Some(tries) = failure_threshold(reason) {
-            assert_eq!(
-                diagnose_pod(&pod, &events, later),
-                None,
-                "{reason} happened once, long ago"
-            );
-            events[0].count = tries;
-        }
-        let observed = diagnose_pod(&pod, &events, later).map(|found| found.code.as_str());
-        assert_eq!(observed, code, "{reason} of {name}");
-        let mut past = events;
-        past[0].predates_run = true;
-        assert_eq!(diagnose_pod(&pod, &past, later), None);
+/// Returns a normal event about the same object as `other`.
+fn normal(reason: &str, message: &str, other: &Event) -> Event {
+    Event {
+        warning: false,
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        count: 1,
+        ..other.clone()
     }
-    let mut events = [warning("FailedMount", "words", "Pod", "validator-0-0", known)];
-    events[0].count = 9;
-    let runs = self::pod(json!({ "running": {} }), json!({}), 0);
+}
+
+/// Returns the event of a failed attempt for the pod `validator-0-0` or its claim.
+fn failure(reason: &str, message: &str, count: i32) -> Event {
+    let (kind, name) = match reason {
+        "ProvisioningFailed" => ("PersistentVolumeClaim", "data-validator-0-0"),
+        _ => ("Pod", "validator-0-0"),
+    };
+    Event {
+        count,
+        ..warning(reason, message, kind, name, Instant::now())
+    }
+}
+
+/// Returns a pod that has come as far as the operation that fails with this event reason.
+fn pod_before(reason: &str) -> Pod {
+    let mut pod = pod(waiting("ContainerCreating"), json!({}), 0);
+    pod.host.take_if(|_| reason == "ProvisioningFailed");
+    pod
+}
+
+/// Returns the error of `pod` an hour after these events, and the clause that a timeout would append.
+fn diagnose_later(pod: &Pod, events: &[Event]) -> (Option<PodError>, String) {
+    let view = NamespaceView {
+        events: events.iter().cloned().collect(),
+        ..NamespaceView::default()
+    };
+    let later = Instant::now() + Duration::from_secs(3600);
+    (view.diagnose_pod(pod, later), view.describe_last_failure([pod]))
+}
+
+const REFUSED_PULL: &str = r#"Failed to pull image "chain:1": dial tcp 10.0.0.1:443: connect: connection refused"#;
+
+/// The reason and message of each kind of failed attempt, the number of them that is an error, and that error's code.
+const RETRIED: [(&str, &str, i32, InfraCode); 6] = [
+    (
+        "ProvisioningFailed",
+        "an operation is in progress",
+        5,
+        InfraCode::Volume,
+    ),
+    (
+        "FailedAttachVolume",
+        r#"failed for volume "pv": busy"#,
+        5,
+        InfraCode::Volume,
+    ),
+    ("FailedMount", "driver not found in the list", 5, InfraCode::Volume),
+    (
+        "NetworkNotReady",
+        "cni plugin not initialized",
+        15,
+        InfraCode::Container,
+    ),
+    ("FailedCreatePodSandBox", "no IP address", 3, InfraCode::Container),
+    ("Failed", REFUSED_PULL, 3, InfraCode::Image),
+];
+
+#[test]
+fn a_failed_attempt_is_an_error_only_when_it_repeats() {
+    for (reason, message, limit, code) in RETRIED {
+        let pod = pod_before(reason);
+        // The watch appends an event again each time it recurs.
+        let events = Vec::from_iter((1..=limit).map(|count| failure(reason, message, count)));
+        let (error, cause) = diagnose_later(&pod, &events[..events.len() - 1]);
+        assert_eq!(error, None, "{reason}");
+        assert_eq!(
+            cause,
+            format!("; the last failure of pod validator-0-0 was {reason}: {message}")
+        );
+        for events in [&events[..], &events[events.len() - 1..]] {
+            let error = diagnose_later(&pod, events).0.unwrap();
+            assert_eq!(error.code, code);
+            let ending = format!("after {limit} attempts: {reason}: {message}");
+            assert!(error.message.ends_with(&ending), "{error:?}");
+        }
+    }
+}
+
+#[test]
+fn failures_of_other_objects_or_from_before_the_run_do_not_count() {
+    let changes: [fn(&mut Event); 2] = [
+        |event| event.predates_run = true,
+        |event| (event.uid, event.name) = ("u2".to_owned(), "data-validator-1-0".to_owned()),
+    ];
+    for (reason, message, limit, _) in RETRIED {
+        for change in changes {
+            let mut event = failure(reason, message, limit);
+            change(&mut event);
+            assert_eq!(diagnose_later(&pod_before(reason), &[event]), (None, String::new()));
+        }
+    }
+}
+
+#[test]
+fn a_certain_failure_is_an_error_at_once() {
+    for (reason, message, is_certain) in [
+        ("Failed", r#"Failed to pull image "chain:1": chain:1: not found"#, true),
+        ("Failed", r#"Failed to pull image "chain:1": pull access denied"#, true),
+        ("Failed", r#"Failed to pull image "chain:1": 401 Unauthorized"#, true),
+        (
+            "Failed",
+            r#"Failed to pull image "chain:1": Head "r/denied": EOF"#,
+            false,
+        ),
+        ("Failed", r#"Failed to pull image "chain:1": 503 Unavailable"#, false),
+        (
+            "ErrImageNeverPull",
+            r#"Container image "chain:1" is not present with pull policy of Never"#,
+            true,
+        ),
+        (
+            "ProvisioningFailed",
+            r#"storageclass.storage.k8s.io "a" not found"#,
+            true,
+        ),
+        ("ProvisioningFailed", "rpc error: code = PermissionDenied", true),
+        ("ProvisioningFailed", r#"csinode.storage.k8s.io "a" not found"#, false),
+    ] {
+        let (error, _) = diagnose_later(&pod_before(reason), &[failure(reason, message, 1)]);
+        assert_eq!(error.is_some(), is_certain, "{message}");
+        if reason == "Failed" {
+            let state = json!({ "waiting": { "reason": "ErrImagePull", "message": message } });
+            let (error, _) = diagnose_later(&pod(state, json!({}), 0), &[]);
+            assert_eq!(error.is_some(), is_certain, "in the status: {message}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_that_was_overcome_never_counts() {
+    let overcome = (None, String::new());
+    let mut initializing = pod(waiting("PodInitializing"), json!({}), 0);
+    let init = &mut initializing.containers[0];
+    (init.id, init.state, init.image) = ("containerd://1".to_owned(), State::Running, "chain:1".to_owned());
+    for (reason, message, limit, _) in RETRIED {
+        let failed = failure(reason, message, limit);
+        assert_eq!(diagnose_later(&initializing, std::slice::from_ref(&failed)), overcome);
+        let pulled = normal("Pulled", r#"Successfully pulled image "chain:1""#, &failure("", "", 1));
+        assert_eq!(diagnose_later(&pod_before(reason), &[failed, pulled]), overcome);
+    }
+    let [provisioning, attaching, .., pulling] = RETRIED.map(|(reason, text, limit, _)| failure(reason, text, limit));
+    let scheduled = pod_before("FailedMount");
     assert_eq!(
-        diagnose_pod(&runs, &events, later),
-        None,
-        "the volume was mounted eventually"
+        diagnose_later(&scheduled, std::slice::from_ref(&provisioning)),
+        overcome
+    );
+    for (failed, reason, message, is_overcome) in [
+        (&provisioning, "ProvisioningSucceeded", "done", true),
+        (&attaching, "SuccessfulAttachVolume", r#"for volume "pv""#, true),
+        (&attaching, "SuccessfulAttachVolume", r#"for volume "other""#, false),
+        (&pulling, "Pulled", r#"Successfully pulled image "own:1""#, false),
+        (&pulling, "Pulling", r#"Pulling image "chain:1""#, false),
+    ] {
+        let events = [failed.clone(), normal(reason, message, failed)];
+        let observed = diagnose_later(&pod_before(&failed.reason), &events);
+        assert_eq!(observed == overcome, is_overcome, "{reason}: {message}");
+    }
+}
+
+#[test]
+fn a_restarted_container_keeps_failing_to_pull_its_new_image() {
+    let mut upgraded = pod(waiting("ImagePullBackOff"), ended(0, "Completed"), 1);
+    let events = [failure("Failed", REFUSED_PULL, 3)];
+    assert_eq!(diagnose_later(&upgraded, &events).0.unwrap().code, InfraCode::Image);
+    upgraded.containers[1].image = "chain:2".to_owned();
+    assert_eq!(diagnose_later(&upgraded, &events).0, None);
+}
+
+#[test]
+fn a_pod_waits_for_a_provisioner_that_retries_and_a_timeout_names_the_failure() {
+    let unbound = "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
+    let pod = Pod {
+        unschedulable: Some((Instant::now(), unbound.to_owned())),
+        ..pod_before("ProvisioningFailed")
+    };
+    let events = [failure("ProvisioningFailed", "busy", 1)];
+    assert_eq!(diagnose_later(&pod, &events).0, None);
+    let view = NamespaceView {
+        pods: BTreeMap::from([(pod.name.clone(), pod)]),
+        events: events.into(),
+        ..NamespaceView::default()
+    };
+    assert_eq!(
+        view.describe_pending().unwrap(),
+        format!("validator-0: {unbound}; the last failure of pod validator-0-0 was ProvisioningFailed: busy")
     );
 }
 
@@ -359,6 +503,9 @@ fn pod_creation_failures_are_classified() {
         refused(soon, "validator-0", known + STUCK_TIMEOUT),
         Some("infra/pod-refused")
     );
+    let refusal = warning("FailedCreate", quota, "StatefulSet", "validator-0", known);
+    let events = [refusal.clone(), normal("SuccessfulCreate", "created", &refusal)];
+    assert_eq!(creation_error("validator-0", "validator-0", &events, known), None);
 }
 
 #[test]
@@ -393,12 +540,8 @@ fn event_about(pod: &str, reason: &str) -> Event {
 
 #[test]
 fn failures_of_different_sandboxes_add_up() {
-    let now = Instant::now();
-    let events = ["no network for sandbox a", "no network for sandbox b"].map(|message| Event {
-        count: 1,
-        ..warning("FailedCreatePodSandBox", message, "Pod", "validator-0-0", now)
-    });
-    let waits = pod(waiting("ContainerCreating"), json!({}), 0);
-    assert_eq!(diagnose_pod(&waits, &events[..1], now), None);
-    assert!(diagnose_pod(&waits, &events, now).is_some());
+    let reason = "FailedCreatePodSandBox";
+    let events = ["a", "b", "c"].map(|id| failure(reason, &format!("no network for sandbox {id}"), 1));
+    assert_eq!(diagnose_later(&pod_before(reason), &events[..2]).0, None);
+    assert!(diagnose_later(&pod_before(reason), &events).0.is_some());
 }
