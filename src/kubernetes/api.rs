@@ -69,10 +69,10 @@ impl Api {
         }
     }
 
-    /// Connects to a cluster, and checks that its API server responds within `timeout`.
+    /// Connects to a cluster, and checks that its API server responds within `timeout` and has a supported version.
     pub(crate) async fn connect(cluster: &Cluster, timeout: Duration) -> Result<Self, InfraError> {
         let client = Box::pin(cluster.client()).await?;
-        provider::server_version(&client, timeout).await?;
+        provider::supported_version(&client, timeout).await?;
         Ok(Self::new(client).in_context(&cluster.context))
     }
 

@@ -1,5 +1,5 @@
-//! Runs external commands on the host (kind, docker, minikube). Each command has a timeout and is killed when its
-//! future is dropped.
+//! Runs external commands on the host (such as kind, docker and minikube). Each command has a timeout and is killed
+//! when its future is dropped.
 
 use std::fs::File;
 use std::io;

@@ -11,6 +11,7 @@ mod elf;
 mod inspect;
 mod libraries;
 mod load;
+mod stores;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ use archive::{Content, Files};
 use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
 use itertools::Itertools as _;
-pub use load::{check_loading, copy_from_docker, load};
+pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
 use trialnet_agent::binary::{AGENT_PATH, find_program};
 use trialnet_model::env::XDG_CACHE_HOME;

@@ -204,6 +204,31 @@ impl Context {
         extensions.any(|named| named.extension["provider"] == "minikube.sigs.k8s.io")
     }
 
+    /// Returns whether connections check the server's certificate.
+    fn verifies_server(&self) -> bool {
+        self.server.scheme_str() == Some("https") && self.cluster.insecure_skip_tls_verify != Some(true)
+    }
+
+    /// Returns whether connections accept only servers that this `certificate-authority-data` has signed.
+    pub(super) fn trusts_only(&self, authority: &str) -> bool {
+        self.verifies_server() && self.cluster.certificate_authority_data.as_deref() == Some(authority)
+    }
+
+    /// Returns whether the server has a certificate for the DNS name `name` that the context trusts. Sends one request,
+    /// without credentials.
+    pub(super) async fn has_certificate_for(&self, name: &str) -> bool {
+        let Some(mut config) = self.client_config().ok().filter(|_| self.verifies_server()) else {
+            return false;
+        };
+        (config.tls_server_name, config.auth_info) = (Some(name.to_owned()), AuthInfo::default());
+        let Ok(client) = Client::try_from(config) else {
+            return false;
+        };
+        // Any response follows a successful handshake.
+        let response = client.send(http::Request::new(Body::empty()));
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, response).await, Ok(Ok(_)))
+    }
+
     /// Builds an API server client without automatic retries. Runs the credential plugin, if any, but sends no request.
     ///
     /// # Errors

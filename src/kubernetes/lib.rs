@@ -15,6 +15,7 @@ pub mod api;
 pub mod attach;
 mod clusters;
 mod command;
+mod container_engine;
 pub mod credentials;
 mod faults;
 pub mod image;

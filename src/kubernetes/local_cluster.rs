@@ -1,29 +1,102 @@
-//! Verifies that an API server belongs to a kind cluster or a minikube profile on this host.
+//! Verifies that an API server is that of a local cluster: kind, k3d, minikube, Docker Desktop or Rancher Desktop.
 //!
 //! The kubeconfig proves nothing: names are arbitrary, and a loopback port may be a tunnel. The server's address must
-//! be one that the container engine or minikube reports for a cluster.
+//! be one that the container engine or minikube reports for a cluster. A desktop application forwards a loopback port
+//! to its VM without reporting it, so the server's certificate identifies such a cluster.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::future::{join_all, try_join_all};
 use serde_json::Value;
-use trialnet_model::{Provider, env};
+use trialnet_model::Provider;
 
 use super::command::{CommandError, Invocation};
+use super::container_engine::{self, Container};
 use super::kubeconfig::{Context, host_and_port};
 
-/// Timeout for one call to the container engine or minikube.
+/// Timeout for one call to the program of a local cluster.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The docker label on a kind node's container; its value is the name of the cluster.
+/// The label on a kind node's container; its value is the name of the cluster.
 pub(super) const KIND_LABEL: &str = "io.x-k8s.kind.cluster";
-const MINIKUBE_LABEL: &str = "name.minikube.sigs.k8s.io";
+/// The name for which the API server of Docker Desktop's kubeadm mode has a certificate. It resolves to loopback.
+const DOCKER_DESKTOP_HOST: &str = "kubernetes.docker.internal";
+/// The control plane's container in Docker Desktop's kind mode. By default, `docker ps` hides it and its workers.
+pub(super) const DOCKER_DESKTOP_CONTROL_PLANE: &str = "desktop-control-plane";
+/// The kubeconfig of k3s in Rancher Desktop's VM, which Rancher Desktop copies to the host.
+const RANCHER_DESKTOP_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
-/// A kind cluster or minikube profile that was confirmed to run on this host.
+/// How a tool marks the containers of its clusters.
+pub(super) struct Marking {
+    pub provider: Provider,
+    /// The label whose value is the name of the cluster.
+    pub cluster_label: &'static str,
+    /// The label whose value is the container's role, and the roles that run pods; `None` if all containers do.
+    roles: Option<(&'static str, [&'static str; 2])>,
+    /// The port of the API server, or of its load balancer; `None` if the user chooses it. Other published ports may
+    /// lead anywhere.
+    api_port: Option<&'static str>,
+}
+
+const KIND: Marking = Marking {
+    provider: Provider::Kind,
+    cluster_label: KIND_LABEL,
+    roles: Some(("io.x-k8s.kind.role", ["control-plane", "worker"])),
+    api_port: Some("6443/tcp"),
+};
+
+/// The tools whose cluster nodes are containers on this host.
+pub(super) const MARKINGS: [Marking; 3] = [
+    Marking {
+        provider: Provider::Minikube,
+        cluster_label: "name.minikube.sigs.k8s.io",
+        roles: None,
+        api_port: None,
+    },
+    KIND,
+    Marking {
+        provider: Provider::K3d,
+        cluster_label: "k3d.cluster",
+        roles: Some(("k3d.role", ["server", "agent"])),
+        api_port: Some("6443/tcp"),
+    },
+];
+
+impl Marking {
+    /// Returns whether `container` is a cluster node, as opposed to a load balancer or a registry.
+    pub(super) fn runs_pods(&self, container: &Container) -> bool {
+        (self.roles).is_none_or(|(label, roles)| container.label(label).is_some_and(|role| roles.contains(&role)))
+    }
+}
+
+/// The commands through which trialnet reaches local clusters.
+#[derive(Clone, Copy)]
+pub(super) struct Programs<'a> {
+    /// The container engine of kind, k3d and minikube.
+    pub engine: &'a str,
+    /// Docker Desktop's client, whichever engine kind uses.
+    pub docker: &'a str,
+    /// Rancher Desktop's client.
+    pub rdctl: &'a str,
+}
+
+impl Programs<'_> {
+    /// Returns the programs on this host's `PATH`.
+    pub(super) fn installed() -> Self {
+        Self {
+            engine: container_engine::command(),
+            docker: "docker",
+            rdctl: "rdctl",
+        }
+    }
+}
+
+/// A cluster that was confirmed to run on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalCluster {
-    /// The tool that manages the cluster: kind or minikube.
+    /// The tool that manages the cluster.
     pub provider: Provider,
-    /// The name of the kind cluster or minikube profile.
+    /// The name of the cluster or minikube profile.
     pub name: String,
 }
 
@@ -34,9 +107,9 @@ pub(super) enum NotLocal {
     Proxied(String),
     #[error("the server's address is the DNS name of another host")]
     OtherHost,
-    /// No local cluster has the server's address. Holds the errors of any failed docker or minikube queries.
+    /// No local cluster has the server's address. Holds the errors of any failed engine or minikube queries.
     #[error(
-        "no running kind cluster or minikube profile on this host has that address{}",
+        "no running cluster of kind, k3d, minikube, Docker Desktop or Rancher Desktop on this host has that address{}",
         .0.iter().map(|error| format!(" ({error})")).collect::<Vec<_>>().concat()
     )]
     Unknown(Vec<CommandError>),
@@ -44,90 +117,128 @@ pub(super) enum NotLocal {
     Runtime(#[from] std::io::Error),
 }
 
-/// Identifies the local cluster that `context` leads to. It blocks while it runs the container engine and minikube,
-/// and sends no request to the cluster.
+/// Identifies the local cluster that `context` leads to. It blocks while it runs the programs of local clusters, and
+/// sends no credentials to the cluster.
 pub(super) fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
-    let (host, port) = host_and_port(&context.server);
+    let (host, _) = host_and_port(&context.server);
     if let Some(proxy) = &context.proxy {
         return Err(NotLocal::Proxied(proxy.to_string()));
     }
-    if host.contains('.') && host.parse::<IpAddr>().is_err() {
+    if host.contains('.') && host.parse::<IpAddr>().is_err() && host != DOCKER_DESKTOP_HOST {
         return Err(NotLocal::OtherHost);
     }
     // Uses a separate thread, because the caller may or may not be inside a runtime.
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(Box::pin(search(&host, port, context.has_minikube_extension())))
+        runtime.block_on(Box::pin(search(Programs::installed(), context)))
     };
     let found = std::thread::scope(|scope| scope.spawn(search).join());
     found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-async fn search(host: &str, port: u16, may_be_minikube: bool) -> Result<LocalCluster, NotLocal> {
+async fn search(programs: Programs<'_>, context: &Context) -> Result<LocalCluster, NotLocal> {
+    let (host, port) = host_and_port(&context.server);
     let mut failures = Vec::new();
-    let containers = inspect_running_containers(&env::kind_provider()).await;
+    let containers = inspect_running_containers(programs.engine).await;
     let containers = containers.map_err(|error| failures.push(error)).unwrap_or_default();
-    let mut found = containers.iter().find_map(|one| match_container(one, host, port));
-    if found.is_none() && may_be_minikube {
+    let mut found = containers.iter().find_map(|one| match_container(one, &host, port));
+    if found.is_none() && context.has_minikube_extension() {
         let listed = run("minikube", &["profile", "list", "--light", "--output", "json"]).await;
         let listed = listed.map_err(|error| failures.push(error)).unwrap_or_default();
         let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
-        found = items(&listed["valid"]).find_map(|one| match_profile(one, host, port));
+        found = items(&listed["valid"]).find_map(|one| match_profile(one, &host, port));
     }
-    found.ok_or(NotLocal::Unknown(failures))
+    if let Some(found) = found {
+        return Ok(found);
+    }
+    // Most hosts have neither application, so their errors would explain nothing.
+    let provider = if Box::pin(is_docker_desktop(programs.docker, context)).await {
+        Provider::DockerDesktop
+    } else if is_rancher_desktop(programs.rdctl, context).await {
+        Provider::RancherDesktop
+    } else {
+        return Err(NotLocal::Unknown(failures));
+    };
+    let name = provider.as_str().to_owned();
+    Ok(LocalCluster { provider, name })
 }
 
 async fn run(binary: &str, args: &[&str]) -> Result<String, CommandError> {
     Invocation::new(binary, args, TIMEOUT).output().await
 }
 
-/// Returns the `inspect` output of the running containers of kind and minikube.
-async fn inspect_running_containers(engine: &str) -> Result<Vec<Value>, CommandError> {
-    let list = async |label| run(engine, &["ps", "--quiet", "--filter", &format!("label={label}")]).await;
-    let (kind, minikube) = tokio::try_join!(list(KIND_LABEL), list(MINIKUBE_LABEL))?;
+/// Inspects the running containers that have one of the [`MARKINGS`].
+async fn inspect_running_containers(engine: &str) -> Result<Vec<Container>, CommandError> {
+    let list = async |label| container_engine::list(engine, &["--filter", &format!("label={label}")]).await;
+    let names = try_join_all(MARKINGS.map(|marking| list(marking.cluster_label))).await?;
     // One call each, since a container of another cluster may be removed in the meantime.
-    let ids = kind.split_whitespace().chain(minikube.split_whitespace());
-    let inspect = async |id| run(engine, &["inspect", id]).await;
-    let outputs = futures::future::join_all(ids.map(inspect)).await.into_iter().flatten();
-    let parsed = outputs.flat_map(|output| serde_json::from_str::<Vec<Value>>(&output).unwrap_or_default());
-    Ok(parsed.collect())
+    let inspections = names
+        .iter()
+        .flatten()
+        .map(|name| container_engine::inspect(engine, name));
+    Ok(join_all(inspections).await.into_iter().flatten().collect())
+}
+
+/// Returns whether Docker Desktop runs on this host, and `context` leads to its cluster in either mode.
+async fn is_docker_desktop(docker: &str, context: &Context) -> bool {
+    let (host, port) = host_and_port(&context.server);
+    if !is_loopback(&host) && host != DOCKER_DESKTOP_HOST {
+        return false;
+    }
+    let system = run(docker, &["info", "--format", "{{.OperatingSystem}}"]).await;
+    if !system.is_ok_and(|system| system.starts_with("Docker Desktop")) {
+        return false;
+    }
+    let control_plane = container_engine::inspect(docker, DOCKER_DESKTOP_CONTROL_PLANE).await;
+    control_plane.is_ok_and(|container| container.status() == "running" && serves_api(&container, &KIND, &host, port))
+        || context.has_certificate_for(DOCKER_DESKTOP_HOST).await
+}
+
+/// Returns whether `context` accepts only the API server in the VM of Rancher Desktop on this host.
+async fn is_rancher_desktop(rdctl: &str, context: &Context) -> bool {
+    let key = "certificate-authority-data:";
+    let line = run(rdctl, &["shell", "sudo", "grep", key, RANCHER_DESKTOP_KUBECONFIG]).await;
+    line.is_ok_and(|line| (line.trim().strip_prefix(key)).is_some_and(|data| context.trusts_only(data.trim())))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Returns the cluster that `container` (`docker inspect` output) belongs to, if it serves the API at `host:port`.
-fn match_container(container: &Value, host: &str, port: u16) -> Option<LocalCluster> {
-    let labels = &container["Config"]["Labels"];
-    let (provider, name) = match labels[MINIKUBE_LABEL].as_str() {
-        Some(name) => (Provider::Minikube, name),
-        None => (Provider::Kind, labels[KIND_LABEL].as_str()?),
-    };
-    let settings = &container["NetworkSettings"];
-    let is_loopback = host
-        .parse()
-        .is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
+/// Returns whether a connection to `host` goes to this host's loopback interface.
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || (host.parse()).is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+}
+
+/// Returns the cluster that `container` belongs to, if it serves the API at `host:port`.
+fn match_container(container: &Container, host: &str, port: u16) -> Option<LocalCluster> {
+    let with_name = |marking: Marking| Some((container.label(marking.cluster_label)?, marking));
+    let (name, marking) = MARKINGS.into_iter().find_map(with_name)?;
+    serves_api(container, &marking, host, port).then(|| LocalCluster {
+        provider: marking.provider,
+        name: name.to_owned(),
+    })
+}
+
+/// Returns whether `host:port` is an address of `container`, or the API server port that it publishes.
+fn serves_api(container: &Container, marking: &Marking, host: &str, port: u16) -> bool {
+    let settings = &container.0["NetworkSettings"];
     let is_bound = |binding: &Value| {
         let covers_host = match binding["HostIp"].as_str().unwrap_or_default() {
-            "" | "0.0.0.0" | "::" => is_loopback || host == "localhost",
+            "" | "0.0.0.0" | "::" => is_loopback(host),
             ip @ ("127.0.0.1" | "::1") => host == ip || host == "localhost",
             ip => host == ip,
         };
         covers_host && binding["HostPort"].as_str() == Some(&port.to_string())
     };
-    // kind can publish further ports, and those may lead anywhere. minikube lets the user choose the API server's port.
     let ports = settings["Ports"].as_object().into_iter().flatten();
     let is_published = ports
-        .filter(|(inner, _)| provider == Provider::Minikube || *inner == "6443/tcp")
+        .filter(|(inner, _)| marking.api_port.is_none_or(|api_port| *inner == api_port))
         .any(|(_, bindings)| items(bindings).any(is_bound));
     let mut networks = settings["Networks"].as_object().into_iter().flatten();
-    let is_container = container["Name"].as_str().map(|name| name.trim_start_matches('/')) == Some(host)
-        || networks.any(|(_, network)| network["IPAddress"] == host || network["GlobalIPv6Address"] == host);
-    (is_published || is_container).then(|| LocalCluster {
-        provider,
-        name: name.to_owned(),
-    })
+    is_published
+        || container.name() == host
+        || networks.any(|(_, network)| network["IPAddress"] == host || network["GlobalIPv6Address"] == host)
 }
 
 /// Returns the cluster of a `profile` from `minikube profile list`, if its API server is at `host:port`.
@@ -146,57 +257,4 @@ fn match_profile(profile: &Value, host: &str, port: u16) -> Option<LocalCluster>
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_container_matches_only_the_addresses_of_its_api_server() {
-        let container = |label: &str| {
-            json!({
-                "Name": "/work-control-plane",
-                "Config": { "Labels": { label: "work" } },
-                "NetworkSettings": {
-                    "Ports": {
-                        "6443/tcp": [{ "HostIp": "127.0.0.1", "HostPort": "40001" }],
-                        "30000/tcp": [{ "HostIp": "0.0.0.0", "HostPort": "8080" }],
-                    },
-                    "Networks": { "kind": { "IPAddress": "172.18.0.2" } },
-                },
-            })
-        };
-        for (host, port, matches) in [
-            ("127.0.0.1", 40001, true),
-            ("localhost", 40001, true),
-            ("172.18.0.2", 6443, true),
-            ("work-control-plane", 6443, true),
-            ("127.0.0.1", 6443, false),
-            ("127.0.0.2", 40001, false),
-            ("127.0.0.1", 8080, false),
-            ("10.1.2.3", 40001, false),
-        ] {
-            let found = match_container(&container(KIND_LABEL), host, port);
-            let found = found.map(|found| (found.provider, found.name));
-            assert_eq!(
-                found,
-                matches.then(|| (Provider::Kind, "work".to_owned())),
-                "{host}:{port}"
-            );
-        }
-        let minikube = match_container(&container(MINIKUBE_LABEL), "172.18.0.2", 8443);
-        assert_eq!(minikube.unwrap().provider, Provider::Minikube);
-        assert_eq!(match_container(&container("other"), "127.0.0.1", 40001), None);
-    }
-
-    #[test]
-    fn a_minikube_profile_matches_unless_it_runs_on_another_host() {
-        let profile = |driver| json!({ "Name": "vm", "Config": { "Driver": driver, "Nodes": [{ "IP": "192.168.39.7", "Port": 8443 }] } });
-        assert_eq!(
-            match_profile(&profile("kvm2"), "192.168.39.7", 8443).unwrap().name,
-            "vm"
-        );
-        assert_eq!(match_profile(&profile("kvm2"), "127.0.0.1", 8443), None);
-        assert_eq!(match_profile(&profile("ssh"), "192.168.39.7", 8443), None);
-    }
-}
+mod tests;

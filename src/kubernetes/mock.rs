@@ -1,4 +1,4 @@
-//! A mock API server for unit tests, defined by a function from requests to responses.
+//! A mock API server for unit tests, defined by a function from requests to responses, and fake programs of the host.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,6 +6,8 @@ use http::{Request, Response};
 use kube::Client;
 use kube::client::Body;
 use serde_json::{Value, json};
+
+use crate::local_cluster::Programs;
 
 /// A request received by the mock server.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,4 +91,46 @@ pub(super) fn server(
         }
     });
     (Client::new(service, "default"), requests)
+}
+
+/// A shell script that stands in for a program of the host, such as `docker`, and logs its arguments.
+pub(super) struct FakeProgram {
+    /// The script's directory, which it knows as `$dir`.
+    pub(super) dir: tempfile::TempDir,
+    path: String,
+}
+
+impl FakeProgram {
+    pub(super) fn new(script: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("program").display().to_string();
+        let text = format!(
+            "#!/bin/sh\ndir={}\necho \"$*\" >> $dir/calls\n{script}\n",
+            dir.path().display()
+        );
+        // A child writes the file. If this process did, a process that a parallel test forks could inherit the open
+        // file, and executing it would fail with ETXTBSY.
+        let written = std::process::Command::new("sh")
+            .args(["-c", r#"printf %s "$1" > "$0" && chmod 755 "$0""#, &path, &text])
+            .status();
+        assert!(written.unwrap().success());
+        Self { dir, path }
+    }
+
+    /// Returns this script in the place of each program.
+    pub(super) fn as_programs(&self) -> Programs<'_> {
+        Programs {
+            engine: &self.path,
+            docker: &self.path,
+            rdctl: &self.path,
+        }
+    }
+
+    /// Returns the arguments of each call that contains `text`, in sorted order.
+    pub(super) fn calls_with(&self, text: &str) -> Vec<String> {
+        let calls = std::fs::read_to_string(self.dir.path().join("calls")).unwrap();
+        let mut calls = Vec::from_iter(calls.lines().filter(|call| call.contains(text)).map(str::to_owned));
+        calls.sort();
+        calls
+    }
 }

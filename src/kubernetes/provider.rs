@@ -10,7 +10,7 @@ pub use created::{delete_created, ensure_kept, is_abandoned, list_created};
 use kube::Client;
 use kube::config::Kubeconfig;
 pub(crate) use requests::with_retries;
-pub use requests::{API_SERVER_TIMEOUT, server_version, wait_until_unreachable};
+pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version, wait_until_unreachable};
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
@@ -24,9 +24,9 @@ use crate::local_cluster::{self, LocalCluster, NotLocal};
 pub struct Flags {
     /// The kubeconfig context from `--context`; `None` leaves the choice to the other options or the current context.
     pub context: Option<String>,
-    /// The name of the kind cluster or minikube profile.
+    /// The name of the local cluster or minikube profile.
     pub cluster: Option<String>,
-    /// The kind of cluster (kind, minikube or other), from `--provider`; `None` leaves it to the scenario or detection.
+    /// The type of cluster, such as kind, from `--provider`; `None` leaves it to the scenario or detection.
     pub provider: Option<Provider>,
     /// The file from `--kubeconfig`; `None` uses the files in `KUBECONFIG`, or else `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
@@ -55,11 +55,11 @@ impl Flags {
 /// The Kubernetes cluster chosen for a run: its provider and name, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The kind of cluster (kind, minikube or other), which determines how images are loaded into it.
+    /// The type of cluster, such as kind, which determines how images are loaded into it.
     pub provider: Provider,
     /// The name of the cluster's context in the kubeconfig.
     pub context: String,
-    /// The name of the kind cluster or minikube profile, or else the cluster's name in the kubeconfig.
+    /// The name of the local cluster or minikube profile, or else the cluster's name in the kubeconfig.
     pub name: String,
     /// The API server's URL, followed by its proxy if any, for display; empty for a cluster that is not created yet.
     pub server: String,
@@ -71,10 +71,10 @@ pub struct Cluster {
     pub node_image: Option<String>,
 }
 
-/// Chooses the cluster of a run, without sending a request to it. A cluster to be created gets its name here, so that
+/// Chooses the cluster of a run, without sending credentials to it. A cluster to be created gets its name here, so that
 /// the reaper can own it before [`Cluster::create`] creates it.
 ///
-/// Blocks while the container engine or minikube verifies the cluster; in a runtime, use [`choose_async`].
+/// Blocks while it verifies that the cluster is local; in a runtime, use [`choose_async`].
 ///
 /// # Errors
 /// `infra/cluster-config` if the context does not exist or the options conflict; `infra/cluster-remote` if the cluster
@@ -112,9 +112,12 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     let of_cluster = || {
         Some(match provider {
             Some(Provider::Minikube) => cluster?.clone(),
+            Some(Provider::Kind) => format!("kind-{}", cluster?),
+            Some(Provider::K3d) => format!("k3d-{}", cluster?),
+            // The application has one cluster, and its context has the application's name.
+            Some(desktop @ (Provider::DockerDesktop | Provider::RancherDesktop)) => desktop.as_str().to_owned(),
             Some(Provider::Existing) => return None,
-            None if is_profile(&kubeconfig, cluster?) => cluster?.clone(),
-            Some(Provider::Kind) | None => format!("kind-{}", cluster?),
+            None => context_of_cluster(&kubeconfig, cluster?),
         })
     };
     let current = || kubeconfig.current_context.clone();
@@ -131,10 +134,8 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
         Err(_) if files.is_empty() => None,
         Err(_) if flags.allow_remote && flags.context.is_some() => None,
         Err(reason) => {
-            let message = format!(
-                "the context {context} is not a kind cluster or minikube profile on this host: its server is {server}, \
-                 and {reason}"
-            );
+            let message =
+                format!("the context {context} is not a cluster on this host: its server is {server}, and {reason}");
             let help = format!("to use it anyway, pass `--context {context} --allow-remote`");
             return Err(InfraError::new(InfraCode::ClusterRemote, message).with_help(help));
         }
@@ -145,7 +146,9 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     let verified = local.filter(|local| local.provider == provider).map(|local| local.name);
     let name = verified.or_else(|| cluster.cloned()).unwrap_or_else(|| match provider {
         Provider::Kind => context.strip_prefix("kind-").unwrap_or(&context).to_owned(),
+        Provider::K3d => context.strip_prefix("k3d-").unwrap_or(&context).to_owned(),
         Provider::Minikube => context.clone(),
+        Provider::DockerDesktop | Provider::RancherDesktop => provider.as_str().to_owned(),
         Provider::Existing => resolved.cluster_name.clone(),
     });
     Ok(Cluster {
@@ -173,17 +176,26 @@ fn guess_provider(name: &str, context: &Context) -> Provider {
     }
 }
 
-/// Returns whether `name` refers to a minikube profile: the kubeconfig has a minikube context of that name, but no
-/// context for a kind cluster of that name.
-fn is_profile(kubeconfig: &Kubeconfig, name: &str) -> bool {
-    Context::resolve(kubeconfig, &format!("kind-{name}")).is_err()
-        && Context::resolve(kubeconfig, name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube)
+/// Returns the context of the local cluster `name` whose type is not given: that of a kind cluster, a minikube profile
+/// or a k3d cluster, whichever the kubeconfig has first. It is kind's if there is none.
+fn context_of_cluster(kubeconfig: &Kubeconfig, name: &str) -> String {
+    let resolve = |context: &str| Context::resolve(kubeconfig, context);
+    let (of_kind, of_k3d) = (format!("kind-{name}"), format!("k3d-{name}"));
+    if resolve(&of_kind).is_ok() {
+        of_kind
+    } else if resolve(name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube) {
+        name.to_owned()
+    } else if resolve(&of_k3d).is_ok() {
+        of_k3d
+    } else {
+        of_kind
+    }
 }
 
 /// Returns why the cluster of a run in the run registry is not known to be on this host.
 ///
 /// Modifying such a cluster needs `--allow-remote`. Returns `None` if the cluster is local, or its context no longer
-/// exists. Blocks while it runs docker or minikube.
+/// exists. Blocks while it runs the programs of local clusters.
 pub(super) fn remote_reason(cluster: &ClusterLocation) -> Option<String> {
     let reason = local_cluster::verify(&resolve_registered(cluster).ok()?).err()?;
     Some(reason.to_string())
@@ -226,7 +238,8 @@ impl Display for Cluster {
         let kind = match self.provider {
             Provider::Kind => "kind cluster",
             Provider::Minikube => "minikube profile",
-            Provider::Existing => "cluster",
+            Provider::K3d => "k3d cluster",
+            Provider::DockerDesktop | Provider::RancherDesktop | Provider::Existing => "cluster",
         };
         write!(f, "{kind} {} (context {})", self.name, self.context)
     }

@@ -164,7 +164,7 @@ impl WorkerJob {
 
 async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, InfraError> {
     if let Some(name) = &spec.image {
-        image::copy_from_docker(&env.cluster, name).await?;
+        image::copy_from_host(&env.cluster, name).await?;
         return Ok(Image {
             name: name.clone(),
             program: None,

@@ -29,7 +29,7 @@ pub const LEASE: &str = "TRIALNET_LEASE";
 pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
 /// The variable with the default of `--cluster-file`. Scenario tests use it too.
 pub const CLUSTER_FILE: &str = "TRIALNET_CLUSTER_FILE";
-/// kind's variable for the container engine that runs its cluster nodes; docker if unset.
+/// kind's variable for the container engine that runs its cluster nodes; detected if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
 /// Set if nextest reports the scenario tests as JSON events.
 pub const NEXTEST_JSON: &str = "NEXTEST_EXPERIMENTAL_LIBTEST_JSON";
@@ -130,12 +130,6 @@ pub fn expiry() -> Result<Option<Ms>, EnvError> {
 /// If the value is not a whole number of seconds from 1 to 86400.
 pub fn lease() -> Result<Option<Ms>, EnvError> {
     seconds(LEASE)
-}
-
-/// Returns kind's container engine from [`KIND_PROVIDER`]; the default is `docker`.
-#[must_use]
-pub fn kind_provider() -> String {
-    var(KIND_PROVIDER).unwrap_or_else(|| "docker".to_owned())
 }
 
 /// Returns whether tests should update generated files, that is, whether [`BLESS`] is `1`.

@@ -15,8 +15,8 @@ pub struct Kubernetes {
     pub provider: Option<Provider>,
     /// The kubeconfig context; `None` for the current context, provided that its cluster runs on this host.
     pub context: Option<String>,
-    /// The name of the kind or minikube cluster; `None` to use the name in the kubeconfig context, or the name of the
-    /// cluster that trialnet creates.
+    /// The name of the kind, k3d or minikube cluster; `None` to use the name in the kubeconfig context, or the name
+    /// of the cluster that trialnet creates.
     pub cluster: Option<String>,
     /// The node image of a kind cluster that trialnet creates.
     pub node_image: Option<String>,
@@ -224,6 +224,12 @@ crate::keywords! {
         Kind = "kind",
         /// minikube. Images are loaded with the `minikube` command.
         Minikube = "minikube",
+        /// k3d (k3s in Docker). Images are loaded into the cluster nodes.
+        K3d = "k3d",
+        /// Docker Desktop. Images are loaded into its Docker daemon or, in its kind mode, into the cluster nodes.
+        DockerDesktop = "docker-desktop",
+        /// Rancher Desktop. Images are loaded into its VM with the `rdctl` command.
+        RancherDesktop = "rancher-desktop",
         /// Any other cluster. Images are pulled from a registry.
         Existing = "existing",
     }

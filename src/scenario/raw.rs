@@ -132,7 +132,7 @@ tables! {
         provider: Provider,
         /// The kubeconfig context. Default: the current context, if its cluster is local.
         context: String,
-        /// Name of the kind or minikube cluster.
+        /// Name of the kind, k3d or minikube cluster.
         cluster: String,
         /// Node image for a kind cluster that trialnet creates.
         node_image: String,
@@ -143,7 +143,7 @@ tables! {
         /// Pull policy for the images that trialnet does not build itself. Default: "if-not-present".
         pull_policy: PullPolicy,
         /// The image with the trialnet helper binary that runs in each pod; `trialnet image` builds it. Required with
-        /// the provider "existing". Default on kind and minikube: an image built from a binary on the host.
+        /// the provider "existing". Default on a local cluster: an image built from a binary on the host.
         agent_image: String,
         /// Image pull secrets, each as "namespace/name" or as a name in the `default` namespace. They are copied
         /// into the run's namespace.

@@ -158,7 +158,7 @@ fn only_the_chain_crate_distinguishes_real_chains() {
 
 /// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
 const KUBERNETES_LAYERS: [&[&str]; 10] = [
-    &["command", "kubeconfig", "local_cluster", "provider"],
+    &["command", "container_engine", "kubeconfig", "local_cluster", "provider"],
     &["image"],
     &["objects"],
     &["api"],

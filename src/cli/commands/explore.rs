@@ -67,7 +67,7 @@ pub(crate) struct ExploreArgs {
     pods: Option<NonZeroUsize>,
 
     /// The image of the pods, with `trialnet` and the chain's binaries on its PATH [default: built from those of this
-    /// host, on kind and minikube].
+    /// host, on a local cluster].
     #[arg(long, value_name = "IMAGE", requires = "pods", help_heading = "Cluster")]
     image: Option<String>,
 

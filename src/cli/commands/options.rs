@@ -33,7 +33,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
 
-    /// The name of the kind cluster or minikube profile.
+    /// The name of the kind or k3d cluster, or of the minikube profile.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
@@ -62,6 +62,9 @@ impl ClusterArgs {
             provider: self.provider.map(|name| match name {
                 ProviderName::Kind => Provider::Kind,
                 ProviderName::Minikube => Provider::Minikube,
+                ProviderName::K3d => Provider::K3d,
+                ProviderName::DockerDesktop => Provider::DockerDesktop,
+                ProviderName::RancherDesktop => Provider::RancherDesktop,
                 ProviderName::Existing => Provider::Existing,
             }),
             kubeconfig: self.kubeconfig.clone(),
@@ -106,6 +109,12 @@ pub(super) enum ProviderName {
     Kind,
     /// Images are loaded with the minikube CLI.
     Minikube,
+    /// k3s in Docker: images are loaded into the cluster nodes.
+    K3d,
+    /// Images are loaded with the docker CLI.
+    DockerDesktop,
+    /// Images are loaded with the rdctl CLI.
+    RancherDesktop,
     /// Any other cluster: images are pulled from a registry.
     Existing,
 }

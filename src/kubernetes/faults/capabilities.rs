@@ -7,11 +7,12 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::{Kubernetes, Provider, env};
+use trialnet_model::{Kubernetes, Provider};
 
 use super::kube_nodes::check_running;
 use crate::api::access::{self, Need};
 use crate::api::{Api, is_schedulable, storage};
+use crate::container_engine;
 use crate::lifecycle::node_agents::{self, Source};
 use crate::lifecycle::{gc, kube_nodes};
 use crate::objects::CONTROL_PLANE;
@@ -68,7 +69,7 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
             .await
             .ok()
             .and_then(|storage| storage.pin),
-        Provider::Kind | Provider::Existing => None,
+        _ => None,
     };
     let workers = names(|node| is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));
     let planes = names(|node| node.labels().contains_key(CONTROL_PLANE));
@@ -97,7 +98,7 @@ async fn check_outage_targets(cluster: &Cluster, names: Result<Vec<String>, Infr
     for name in &names {
         check_running(name, &cluster.name).await?;
     }
-    Ok(format!("{} runs {}", env::kind_provider(), names.join(", ")))
+    Ok(format!("{} runs {}", container_engine::command(), names.join(", ")))
 }
 
 #[cfg(test)]

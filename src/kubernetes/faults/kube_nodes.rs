@@ -12,10 +12,11 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::KubeNodeState;
-use trialnet_model::{NodeName, Outage, env};
+use trialnet_model::{NodeName, Outage};
 
 use crate::api::watch::NamespaceView;
 use crate::api::{Api, Cause, is_in_service};
+use crate::container_engine;
 use crate::lifecycle::kube_nodes::{
     CORDONED, DOCKER_TIMEOUT, KindNode, REQUEST_TIMEOUT, STOPPED_BY, docker, fault_label, inspect_container,
 };
@@ -107,7 +108,7 @@ async fn check_container(kube_node: &str, cluster: &str, expected: &str, code: I
     };
     let message = format!(
         "{} reports that the container {kube_node} {found}",
-        env::kind_provider()
+        container_engine::command()
     );
     Err(InfraError::new(code, message))
 }

@@ -1,14 +1,16 @@
 //! Reads an image's entry point from a cluster node's container runtime. The Kubernetes API does not expose it.
 
 use serde_json::Value;
+use trialnet_model::Provider;
 use trialnet_model::error::InfraError;
-use trialnet_model::{Provider, env};
 
-use super::load::{ctr, minikube_crictl};
+use super::load::minikube_crictl;
+use super::stores::ctr;
+use crate::local_cluster::Programs;
 use crate::provider::Cluster;
 
 /// Adds the entry point of `image` to an `error` about a missing binary, by asking the container runtime on the cluster
-/// node `host`. Returns `error` unchanged if that fails, as it does outside kind and minikube.
+/// node `host`. Returns `error` unchanged if that fails, as it does if trialnet cannot reach that runtime.
 pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: InfraError) -> InfraError {
     let config = Box::pin(read_config(cluster, host, image)).await;
     let Some(command) = config.as_ref().and_then(entry_point) else {
@@ -22,20 +24,20 @@ pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: 
 /// Reads the OCI configuration of an image on the cluster node `host`.
 async fn read_config(cluster: &Cluster, host: &str, image: &str) -> Option<Value> {
     match cluster.provider {
-        Provider::Kind => read_from_containerd(host, image).await,
+        Provider::Kind | Provider::K3d => read_from_containerd(Programs::installed().engine, host, image).await,
+        Provider::DockerDesktop => read_from_containerd(Programs::installed().docker, host, image).await,
         Provider::Minikube => {
             let printed = minikube_crictl(&cluster.name, host, &["inspecti", "--output=json", image]).await;
             let mut inspected: Value = serde_json::from_str(&printed.ok()??).ok()?;
             inspected.pointer_mut("/info/imageSpec").map(Value::take)
         }
-        Provider::Existing => None,
+        Provider::RancherDesktop | Provider::Existing => None,
     }
 }
 
-/// Reads an image's OCI configuration from containerd on a kind node, by following its index and manifest.
-async fn read_from_containerd(host: &str, image: &str) -> Option<Value> {
-    let docker = env::kind_provider();
-    let listed = ctr(&docker, host, &["images", "ls"]).await.ok()?;
+/// Reads an image's OCI configuration from containerd in the container `host`, by following its index and manifest.
+async fn read_from_containerd(engine: &str, host: &str, image: &str) -> Option<Value> {
+    let listed = ctr(engine, host, &["images", "ls"]).await.ok()?;
     let names = ["", "docker.io/", "docker.io/library/"].map(|registry| format!("{registry}{image}"));
     // The columns are name, media type and digest.
     let digest = listed.lines().find_map(|line| {
@@ -45,7 +47,7 @@ async fn read_from_containerd(host: &str, image: &str) -> Option<Value> {
     })?;
     let mut pending = vec![digest.to_owned()];
     while let Some(digest) = pending.pop() {
-        let Ok(printed) = ctr(&docker, host, &["content", "get", &digest]).await else {
+        let Ok(printed) = ctr(engine, host, &["content", "get", &digest]).await else {
             continue;
         };
         let blob: Value = serde_json::from_str(&printed).ok()?;

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use backon::Retryable as _;
 use futures::future::try_join_all;
+use itertools::Itertools as _;
+use serde_json::Value;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, Provider, env};
+use trialnet_model::{Ms, Provider};
 
 use super::BuiltImage;
+use super::stores::{self, LOAD_TIMEOUT, Store, ctr, query};
 use crate::command::{CommandError, Invocation};
-use crate::local_cluster::KIND_LABEL;
+use crate::local_cluster::Programs;
 use crate::provider::Cluster;
 
-/// Timeout for a docker or minikube query.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for loading one image into one cluster node. On a busy host, unpacking 100 MB takes several seconds.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many times an image import is tried, since containerd rejects concurrent imports of the same image.
 const IMPORT_ATTEMPTS: usize = 3;
 
@@ -27,47 +26,85 @@ const IMPORT_ATTEMPTS: usize = 3;
 pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraError> {
     let loaded = match cluster.provider {
         _ if images.is_empty() => Ok(()),
-        Provider::Kind => load_into_kind(&env::kind_provider(), &cluster.name, images).await,
+        Provider::Existing => Err("only a local cluster can load images; set `image` to one in a registry".into()),
         Provider::Minikube => load_into_minikube(&cluster.name, images).await,
-        Provider::Existing => Err("only kind and minikube can load images; set `image` to one in a registry".into()),
+        provider => Box::pin(load_into_stores(Programs::installed(), provider, &cluster.name, images)).await,
     };
     let message = format!("cannot load {} into the {cluster}", list_tags(images));
     loaded.context(InfraCode::ImageLoad, message)
 }
 
-/// Copies the image `name` into a kind cluster, if the host's Docker daemon has it. Otherwise the cluster pulls it.
+/// Copies the image `name` from the host's container engine, if that has it, into the cluster nodes that are its
+/// containers. Otherwise the cluster shares the engine's images, or pulls the image.
 ///
 /// # Errors
 /// `infra/image-load`, with the output of the failed command.
-pub async fn copy_from_docker(cluster: &Cluster, name: &str) -> Result<(), InfraError> {
+pub async fn copy_from_host(cluster: &Cluster, name: &str) -> Result<(), InfraError> {
     // An archive does not keep a reference by digest.
-    if cluster.provider != Provider::Kind || name.contains('@') {
+    if name.contains('@') {
         return Ok(());
     }
-    let copied = copy_into_kind(&env::kind_provider(), &cluster.name, name).await;
+    let copied = Box::pin(copy_into_stores(
+        Programs::installed(),
+        cluster.provider,
+        &cluster.name,
+        name,
+    ))
+    .await;
     copied.context(InfraCode::ImageLoad, format!("cannot load {name} into the {cluster}"))
 }
 
-async fn copy_into_kind(docker: &str, cluster: &str, name: &str) -> Result<(), BoxError> {
-    let Ok(id) = query(docker, &["image", "inspect", "--format", "{{.Id}}", name]).await else {
+async fn copy_into_stores(
+    programs: Programs<'_>,
+    provider: Provider,
+    cluster: &str,
+    name: &str,
+) -> Result<(), BoxError> {
+    let engine = match provider {
+        Provider::Kind | Provider::K3d => programs.engine,
+        Provider::DockerDesktop => programs.docker,
+        Provider::Minikube | Provider::RancherDesktop | Provider::Existing => return Ok(()),
+    };
+    let Ok(inspected) = query(engine, &["image", "inspect", name]).await else {
         return Ok(());
     };
+    let inspected: Value = serde_json::from_str(&inspected)?;
+    let (id, reference) = (inspected[0]["Id"].as_str().unwrap_or_default(), full_reference(name));
     let _lock = lock(cluster).await?;
-    // containerd does not list Docker's image IDs, so a file on each cluster node records the one that was copied.
+    // containerd does not list the engine's image IDs, so a file on each cluster node records the one that was copied.
     let marker = format!("/run/trialnet-image-{}", name.replace('/', "%"));
-    let import = r#"ctr -n k8s.io images import --digests - && echo "$0" > "$1""#;
-    for node in kind_nodes(docker, cluster).await? {
-        let copied = query(docker, &["exec", &node, "cat", &marker])
-            .await
-            .unwrap_or_default();
-        if copied.trim() == id.trim() && ctr(docker, &node, &["images", "ls", "-q"]).await?.contains(name) {
+    for store in stores::find(programs, provider, cluster).await? {
+        let Store::Container { node, .. } = &store else {
+            continue;
+        };
+        let copied = query(engine, &["exec", node, "cat", &marker]).await;
+        if copied.is_ok_and(|copied| copied.trim() == id) && store.list().await?.lines().contains(&reference.as_str()) {
             continue;
         }
-        let pipeline = r#""$0" save "$1" | "$0" exec -i "$2" sh -c "$3" "$4" "$5""#;
-        let args = ["-c", pipeline, docker, name, &node, import, id.trim(), &marker];
-        Invocation::new("sh", &args, LOAD_TIMEOUT).output().await?;
+        let pipeline = r#""$0" save "$1" | "$0" exec -i "$2" ctr -n k8s.io images import --digests -"#;
+        let import = Invocation::new("sh", &["-c", pipeline, engine, name, node], LOAD_TIMEOUT);
+        import.output().await?;
+        // podman gives a short name the registry `localhost`, but the kubelet looks for it under `docker.io`.
+        let in_podman = full_reference(&format!("localhost/{name}"));
+        let tags = inspected[0]["RepoTags"].as_array();
+        if tags.is_some_and(|tags| tags.iter().any(|tag| *tag == in_podman)) {
+            ctr(engine, node, &["images", "tag", "--force", &in_podman, &reference]).await?;
+        }
+        query(engine, &["exec", node, "sh", "-c", r#"echo "$0" > "$1""#, id, &marker]).await?;
     }
     Ok(())
+}
+
+/// Returns the name under which containerd keeps the image `name`: with a registry and a tag.
+fn full_reference(name: &str) -> String {
+    let registry = match name.split_once('/') {
+        None => "docker.io/library/",
+        Some(("docker.io", path)) if !path.contains('/') => return full_reference(path),
+        Some((host, _)) if host == "localhost" || host.contains(['.', ':']) => "",
+        Some(_) => "docker.io/",
+    };
+    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    format!("{registry}{name}{}", if has_tag { "" } else { ":latest" })
 }
 
 /// Checks that images can be loaded into the cluster, without loading any. Returns a description of the method.
@@ -76,26 +113,24 @@ async fn copy_into_kind(docker: &str, cluster: &str, name: &str) -> Result<(), B
 /// See [`load`].
 pub async fn check_loading(cluster: &Cluster) -> Result<String, InfraError> {
     let route = match cluster.provider {
-        Provider::Kind => {
-            let docker = env::kind_provider();
-            let nodes = kind_nodes(&docker, &cluster.name).await;
-            nodes.map(|nodes| format!("{docker} into {}", nodes.join(", ")))
+        Provider::Existing => {
+            let needs = "each chain version must set `image`, and [backend.kubernetes] must set `agent_image`";
+            return Ok(format!("pulled by the cluster: {needs}"));
         }
         Provider::Minikube => {
             let listed = query("minikube", &["image", "ls", "-p", &cluster.name]).await;
             listed.map(|_| "minikube".to_owned()).map_err(Into::into)
         }
-        Provider::Existing => {
-            let needs = "each chain version must set `image`, and [backend.kubernetes] must set `agent_image`";
-            return Ok(format!("pulled by the cluster: {needs}"));
+        provider => {
+            let found = stores::find(Programs::installed(), provider, &cluster.name).await;
+            found.map(|stores| match stores.first() {
+                Some(Store::Container { engine, .. }) => format!("{engine} into {}", stores.iter().join(", ")),
+                _ => stores.iter().join(", "),
+            })
         }
     };
     let route = route.context(InfraCode::ImageLoad, format!("cannot load images into the {cluster}"))?;
     Ok(format!("built from local binaries and loaded through {route}"))
-}
-
-async fn query(binary: &str, args: &[&str]) -> Result<String, CommandError> {
-    Invocation::new(binary, args, QUERY_TIMEOUT).output().await
 }
 
 fn list_tags<'a>(images: impl IntoIterator<Item = &'a BuiltImage>) -> String {
@@ -110,56 +145,33 @@ fn missing_from<'a>(lists: &[String], images: &'a [BuiltImage]) -> Vec<&'a Built
     images.iter().filter(is_missing).collect()
 }
 
-async fn load_into_kind(docker: &str, cluster: &str, images: &[BuiltImage]) -> Result<(), BoxError> {
-    let nodes = kind_nodes(docker, cluster).await?;
-    let list = |node| ctr(docker, node, &["images", "ls", "-q"]);
-    let lists = try_join_all(nodes.iter().map(String::as_str).map(list)).await?;
+async fn load_into_stores(
+    programs: Programs<'_>,
+    provider: Provider,
+    cluster: &str,
+    images: &[BuiltImage],
+) -> Result<(), BoxError> {
+    let stores = stores::find(programs, provider, cluster).await?;
+    let lists = try_join_all(Vec::from_iter(stores.iter().map(Store::list))).await?;
     if missing_from(&lists, images).is_empty() {
         return Ok(());
     }
     // One trialnet process on this host loads the images; the others then find them present.
     let _lock = lock(cluster).await?;
-    let loads = nodes.iter().map(|node| load_into_kind_node(docker, node, images));
-    try_join_all(loads.collect::<Vec<_>>()).await?;
+    let loads = Vec::from_iter(stores.iter().map(|store| load_into_store(store, images)));
+    try_join_all(loads).await?;
     Ok(())
 }
 
-async fn load_into_kind_node(docker: &str, node: &str, images: &[BuiltImage]) -> Result<(), CommandError> {
-    let exec = ["exec", "-i", node, "ctr", "-n", "k8s.io"];
-    let args = [&exec[..], &["images", "import", "--all-platforms", "--digests", "-"]].concat();
-    let present = ctr(docker, node, &["images", "ls", "-q"]).await?;
-    for image in missing_from(&[present], images) {
+async fn load_into_store(store: &Store<'_>, images: &[BuiltImage]) -> Result<(), CommandError> {
+    for image in missing_from(&[store.list().await?], images) {
         let import = || {
             let image = image.clone();
-            let import = Invocation::new(docker, &args, LOAD_TIMEOUT).with_stdin(move |out| image.write(out));
-            import.output()
+            store.import().with_stdin(move |out| image.write(out)).output()
         };
         import.retry([Duration::ZERO; IMPORT_ATTEMPTS - 1].into_iter()).await?;
     }
     Ok(())
-}
-
-/// Runs containerd's client on a node of a kind cluster and returns its output.
-pub(super) async fn ctr(docker: &str, node: &str, args: &[&str]) -> Result<String, CommandError> {
-    query(docker, &[&["exec", node, "ctr", "-n", "k8s.io"], args].concat()).await
-}
-
-/// Returns the containers of a kind cluster that run pods, selected by the label that kind itself uses.
-async fn kind_nodes(docker: &str, cluster: &str) -> Result<Vec<String>, BoxError> {
-    let filter = format!("label={KIND_LABEL}={cluster}");
-    let format = "{{.Names}} {{.Label \"io.x-k8s.kind.role\"}}";
-    let listed = query(docker, &["ps", "--filter", &filter, "--format", format]).await?;
-    let nodes: Vec<String> = listed
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-        .filter(|(_, role)| *role != "external-load-balancer")
-        .map(|(name, _)| name.to_owned())
-        .collect();
-    if nodes.is_empty() {
-        let help = format!("check the cluster's name, and that it is not on another {docker} host");
-        return Err(format!("`{docker} ps --filter {filter}` shows no cluster node; {help}").into());
-    }
-    Ok(nodes)
 }
 
 /// Runs `crictl`, which works with each of minikube's container runtimes, on a node and returns its output. Returns
@@ -230,149 +242,4 @@ async fn lock(cluster: &str) -> Result<File, BoxError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::path::Path;
-
-    use trialnet_testutil::freeze_clock;
-
-    use super::*;
-
-    /// Writes a fake binary that logs its arguments and then runs `script`, with `$dir` set.
-    fn fake_binary(dir: &Path, script: &str) -> String {
-        let path = dir.join("program");
-        let text = format!(
-            "#!/bin/sh\ndir={}\necho \"$*\" >> $dir/calls\n{script}\n",
-            dir.display()
-        );
-        // A child writes the file. If this process did, a process that a parallel test forks could inherit the open
-        // file, and executing it would fail with ETXTBSY.
-        let written = std::process::Command::new("sh")
-            .args(["-c", r#"printf %s "$1" > "$0" && chmod 755 "$0""#])
-            .arg(&path)
-            .arg(text)
-            .status();
-        assert!(written.unwrap().success());
-        path.display().to_string()
-    }
-
-    fn calls(dir: &Path) -> Vec<String> {
-        let calls = fs::read_to_string(dir.join("calls")).unwrap();
-        calls.lines().map(str::to_owned).collect()
-    }
-
-    fn test_image() -> BuiltImage {
-        crate::image::from_binary(Path::new("true")).unwrap()
-    }
-
-    /// A fake docker. The load balancer of a cluster with several control planes runs no pods.
-    const DOCKER_SCRIPT: &str = r#"
-case "$*" in
-"ps "*) printf 'a-control-plane control-plane\na-worker worker\na-external-load-balancer external-load-balancer\n';;
-"exec a-worker "*"images ls -q") cat "$dir/there" 2>/dev/null; exit 0;;
-"exec a-control-plane "*"images ls -q") echo "$TAG"; cat "$dir/all";;
-"exec -i a-worker "*import*) cat > "$dir/archive.tar"; tar -xOf "$dir/archive.tar" manifest.json > "$dir/manifest"; cp "$dir/all" "$dir/there";;
-*) echo "unknown call" >&2; exit 2;;
-esac"#;
-
-    #[tokio::test(start_paused = true)]
-    async fn kind_nodes_get_only_missing_images() {
-        let _frozen = freeze_clock();
-        let dir = tempfile::tempdir().unwrap();
-        let docker = fake_binary(dir.path(), DOCKER_SCRIPT);
-        let image = test_image();
-        fs::write(
-            dir.path().join("all"),
-            format!("registry.k8s.io/pause:3.10\n{}\n", image.tag),
-        )
-        .unwrap();
-        load_into_kind(&docker, "trialnet-tests", std::slice::from_ref(&image))
-            .await
-            .unwrap();
-        let imports = |calls: Vec<String>| {
-            calls
-                .into_iter()
-                .filter(|call| call.contains("import"))
-                .collect::<Vec<_>>()
-        };
-        let expected = "exec -i a-worker ctr -n k8s.io images import --all-platforms --digests -";
-        assert_eq!(imports(calls(dir.path())), [expected], "the other node has it");
-        assert!(
-            fs::read_to_string(dir.path().join("manifest"))
-                .unwrap()
-                .contains(&image.tag)
-        );
-        let mut bytes = Vec::new();
-        image.write(&mut bytes).unwrap();
-        assert!(
-            fs::read(dir.path().join("archive.tar")).unwrap() == bytes,
-            "the whole archive was transferred"
-        );
-        load_into_kind(&docker, "trialnet-tests", &[image]).await.unwrap();
-        assert_eq!(imports(calls(dir.path())).len(), 1, "nothing is loaded twice");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_image_of_the_docker_daemon_is_copied_when_it_has_changed() {
-        let _frozen = freeze_clock();
-        let dir = tempfile::tempdir().unwrap();
-        let script = r#"case "$*" in
-            "ps "*) echo "a control-plane";;
-            "image inspect "*) cat "$dir/id";;
-            "exec a cat "*) cat "$dir/marker";;
-            *"images ls -q") echo docker.io/library/mine:dev;;
-            "exec -i "*) cat; echo "$7" > "$dir/marker";;
-        esac"#;
-        let docker = fake_binary(dir.path(), script);
-        for (id, saves) in [(None, 0), (Some("1"), 1), (Some("1"), 1), (Some("2"), 2)] {
-            if let Some(id) = id {
-                fs::write(dir.path().join("id"), id).unwrap();
-            }
-            copy_into_kind(&docker, "trialnet-tests", "mine:dev").await.unwrap();
-            assert_eq!(
-                calls(dir.path()).iter().filter(|call| call.starts_with("save")).count(),
-                saves
-            );
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn concurrent_import_conflict_is_retried() {
-        let _frozen = freeze_clock();
-        let dir = tempfile::tempdir().unwrap();
-        let refuse =
-            "if mkdir \"$dir/first\"; then cat > /dev/null; echo 'ctr: image: already exists' >&2; exit 1; fi; cat >";
-        let script = DOCKER_SCRIPT.replace("import*) cat >", &format!("import*) {refuse}"));
-        let docker = fake_binary(dir.path(), &script);
-        fs::write(dir.path().join("all"), test_image().tag).unwrap();
-        load_into_kind(&docker, "trialnet-tests", &[test_image()])
-            .await
-            .unwrap();
-        let imports = calls(dir.path())
-            .into_iter()
-            .filter(|call| call.contains("import"))
-            .count();
-        assert_eq!(imports, 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn failing_import_is_retried_and_reported() {
-        let _frozen = freeze_clock();
-        let dir = tempfile::tempdir().unwrap();
-        let script = DOCKER_SCRIPT.replace(
-            "cat > \"$dir/archive.tar\";",
-            "echo 'no space left on device' >&2; exit 1;",
-        );
-        let docker = fake_binary(dir.path(), &script);
-        fs::write(dir.path().join("all"), test_image().tag).unwrap();
-        let error = load_into_kind(&docker, "trialnet-tests", &[test_image()])
-            .await
-            .unwrap_err();
-        assert!(error.to_string().contains("no space left on device"), "{error}");
-        let imports = calls(dir.path())
-            .into_iter()
-            .filter(|call| call.contains("import"))
-            .count();
-        assert_eq!(imports, 3);
-    }
-}
+mod tests;

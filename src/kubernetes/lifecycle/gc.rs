@@ -318,7 +318,13 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
 pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, InfraError> {
     let named =
         flags.context.is_some() || flags.kubeconfig.is_some() || flags.cluster.is_some() || flags.namespace.is_some();
-    let connect = async { Api::connect(&provider::choose_async(&Kubernetes::default(), flags).await?, timeout).await };
+    let connect = async {
+        let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
+        let client = cluster.client().await?;
+        // Any version will do: an earlier release of trialnet may have left a run in an old cluster.
+        provider::server_version(&client, timeout).await?;
+        Ok::<_, InfraError>(Api::new(client).in_context(cluster.context))
+    };
     match Box::pin(connect).await {
         // A CI job with local runs may itself be in a pod.
         Ok(api) => Ok((named || api.context() != Some(provider::IN_CLUSTER)).then_some(api)),

@@ -14,11 +14,13 @@ use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, ObjectPatch, Provider, env};
+use trialnet_model::{Ms, ObjectPatch, Provider};
 
 use super::{report, teardown};
 use crate::api::{Api, Cause, Failure, accepts_pod, hostname, is_in_service};
 use crate::command::Invocation;
+use crate::container_engine;
+use crate::local_cluster::KIND_LABEL;
 use crate::objects::{ReservedKubeNodes, patch};
 use crate::provider::Cluster;
 
@@ -137,21 +139,29 @@ pub(crate) struct KindNode {
 
 /// Inspects a cluster node's container. Returns `None` if there is none on this host.
 pub(crate) async fn inspect_container(kube_node: &str) -> Result<Option<KindNode>, InfraError> {
-    let format = "{{.State.Status}} {{index .Config.Labels \"io.x-k8s.kind.cluster\"}}";
-    let filter = format!("name=^/?{kube_node}$");
-    // Unlike `inspect`, `ps` also succeeds if the container does not exist.
-    let ids = docker(&["ps", "--all", "--quiet", "--filter", &filter]).await?;
-    let Some(id) = ids.lines().next() else { return Ok(None) };
-    let printed = docker(&["inspect", "--format", format, id]).await?;
-    Ok(printed.trim().split_once(' ').map(|(status, cluster)| KindNode {
-        status: status.to_owned(),
-        cluster: cluster.to_owned(),
+    let engine = container_engine::command();
+    let inspect = async {
+        // Unlike `inspect`, `ps` also succeeds if the container does not exist.
+        let names = container_engine::list(engine, &["--all"]).await?;
+        match names.iter().any(|name| name == kube_node) {
+            true => container_engine::inspect(engine, kube_node).await.map(Some),
+            false => Ok(None),
+        }
+    };
+    let found = Box::pin(inspect).await;
+    let found = found.context(
+        InfraCode::KubeNodeDocker,
+        "cannot inspect the container of a cluster node",
+    )?;
+    Ok(found.map(|container| KindNode {
+        status: container.status().to_owned(),
+        cluster: container.label(KIND_LABEL).unwrap_or_default().to_owned(),
     }))
 }
 
-/// Runs docker, or the container engine that kind is configured to use.
+/// Runs docker, or the container engine that kind uses.
 pub(crate) async fn docker(args: &[&str]) -> Result<String, InfraError> {
-    let output = Box::pin(Invocation::new(&env::kind_provider(), args, DOCKER_TIMEOUT).output()).await;
+    let output = Box::pin(Invocation::new(container_engine::command(), args, DOCKER_TIMEOUT).output()).await;
     output.context(
         InfraCode::KubeNodeDocker,
         "cannot control the container of a cluster node",
@@ -271,7 +281,7 @@ async fn restore_or_advise(api: &Api, kube_node: &str, namespace: &str) -> Vec<S
     let Err(error) = restore(api, kube_node, namespace).await else {
         return Vec::new();
     };
-    let (kubectl, docker) = (api.kubectl(None, "uncordon"), env::kind_provider());
+    let (kubectl, docker) = (api.kubectl(None, "uncordon"), container_engine::command());
     vec![format!(
         "cluster node {kube_node} is still cordoned or stopped: {error}; restore it with `{kubectl} {kube_node}` or \
          `{docker} start {kube_node}`"

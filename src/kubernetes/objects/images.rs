@@ -99,7 +99,7 @@ impl Images {
             }
         }
         for name in names {
-            Box::pin(image::copy_from_docker(cluster, name)).await?;
+            Box::pin(image::copy_from_host(cluster, name)).await?;
         }
         Ok((images, chosen))
     }
@@ -133,7 +133,7 @@ impl Images {
                 "the node's code is compiled into this executable, but its pod would run the agent image {}",
                 self.agent.name
             );
-            let help = "run on Linux with kind or minikube and without `agent_image`, or give the node its own image";
+            let help = "run on Linux with a local cluster and without `agent_image`, or give the node its own image";
             return Err(InfraError::new(InfraCode::AgentBinary, message).with_help(help));
         }
         let Program::Chain {

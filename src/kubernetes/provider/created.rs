@@ -16,6 +16,7 @@ use trialnet_model::{Kubernetes, Provider, env};
 
 use super::{Cluster, Flags};
 use crate::command::{CommandError, Invocation};
+use crate::container_engine;
 use crate::kubeconfig::Context;
 use crate::local_cluster::KIND_LABEL;
 
@@ -138,9 +139,9 @@ pub async fn is_abandoned(
         return namespaces.items.iter().all(expired);
     }
     // A timeout may only mean that the host is busy, so the cluster nodes must be known to have stopped.
-    let args = ["ps", "--quiet", "--filter", &format!("label={KIND_LABEL}={name}")];
-    let running = Invocation::new(&env::kind_provider(), &args, QUERY_TIMEOUT).output();
-    running.await.is_ok_and(|running| running.trim().is_empty())
+    let options = ["--filter", &format!("label={KIND_LABEL}={name}")];
+    let running = container_engine::list(container_engine::command(), &options).await;
+    running.is_ok_and(|running| running.is_empty())
 }
 
 /// Deletes a cluster that trialnet created, and its kubeconfig.

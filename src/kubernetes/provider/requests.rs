@@ -1,4 +1,4 @@
-//! Checks that a cluster's API server responds, and retries requests while it is busy.
+//! Checks that a cluster's API server responds and is recent enough, and retries requests while it is busy.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 /// Timeout for the API server to respond at the start of a run.
 pub const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// The major and minor version of the oldest Kubernetes release that trialnet supports.
+const MIN_VERSION: (u32, u32) = (1, 30);
 /// The interval between checks whether the API server still responds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying a request to a busy API server.
@@ -23,6 +25,33 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
     let response = with_retries(timeout, || client.apiserver_version()).await;
     response.map_err(|cause| unreachable_error("the cluster's API server does not respond", cause))
+}
+
+/// Like [`server_version`], but also checks that trialnet supports the version. Cleanup must not depend on this.
+///
+/// # Errors
+/// `infra/cluster-unreachable` with the cause; `infra/cluster-version` if the server is older than Kubernetes 1.30.
+pub async fn supported_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
+    let info = server_version(client, timeout).await?;
+    // A server whose version cannot be read is not known to be too old.
+    if parse_version(&info).is_none_or(|version| version >= MIN_VERSION) {
+        return Ok(info);
+    }
+    let ((major, minor), found) = (MIN_VERSION, &info.git_version);
+    let message = format!("the cluster runs Kubernetes {found}, but trialnet needs {major}.{minor} or later");
+    let help = "upgrade the cluster, or select another one with --context";
+    Err(InfraError::new(InfraCode::ClusterVersion, message).with_help(help))
+}
+
+/// Returns the major and minor version. Vendors append to the numbers, as in `30+` and `v1.29.4-eks-036c24b`. A build
+/// from source may have only `gitVersion`, or the placeholder `v0.0.0`.
+fn parse_version(info: &Info) -> Option<(u32, u32)> {
+    let parse = |text: &str| {
+        let mut numbers = text.trim_start_matches('v').split(|c: char| !c.is_ascii_digit());
+        let version = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+        (version != (0, 0)).then_some(version)
+    };
+    parse(&format!("{}.{}", info.major, info.minor)).or_else(|| parse(&info.git_version))
 }
 
 /// Resolves with an error once the API server has not responded for `threshold`. At least three requests in a row must

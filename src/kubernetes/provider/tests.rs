@@ -35,6 +35,8 @@ fn kubeconfig(dir: &Path, contexts: &[(&str, &str)]) -> PathBuf {
 fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
     let (provider, name) = match context.server.authority().unwrap().as_str() {
         "127.0.0.1:40001" => (Provider::Kind, "work"),
+        "0.0.0.0:40002" => (Provider::K3d, "edge"),
+        "127.0.0.1:40003" => (Provider::DockerDesktop, "docker-desktop"),
         "192.168.49.2:8443" => (Provider::Minikube, "minikube"),
         "192.168.58.2:8443" => (Provider::Minikube, "profile-two"),
         _ => return Err(NotLocal::OtherHost),
@@ -52,6 +54,9 @@ const ALL: &[(&str, &str)] = &[
     ("kind-elsewhere", "https://k8s.example.com:6443"),
     ("kind-tunnel", "https://[::1]:6443"),
     ("renamed", "https://127.0.0.1:40001"),
+    ("k3d-edge", "https://0.0.0.0:40002"),
+    ("docker-desktop", "https://127.0.0.1:40003"),
+    ("rancher-desktop", "https://10.1.2.3:6443"),
 ];
 
 fn chosen(settings: Kubernetes, flags: Flags) -> Result<Cluster, InfraError> {
@@ -74,6 +79,8 @@ fn local_clusters_are_recognised() {
         ("minikube", Provider::Minikube, "minikube"),
         ("profile-two", Provider::Minikube, "profile-two"),
         ("renamed", Provider::Kind, "work"),
+        ("k3d-edge", Provider::K3d, "edge"),
+        ("docker-desktop", Provider::DockerDesktop, "docker-desktop"),
     ] {
         let chosen_cluster = chosen(Kubernetes::default(), context(name)).unwrap();
         assert_eq!(
@@ -93,7 +100,13 @@ fn local_clusters_are_recognised() {
 
 #[test]
 fn a_remote_cluster_requires_command_line_flags() {
-    for name in ["company", "kind-elsewhere", "forwarded", "kind-tunnel"] {
+    for name in [
+        "company",
+        "kind-elsewhere",
+        "forwarded",
+        "kind-tunnel",
+        "rancher-desktop",
+    ] {
         let refused = [
             (Kubernetes::default(), context(name)),
             (
@@ -169,6 +182,22 @@ fn the_command_line_overrides_the_scenario() {
         chosen(Kubernetes::default(), by_profile).unwrap().provider,
         Provider::Minikube
     );
+}
+
+#[test]
+fn a_cluster_name_or_a_desktop_provider_selects_its_context() {
+    for (provider, cluster, expected) in [
+        (None, Some("edge"), "k3d-edge"),
+        (Some(Provider::K3d), Some("edge"), "k3d-edge"),
+        (Some(Provider::DockerDesktop), None, "docker-desktop"),
+    ] {
+        let flags = Flags {
+            provider,
+            cluster: cluster.map(str::to_owned),
+            ..Flags::default()
+        };
+        assert_eq!(chosen(Kubernetes::default(), flags).unwrap().context, expected);
+    }
 }
 
 #[test]
@@ -315,4 +344,30 @@ async fn transient_errors_do_not_mean_an_unreachable_api_server() {
         .await
         .is_err()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_before_1_30_is_refused_except_for_cleanup() {
+    use crate::mock::{MockResponse, server};
+    for (major, minor, git_version, is_supported) in [
+        ("1", "30", "v1.30.0", true),
+        ("1", "30+", "v1.30.2-gke.1587003", true),
+        ("1", "100", "v1.100.0", true),
+        ("2", "0", "v2.0.0", true),
+        ("", "", "v1.31.5+k3s1", true),
+        ("", "", "v0.0.0-master+$Format:%H$", true),
+        ("1", "29+", "v1.29.4-eks-036c24b", false),
+        ("", "", "v1.29.4-eks-036c24b", false),
+        ("1", "9", "v1.9.11", false),
+    ] {
+        let version = serde_json::json!({ "major": major, "minor": minor, "gitVersion": git_version });
+        let (client, _) = server(move |_| MockResponse::Json(200, version.clone()));
+        assert!(server_version(&client, API_SERVER_TIMEOUT).await.is_ok());
+        let refusal = supported_version(&client, API_SERVER_TIMEOUT).await.err();
+        let expected = format!("the cluster runs Kubernetes {git_version}, but trialnet needs 1.30 or later");
+        assert_eq!(
+            refusal.as_ref().map(|error| (error.code(), error.message())),
+            (!is_supported).then_some((InfraCode::ClusterVersion, expected.as_str()))
+        );
+    }
 }

@@ -190,7 +190,7 @@ infra_codes! {
     Image = "infra/image", "a component's image is not available in the cluster",
         "The image could not be pulled, or it is missing on the cluster node and pulling is disabled. The finding has \
          the image and the kubelet's message. Check the name in `[versions]`, the pull secrets, and whether the image \
-         was loaded.";
+         was loaded. A pull that fails for another reason than a missing image or denied access is tried three times.";
     CrashLoop = "infra/crash-loop", "a container is in a crash loop",
         "No step caused the exits. The finding has the exit code and the last log lines; the full log is in the run \
          directory.";
@@ -304,9 +304,13 @@ infra_codes! {
          --context, or let trialnet create a kind cluster with --create.";
     ClusterRemote = "infra/cluster-remote", "the cluster is not verified to be local",
         "Trialnet creates and deletes namespaces and kills pods. It does so without confirmation only in a running \
-         kind cluster or minikube profile on this host, as reported by the container engine or by minikube. A context \
-         name or a loopback address is no proof: it may be a tunnel. Start the cluster if it is stopped, or name it \
-         with --context and --allow-remote on the command line.";
+         cluster of kind, k3d, minikube, Docker Desktop or Rancher Desktop that it has verified to be on this host. A \
+         context name or a loopback address is no proof: it may be a tunnel. Start the cluster if it is stopped, or \
+         name it with --context and --allow-remote on the command line.";
+    ClusterVersion = "infra/cluster-version", "the cluster's Kubernetes version is too old",
+        "Trialnet needs Kubernetes 1.30 or later, and has created nothing in this cluster. Upgrade the cluster, select \
+         another one with --context, or let trialnet create a kind cluster with --create. `trialnet gc` also works on \
+         older versions.";
     ClusterCreate = "infra/cluster-create", "a kind cluster could not be created or deleted",
         "The finding includes kind's output. `trialnet gc` removes any leftovers.";
     ImageBinary = "infra/image-binary", "an image cannot be built from a binary",
@@ -317,11 +321,11 @@ infra_codes! {
          nodes. On macOS, or for another architecture, trialnet cannot use its own executable. Build the static agents \
          with `cargo xtask agent` and put them beside the executable, or set `agent_image` in [backend.kubernetes].";
     ImageName = "infra/image-name", "an image has no name that the cluster could pull",
-        "Images can be loaded only into kind and minikube clusters; any other cluster has to pull them. `trialnet \
+        "Images can be loaded only into a cluster on this host; any other cluster has to pull them. `trialnet \
          image` writes the image of trialnet, or of a version's binary, to a file. Push it to a registry that the \
          cluster can reach, and set `agent_image` in [backend.kubernetes] or `image` in the version.";
     ImageLoad = "infra/image-load", "an image could not be loaded into the cluster",
-        "The finding includes the output of docker or minikube. Clusters other than kind and minikube have to pull \
+        "The finding includes the output of the command that failed. Clusters that are not on this host have to pull \
          their images: set an `image`.";
     PullSecret = "infra/pull-secret", "a Secret with registry credentials cannot be copied",
         "`pull_secrets` in [backend.kubernetes] names Secrets as \"namespace/name\", or as \"name\" in the namespace \
@@ -338,8 +342,8 @@ infra_codes! {
         "The fault would affect the other chain node too, which the quorum analysis does not account for. Trialnet \
          schedules the nodes apart, so a pod has been moved since.";
     KubeNodeDocker = "infra/kube-node-docker", "a cluster node cannot be stopped, paused or restarted",
-        "Cluster node failures work only on kind, whose cluster nodes are containers on this host that docker can \
-         kill, pause and restart. The finding includes docker's output. Control-plane nodes are never targeted.";
+        "Cluster node failures work only on kind, whose cluster nodes are containers on this host that the container \
+         engine can kill, pause and restart. The finding includes its output. Control-plane nodes are never targeted.";
     KubeNodeState = "infra/kube-node-state",
         "a cluster node is already unschedulable, or is not in the state that a fault requires",
         "The cluster node was cordoned outside trialnet or targeted by another run before the fault, or the fault was \

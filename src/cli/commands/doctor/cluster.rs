@@ -8,7 +8,7 @@ use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
 use trialnet_kubernetes::kube_nodes::check_outage_supported;
 use trialnet_kubernetes::node_agents::Source;
-use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, Options, namespace_name, quantity};
+use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, namespace_name, quantity};
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
 use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
 use trialnet_kubernetes::{
@@ -21,9 +21,6 @@ use trialnet_report::describe::count;
 use super::Check;
 use crate::backend::used_features;
 use crate::commands::render::{PodImages, network_options, objects_with_images};
-
-/// The minor version of the oldest Kubernetes 1.x release that trialnet supports.
-const MIN_MINOR_VERSION: u32 = 27;
 
 /// Checks the cluster that the `networks` would use, which are an example unless the user `has_scenario`. Returns the
 /// results and the cluster's type, such as kind; the type is `None` if no cluster could be selected.
@@ -45,10 +42,14 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
         Err(error) => return (vec![Check::error("cluster", &error)], None),
     };
     let mut checks = vec![Check::pass("cluster", format!("{cluster}, {}", cluster.server))];
-    match check_version(&client).await {
-        Ok(check) => checks.push(check),
+    match provider::supported_version(&client, API_SERVER_TIMEOUT).await {
+        Ok(info) => checks.push(Check::pass("Kubernetes version", info.git_version)),
         Err(error) => {
-            checks.push(Check::error("API server", &error));
+            let is_old = error.code() == InfraCode::ClusterVersion;
+            checks.push(Check::error(
+                if is_old { "Kubernetes version" } else { "API server" },
+                &error,
+            ));
             return (checks, Some(cluster.provider));
         }
     }
@@ -155,7 +156,7 @@ async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform
         match node_agents::choose(api, &run, existing).await? {
             Source::Installed(agents) => Ok(format!("installed, {}", check_installed_agents(api, &agents).await?)),
             Source::Own(namespace) => {
-                let options: Options = network_options(plan, &run, PodImages::choose(plan, &[], platform, &exe)?);
+                let options = network_options(plan, &run, PodImages::choose(plan, &[], platform, &exe)?);
                 node_agents::check_admission(api, &options, &namespace).await?;
                 Ok("not installed; a run can deploy its own".to_owned())
             }
@@ -165,14 +166,6 @@ async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform
         Ok(detail) => Check::pass("node agent", detail),
         Err(error) => Check::error("node agent", &error),
     }
-}
-
-async fn check_version(client: &Client) -> Result<Check, InfraError> {
-    let info = provider::server_version(client, API_SERVER_TIMEOUT).await?;
-    let minor = info.minor.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let is_supported = info.major == "1" && minor.parse().is_ok_and(|minor: u32| minor >= MIN_MINOR_VERSION);
-    let help = format!("trialnet needs Kubernetes 1.{MIN_MINOR_VERSION} or newer");
-    Ok(Check::new("Kubernetes version", is_supported, info.git_version, help))
 }
 
 /// Checks the permissions that a run of the network checks, and the optional ones.
