@@ -1,5 +1,8 @@
 //! Measures packet loss between pods by sending UDP datagrams and counting them at the receiver. TCP cannot measure one
 //! direction alone, because it retransmits and needs replies.
+//!
+//! Connection tracking treats each datagram of an unanswered flow as a new connection, which a NetworkPolicy engine may
+//! judge in user space, and so delay, reorder or drop. A sender therefore first exchanges a [`HANDSHAKE`] on each flow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,9 +11,11 @@ use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::Ms;
@@ -19,6 +24,13 @@ use trialnet_model::sync::lock;
 
 /// The prefix of every probe datagram. The number of its sender (2 bytes) and its sequence number (4 bytes) follow.
 const MAGIC: &[u8; 8] = b"trialnet";
+/// The datagram that a sender repeats until the listener echoes it. Packet faults spare it, so that it establishes the
+/// flow even if all other packets are dropped.
+pub(crate) const HANDSHAKE: &[u8; 16] = b"hello, trialnet!";
+/// How long a sender waits for the listeners to answer its handshakes.
+pub const HANDSHAKE_TIMEOUT: Ms = Ms::secs(4);
+/// The time after which a sender repeats an unanswered handshake.
+const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of bytes read from each probe datagram. The rest is padding and is discarded.
 const READ_SIZE: usize = 64;
 /// The time after which a probe's UDP or TCP listener closes by itself.
@@ -40,7 +52,7 @@ const SOCKETS: usize = 64;
 pub enum UdpProbe {
     /// Opens a UDP listener that counts datagrams and a TCP listener, both short-lived. Returns their [`ProbePorts`].
     Listen,
-    /// Sends a series of datagrams to each address. Returns the time that this took, as [`Ms`].
+    /// Sends a series of datagrams to each address. Returns the [`SendTimes`].
     Send {
         /// The addresses of the receiving pods' UDP listeners.
         to: Vec<SocketAddr>,
@@ -58,8 +70,17 @@ pub enum UdpProbe {
 pub struct ProbePorts {
     /// The UDP port that counts probe datagrams.
     pub datagrams: u16,
-    /// The TCP port that accepts connections, for measuring the round-trip time.
+    /// The TCP port that echoes one byte on each connection, for measuring the round-trip time.
     pub connections: u16,
+}
+
+/// How long a sender took for the two phases of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendTimes {
+    /// The time until all listeners had answered the handshakes.
+    pub handshake: Ms,
+    /// The time from then until the last datagram was sent.
+    pub burst: Ms,
 }
 
 /// What a listener has received.
@@ -140,14 +161,12 @@ impl ProbeListeners {
                     in_netns(pod.clone(), move || bind().map(|both| (both, checksum_errors()))).await?;
                 json!(ProbePorts {
                     datagrams: self.listen(pod, udp, corrupted)?,
-                    connections: accept_briefly(tcp)?,
+                    connections: echo_briefly(tcp)?,
                 })
             }
             UdpProbe::Send { to, sender, burst } => {
                 let sockets = in_netns(pod, move || sockets(burst)).await?;
-                let start = Instant::now();
-                send(sockets, &to, sender, burst).await?;
-                json!(Ms::from(start.elapsed()))
+                json!(send(sockets, &to, sender, burst).await?)
             }
             UdpProbe::ReadCounts(port) => {
                 let listeners = self.clone();
@@ -198,21 +217,35 @@ impl ProbeListeners {
     }
 }
 
-/// Accepts and immediately closes connections for a short time. Returns the listener's port.
-fn accept_briefly(listener: std::net::TcpListener) -> io::Result<u16> {
+/// Accepts connections for a short time, and closes each after echoing its first byte. Returns the listener's port.
+pub(crate) fn echo_briefly(listener: std::net::TcpListener) -> io::Result<u16> {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
     let port = listener.local_addr()?.port();
-    let accept = async move { while listener.accept().await.is_ok() {} };
+    let accept = async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let echo = async move {
+                let byte = stream.read_u8().await?;
+                stream.write_u8(byte).await
+            };
+            tokio::spawn(tokio::time::timeout(LISTEN_TIMEOUT, echo));
+        }
+    };
     tokio::spawn(tokio::time::timeout(LISTEN_TIMEOUT, accept));
     Ok(port)
 }
 
+/// Counts the probe datagrams that arrive at `socket`, and answers the handshakes.
 async fn count(socket: &UdpSocket, counts: &Counts) {
     let mut buffer = [0; READ_SIZE];
     loop {
         // An error affects only one datagram.
-        if let Ok(length) = socket.recv(&mut buffer).await {
+        let Ok((length, sender)) = socket.recv_from(&mut buffer).await else {
+            continue;
+        };
+        if buffer[..length] == *HANDSHAKE {
+            drop(socket.send_to(HANDSHAKE, sender).await);
+        } else {
             count_datagram(&buffer[..length], counts);
         }
     }
@@ -233,10 +266,44 @@ fn count_datagram(datagram: &[u8], counts: &Counts) {
     }
 }
 
-/// Sends a probe burst to each address, using the sockets round-robin.
-async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16, burst: ProbeBurst) -> io::Result<()> {
+/// Establishes the flows from `socket` to each address, by sending handshakes until each listener has answered one.
+async fn establish_flows(socket: &UdpSocket, to: &[SocketAddr]) -> io::Result<()> {
+    let mut unanswered: BTreeSet<SocketAddr> = to.iter().copied().collect();
+    let deadline = tokio::time::Instant::now() + HANDSHAKE_TIMEOUT.duration();
+    while let Some(first) = unanswered.first() {
+        if tokio::time::Instant::now() >= deadline {
+            let message = format!(
+                "the UDP probe got no answer from {first} within {HANDSHAKE_TIMEOUT}; a NetworkPolicy may block it"
+            );
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+        }
+        for address in &unanswered {
+            socket.send_to(HANDSHAKE, address).await?;
+        }
+        let receive_answers = async {
+            while !unanswered.is_empty() {
+                let (_, listener) = socket.recv_from(&mut [0; READ_SIZE]).await?;
+                unanswered.remove(&listener);
+            }
+            io::Result::Ok(())
+        };
+        let received = tokio::time::timeout(HANDSHAKE_INTERVAL, receive_answers).await;
+        received.unwrap_or(Ok(()))?;
+    }
+    Ok(())
+}
+
+/// Establishes the flows to each address, and then sends a probe burst on them, using the sockets round-robin.
+async fn send(
+    sockets: Vec<std::net::UdpSocket>,
+    to: &[SocketAddr],
+    sender: u16,
+    burst: ProbeBurst,
+) -> io::Result<SendTimes> {
     let sockets: io::Result<Vec<_>> = sockets.into_iter().map(UdpSocket::from_std).collect();
     let sockets = sockets?;
+    let begun = Instant::now();
+    try_join_all(sockets.iter().map(|socket| establish_flows(socket, to))).await?;
     let mut datagram = [MAGIC.as_slice(), &sender.to_be_bytes()].concat();
     let sequence = datagram.len()..datagram.len() + size_of::<u32>();
     datagram.resize(sequence.end.max(burst.size as usize), 0);
@@ -258,7 +325,10 @@ async fn send(sockets: Vec<std::net::UdpSocket>, to: &[SocketAddr], sender: u16,
         sent += now;
         tokio::time::sleep(PAUSE).await;
     }
-    Ok(())
+    Ok(SendTimes {
+        handshake: (start - begun).into(),
+        burst: start.elapsed().into(),
+    })
 }
 
 /// Returns how many datagrams should have been sent after `elapsed`, if `count` are sent evenly over the time `spread`.
@@ -291,7 +361,7 @@ fn buffer_drops(port: u16) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_testutil::HANG_GUARD;
+    use trialnet_testutil::{HANG_GUARD, step_clock};
 
     use super::*;
 
@@ -323,8 +393,47 @@ mod tests {
             .collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
+    async fn no_datagram_is_measured_on_an_unanswered_flow() {
+        step_clock();
+        let receiver = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let to = [receiver.local_addr().unwrap()];
+        let burst = ProbeBurst {
+            spread: Some(Ms(1)),
+            ..small_burst(SOCKETS as u32)
+        };
+        // Like an overloaded policy engine, this drops the first datagram of each flow.
+        let receive = async {
+            let (mut known, mut answered, mut measured) = (BTreeSet::new(), BTreeSet::new(), 0);
+            let mut buffer = [0; READ_SIZE];
+            while measured < burst.count {
+                let (_, flow) = receiver.recv_from(&mut buffer).await.unwrap();
+                if buffer.starts_with(MAGIC) {
+                    assert!(answered.contains(&flow), "{flow} was not established");
+                    measured += 1;
+                } else if !known.insert(flow) {
+                    receiver.send_to(HANDSHAKE, flow).await.unwrap();
+                    answered.insert(flow);
+                }
+            }
+        };
+        tokio::join!(send_burst(&to, 0, burst), receive);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_blocked_probe_is_an_error_and_not_a_measured_loss() {
+        let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (to, burst) = ([silent.local_addr().unwrap()], small_burst(1));
+        let error = send(sockets(burst).unwrap(), &to, 0, burst).await.unwrap_err();
+        assert!(
+            error.to_string().contains(&format!("no answer from {}", to[0])),
+            "{error}"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn datagrams_are_counted_by_sender() {
+        step_clock();
         let listeners = ProbeListeners::default();
         let port = listeners.listen(None, socket().unwrap(), 0).unwrap();
         let to = [SocketAddr::from((Ipv4Addr::LOCALHOST, port))];
@@ -381,8 +490,9 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn non_probe_datagrams_are_ignored() {
+        step_clock();
         let listeners = ProbeListeners::default();
         let port = listeners.listen(None, socket().unwrap(), 0).unwrap();
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

@@ -13,6 +13,7 @@ use trialnet_model::{Ms, PacketAnomaly};
 use super::protocol::{AnomalyRule, DelayRule, EgressLimit, LossRule, Rules};
 use super::{delays, dns, tc};
 use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
+use crate::udp_probe::HANDSHAKE;
 
 /// The name of trialnet's nf_tables table.
 const TABLE: &str = "trialnet";
@@ -47,9 +48,13 @@ const REGISTER: u32 = 1;
 /// The nf_tables register for a rule's verdict, such as drop (`NFT_REG_VERDICT`).
 const VERDICT: u32 = 0;
 const NF_DROP: u32 = 0;
+const NF_ACCEPT: u32 = 1;
 /// The headers from which a rule can load bytes (`NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`).
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
+/// The offsets of the source port and of the payload from the start of a UDP header.
+const UDP_SOURCE_PORT: u32 = 0;
+const UDP_PAYLOAD: u32 = 8;
 /// `NFT_QUEUE_FLAG_BYPASS` and `NFQ_FLAG_BYPASS`: accept packets if the queue has no listener.
 const BYPASS: u16 = 1;
 /// The flag that lets the elements of an nf_tables set expire (`NFT_SET_TIMEOUT`).
@@ -113,10 +118,9 @@ fn load(list: &mut Attributes, header: u32, offset: u32, length: u32) {
     });
 }
 
-/// Appends a test whether the packet is a DNS response: `ip protocol udp udp sport 53`.
-fn match_dns_response(list: &mut Attributes) {
-    let port = dns::PORT.to_be_bytes();
-    for (header, offset, value) in [(NETWORK_HEADER, 9, &[dns::UDP][..]), (TRANSPORT_HEADER, 0, &port)] {
+/// Appends a test whether the packet is a UDP datagram with these `bytes`, at most 16, at `offset` from its header.
+fn match_udp(list: &mut Attributes, offset: u32, bytes: &[u8]) {
+    for (header, offset, value) in [(NETWORK_HEADER, 9, &[dns::UDP][..]), (TRANSPORT_HEADER, offset, bytes)] {
         load(list, header, offset, value.len() as u32);
         expression(list, "cmp", |compare| {
             compare.number(1, REGISTER);
@@ -214,9 +218,14 @@ fn match_randomly(list: &mut Attributes, share: f64) {
 /// Appends an action that drops the packet with the rule's probability.
 fn add_drop(list: &mut Attributes, rule: &LossRule) {
     match_randomly(list, rule.loss);
-    expression(list, "immediate", |drop| {
-        drop.number(1, VERDICT);
-        drop.nest(2, |data| data.nest(2, |verdict| verdict.number(1, NF_DROP)));
+    add_verdict(list, NF_DROP);
+}
+
+/// Appends an action that accepts or drops the packet, and so skips the later rules of the rule chain.
+fn add_verdict(list: &mut Attributes, code: u32) {
+    expression(list, "immediate", |action| {
+        action.number(1, VERDICT);
+        action.nest(2, |data| data.nest(2, |verdict| verdict.number(1, code)));
     });
 }
 
@@ -246,6 +255,12 @@ impl Batch {
         self.message(NEW_TABLE, NLM_F_CREATE, |table| table.text(1, TABLE));
         self.chain(IN, LOCAL_IN.0);
         self.chain(OUT, LOCAL_OUT.0);
+        for chain in [IN, OUT] {
+            self.unconditional_rule(chain, |list| {
+                match_udp(list, UDP_PAYLOAD, HANDSHAKE);
+                add_verdict(list, NF_ACCEPT);
+            });
+        }
         for rule in &rules.losses {
             self.rule(IN, LOCAL_IN.1, &rule.from, |list| add_drop(list, rule));
         }
@@ -257,7 +272,7 @@ impl Batch {
         if rules.dns.is_some() {
             // This rule does not expire, but it accepts every packet once the queue thread's lease has ended.
             self.unconditional_rule(IN, |list| {
-                match_dns_response(list);
+                match_udp(list, UDP_SOURCE_PORT, &dns::PORT.to_be_bytes());
                 add_queue(list, queueing);
             });
         }
@@ -493,6 +508,36 @@ mod tests {
         assert_eq!((clear, cut, leased, after), (3, 0, 0, 3));
         // Fails by chance with a probability below 1e-8.
         assert!((8..=52).contains(&half), "{half} of 60");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn only_the_handshake_of_a_probe_passes_a_total_loss() {
+        let first = in_new_netns(|| {
+            let up = std::process::Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status();
+            assert!(up.expect("this test needs `ip` on PATH").success());
+            let rules = Rules {
+                losses: vec![LossRule {
+                    from: vec![Ipv4Addr::LOCALHOST],
+                    loss: 1.0,
+                }],
+                ..Rules::default()
+            };
+            set(&rules, Ms::secs(3600), false).unwrap();
+            let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+            socket
+                .set_read_timeout(Some(trialnet_testutil::HANG_GUARD.duration()))
+                .unwrap();
+            for datagram in [b"x".as_slice(), b"hello, trialnet?", HANDSHAKE] {
+                socket.send_to(datagram, socket.local_addr().unwrap()).unwrap();
+            }
+            let mut first = [0; HANDSHAKE.len()];
+            socket.recv(&mut first).unwrap();
+            first
+        });
+        assert_eq!(&first, HANDSHAKE);
     }
 
     #[test]

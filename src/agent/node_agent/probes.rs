@@ -2,33 +2,34 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Instant;
 
 use futures::future::join_all;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
+use tokio::time::{Instant, timeout_at};
 use trialnet_model::Ms;
 use trialnet_model::process::RunState;
 
 use super::pods;
 use super::protocol::{ConnectionReport, OpenConnection};
-use crate::udp_probe::in_netns;
+use crate::udp_probe::{echo_briefly, in_netns};
 use crate::{process_table, sockets};
 
-/// Reads the byte counters of a pod's connections, then measures the connect time from the pod to each address.
+/// Reads the byte counters of a pod's connections, then measures the round-trip time from the pod to each address.
 pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<ConnectionReport> {
     let count = to.len();
     let (sockets, loopback, open) = in_netns(Some(pod), move || {
         let sockets: io::Result<Vec<_>> = (0..=count).map(|_| TcpSocket::new_v4()).collect();
-        // The kernel completes the handshake without a call to `accept`.
         let loopback = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         Ok((sockets?, loopback, sockets::established().ok()))
     })
     .await?;
-    let to = to.into_iter().chain([loopback.local_addr()?]);
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, echo_briefly(loopback)?));
+    let to = to.into_iter().chain([loopback]);
     let tried = sockets
         .into_iter()
         .zip(to)
-        .map(|(socket, to)| connect_time(socket, to, timeout));
+        .map(|(socket, to)| round_trip_time(socket.connect(to), timeout));
     let mut connect_times = join_all(tried).await;
     let loopback = connect_times.pop().flatten();
     let open = open.map(|all| {
@@ -47,12 +48,28 @@ pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout:
     })
 }
 
-/// Returns the time to connect, which is one round trip; `None` on failure.
-async fn connect_time(socket: TcpSocket, to: SocketAddr, timeout: Ms) -> Option<Ms> {
+/// Returns the shorter of two round trips: connecting, and the echo of a byte. `None` if connecting fails.
+///
+/// The first may wait for a NetworkPolicy engine, and the second for the listener's process to get the CPU.
+async fn round_trip_time(
+    connect: impl Future<Output = io::Result<impl AsyncRead + AsyncWrite + Unpin>>,
+    timeout: Ms,
+) -> Option<Ms> {
     let begun = Instant::now();
+    let deadline = begun + timeout.duration();
     // A refusal and a timeout both count as unreachable.
-    let result = tokio::time::timeout(timeout.duration(), socket.connect(to)).await;
-    matches!(result, Ok(Ok(_))).then(|| begun.elapsed().into())
+    let mut stream = timeout_at(deadline, connect).await.ok()?.ok()?;
+    let connected = Instant::now();
+    let connect_time = connected - begun;
+    let echo = async {
+        stream.write_u8(0).await?;
+        stream.read_u8().await
+    };
+    let shortest = match timeout_at(deadline.min(connected + connect_time), echo).await {
+        Ok(Ok(_)) => connect_time.min(connected.elapsed()),
+        _ => connect_time,
+    };
+    Some(shortest.into())
 }
 
 /// Returns, for each container, the PID of its oldest process and whether it is running or paused; `None` if it has no
@@ -81,9 +98,26 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         let socket = || TcpSocket::new_v4().unwrap();
-        assert!(connect_time(socket(), to, HANG_GUARD).await.is_some());
+        assert!(round_trip_time(socket().connect(to), HANG_GUARD).await.is_some());
         let (_reserved, closed) = reserve_port();
-        assert_eq!(connect_time(socket(), closed, HANG_GUARD).await, None);
+        assert_eq!(round_trip_time(socket().connect(closed), HANG_GUARD).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_policy_engine_or_listener_is_not_a_link_delay() {
+        for (connect_time, echo_time) in [(300, 20), (20, 300)] {
+            let (near, mut far) = tokio::io::duplex(1);
+            let connect = async {
+                tokio::time::sleep(Ms(connect_time).duration()).await;
+                Ok(near)
+            };
+            tokio::spawn(async move {
+                let byte = far.read_u8().await?;
+                tokio::time::sleep(Ms(echo_time).duration()).await;
+                far.write_u8(byte).await
+            });
+            assert_eq!(round_trip_time(connect, HANG_GUARD).await, Some(Ms(20)));
+        }
     }
 
     #[tokio::test]

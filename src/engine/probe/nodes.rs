@@ -3,7 +3,7 @@
 //! A `check_*` method makes one attempt, which the caller repeats with [`poll_probe`].
 
 use futures::future::try_join_all;
-use trialnet_model::dns::DnsFault;
+use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::evidence::{Evidence, RpcState};
 use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
@@ -203,6 +203,10 @@ impl Prober {
             name,
             result,
         };
+        if result == DnsResult::Timeout && fault.result != DnsResult::Timeout {
+            // This fault drops no response, so the name server or a NetworkPolicy engine was slow.
+            return Err(ProbeFailure::inconclusive(evidence.to_string()));
+        }
         match (result == fault.result) == is_active {
             true => Ok(vec![evidence]),
             false => Err(ProbeFailure::mismatch(evidence.to_string())),

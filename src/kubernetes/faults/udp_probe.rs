@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use trialnet_agent::udp_probe::{DatagramCounts, ProbePorts, UdpProbe};
+use trialnet_agent::udp_probe::{DatagramCounts, ProbePorts, SendTimes, UdpProbe};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::{PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName, PacketAnomaly};
@@ -51,22 +51,19 @@ pub(crate) async fn probe(
     for (sender, from) in (0..).zip(&sources) {
         let mine = pairs.iter().filter(|(by, _)| by == *from);
         let to = mine.filter_map(|(_, to)| listeners.get(to).copied()).collect();
-        sending.push(pods.request::<Ms>(from, UdpProbe::Send { to, sender, burst }));
+        sending.push(pods.request::<SendTimes>(from, UdpProbe::Send { to, sender, burst }));
     }
-    let took = try_join_all(sending).await?;
+    let times = try_join_all(sending).await?;
     let received = listeners
         .iter()
         .map(|(to, listener)| received_counts(pods, to, listener.port()));
     let received: BTreeMap<&NodeName, DatagramCounts> =
         listeners.keys().copied().zip(try_join_all(received).await?).collect();
-    let counted = started.elapsed().into();
-    let senders: BTreeMap<&NodeName, (u16, Ms)> = sources.into_iter().zip((0..).zip(took)).collect();
+    let elapsed = Ms::from(started.elapsed());
+    let senders: BTreeMap<&NodeName, (u16, SendTimes)> = sources.into_iter().zip((0..).zip(times)).collect();
     let evidence = |(from, to): &(NodeName, NodeName)| {
-        let counts = received[to]
-            .by_sender
-            .get(&senders[from].0)
-            .copied()
-            .unwrap_or_default();
+        let (sender, times) = senders[from];
+        let counts = received[to].by_sender.get(&sender).copied().unwrap_or_default();
         let anomalies = [
             (PacketAnomaly::Duplicate, counts.duplicated),
             (PacketAnomaly::Reorder, counts.reordered),
@@ -78,8 +75,8 @@ pub(crate) async fn probe(
             sent: burst.count,
             received: counts.received,
             anomalies: anomalies.into(),
-            took: senders[from].1,
-            counted,
+            took: times.burst,
+            counted: elapsed.since(times.handshake),
         }
     };
     Ok(pairs.iter().map(evidence).collect())

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use trialnet_agent::node_agent::protocol::{AgentInfo, AgentRequest, PORT};
 use trialnet_agent::node_agent::token::Claims;
-use trialnet_agent::udp_probe::UdpProbe;
+use trialnet_agent::udp_probe::{HANDSHAKE_TIMEOUT, UdpProbe};
 use trialnet_agent::wire::{self, Connection};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::link::ProbeBurst;
@@ -146,7 +146,7 @@ impl Inner {
         // Some requests take time by design.
         let duration = match request {
             AgentRequest::ProbeConnections { timeout, .. } => Some(*timeout),
-            _ => burst_of(request).and_then(|burst| burst.spread),
+            _ => burst_of(request).map(|burst| HANDSHAKE_TIMEOUT + burst.spread.unwrap_or_default()),
         };
         let timeout = CALL_TIMEOUT + duration.unwrap_or_default().duration();
         let reply = agent.connection.call(request, timeout).await??;
