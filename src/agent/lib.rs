@@ -38,6 +38,7 @@ pub mod stress;
 pub mod supervise;
 #[cfg(feature = "test-support")]
 pub mod test_support;
+pub mod tunnel;
 pub mod udp_probe;
 #[cfg(target_os = "linux")]
 mod usage;

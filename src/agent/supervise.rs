@@ -5,7 +5,7 @@
 //! container, and [`local`] is one process for all nodes of a run on the host.
 //!
 //! One loop on the main thread owns all state and starts every child, because the parent-death signal is tied to the
-//! spawning thread. The link proxies have their own thread, so that traffic never delays the loop.
+//! spawning thread. The link proxies and tunnels have their own thread, so that traffic never delays the loop.
 
 mod assertions;
 mod children;

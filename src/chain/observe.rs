@@ -200,7 +200,9 @@ async fn observe_all(mut config: Config, output: Output) {
         let (sender, receiver) = watch::channel(NodeView::default());
         // Stagger the polls, in groups, so that this process wakes up less often.
         let offset = Ms(interval.0 * index / count / OFFSET_STEP.0 * OFFSET_STEP.0).duration();
-        let rpc = client.node(target.endpoint, target.client, config.timeout);
+        let rpc = client
+            .node(target.endpoint, target.client, config.timeout)
+            .for_polling();
         let recorder = QueryRecorder {
             node: target.node.clone(),
             output: output.clone(),

@@ -318,6 +318,12 @@ impl Rpc {
         Self::new(self.connection.unpooled(timeout), self.factory.clone())
     }
 
+    /// Returns a client with the same connections whose requests soon fail if the port-forward is stalled, so that a
+    /// series of polls has no gap.
+    pub(crate) fn for_polling(&self) -> Self {
+        Self::new(self.connection.clone().for_polling(), self.factory.clone())
+    }
+
     /// Returns the version that the node reports now.
     ///
     /// # Errors

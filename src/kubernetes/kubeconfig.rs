@@ -15,12 +15,13 @@ use http::Uri;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use itertools::Itertools as _;
 use kube::client::{Body, ConfigExt};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use serde_json::json;
+use tokio::net::TcpStream;
 use tower::{BoxError, ServiceBuilder};
 use trialnet_model::env;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
@@ -253,23 +254,18 @@ impl Context {
     fn build_client(&self) -> Result<Client, BoxError> {
         let config = self.client_config()?;
         let socks = self.proxy.as_ref().and_then(Proxy::socks_credentials);
-        let (Some((user, password)), Some(proxy)) = (socks, config.proxy_url.clone()) else {
-            return Ok(Client::try_from(config)?);
-        };
-        // The default stack of `kube` does not authenticate to a SOCKS proxy.
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
-        let socks = SocksV5::new(proxy, tcp).with_auth(user, password);
-        let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(socks)?);
-        connector.set_connect_timeout(config.connect_timeout);
-        let http = hyper_util::client::legacy::Builder::new(TokioExecutor::new()).build::<_, Body>(connector);
-        let service = ServiceBuilder::new()
-            .layer(config.base_uri_layer())
-            .option_layer(config.auth_layer()?)
-            .layer(config.extra_headers_layer()?)
-            .map_err(BoxError::from)
-            .service(http);
-        Ok(Client::new(service, config.default_namespace))
+        // Nagle's algorithm would delay the requests that share a port-forward.
+        tcp.set_nodelay(true);
+        // The default stack of `kube` neither sets that option nor authenticates to a SOCKS proxy.
+        match (config.proxy_url.clone(), socks) {
+            (None, _) => client_with_connector(config, tcp),
+            (Some(proxy), Some((user, password))) => {
+                client_with_connector(config, SocksV5::new(proxy, tcp).with_auth(user, password))
+            }
+            (Some(_), None) => Ok(Client::try_from(config)?),
+        }
     }
 
     fn client_config(&self) -> Result<Config, BoxError> {
@@ -336,6 +332,26 @@ impl Context {
         }
         Ok(user)
     }
+}
+
+/// Builds a client like the default one of `kube`, whose connections `connector` opens.
+fn client_with_connector<C>(config: Config, connector: C) -> Result<Client, BoxError>
+where
+    C: tower::Service<Uri, Response = TokioIo<TcpStream>> + Clone + Send + Sync + 'static,
+    C::Future: Send + 'static,
+    C::Error: std::error::Error + Send + Sync + 'static,
+{
+    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);
+    connector.set_connect_timeout(config.connect_timeout);
+    connector.set_write_timeout(config.write_timeout);
+    let http = hyper_util::client::legacy::Builder::new(TokioExecutor::new()).build::<_, Body>(connector);
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service(http);
+    Ok(Client::new(service, config.default_namespace))
 }
 
 /// Parses a URL whose scheme defaults to `http`.

@@ -236,6 +236,12 @@ pub(crate) fn control_port(component_index: usize) -> u16 {
     CONTROL_PORT_BASE + index
 }
 
+/// Returns the loopback port on which the supervisor of a component accepts tunnels to the component's ports.
+pub(crate) fn tunnel_port(component_index: usize) -> u16 {
+    // The upper half of the reserved ports.
+    control_port(component_index) + 500
+}
+
 /// Assigns the addresses that each node listens on, and the loopback address of each link's proxy.
 ///
 /// # Errors

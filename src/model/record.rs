@@ -767,7 +767,7 @@ pub enum RpcFailure {
     /// Trialnet's port-forward to the node is down; the node may be healthy.
     #[serde(alias = "tunnel")]
     PortForward,
-    /// Trialnet's port-forward to the node is still opening because the cluster is busy; the node may be healthy.
+    /// Trialnet's port-forward to the node is slow to open or respond, as in a busy cluster; the node may be healthy.
     Opening,
     /// Trialnet could not build the request, verify the node's certificate, or start its command inside the node; the
     /// node may be healthy.

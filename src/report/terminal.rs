@@ -317,7 +317,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
         Record::Phase(Phase::Starting) => format!("starting {}", count(view.plan.network.nodes.len(), "node")),
         Record::Phase(phase) => phase_name(*phase),
         Record::Ready => {
-            let nodes = count(view.responding_nodes(), "node");
+            let nodes = count(view.running_nodes(), "node");
             format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
         }
         Record::Node { node, event } => describe_node_event(view, node, event)?,

@@ -219,9 +219,11 @@ impl View {
         self.plan.fault(id).map_or("fault", |fault| &fault.keyword)
     }
 
-    /// Returns the number of nodes that respond.
-    pub(crate) fn responding_nodes(&self) -> usize {
-        self.nodes.values().filter(|node| node.state == NodeState::Up).count()
+    /// Returns the number of nodes whose process runs. All of them have responded when the network becomes ready, even
+    /// if a later poll has failed, or the event of a process's start arrived after its response.
+    pub(crate) fn running_nodes(&self) -> usize {
+        let runs = |node: &&NodeView| !matches!(node.state, NodeState::Down | NodeState::NotStarted);
+        self.nodes.values().filter(runs).count()
     }
 
     /// Returns whether the network is still being started.
@@ -367,6 +369,19 @@ mod tests {
             view.apply(&record);
         }
         view
+    }
+
+    #[test]
+    fn a_slow_port_forward_does_not_reduce_the_number_of_running_nodes() {
+        let slow = Record::RpcFailure {
+            node: "validator-0".to_owned(),
+            sent: Ms(200),
+            cause: trialnet_model::record::RpcFailure::Opening,
+            detail: String::new(),
+        };
+        let responses = (0..4).map(|index| sample::at(100, sample::status(&format!("validator-{index}"), 100, 1)));
+        let shown = view(&sample::plan(), responses.chain([sample::at(2_200, slow)]));
+        assert_eq!(shown.running_nodes(), 4);
     }
 
     #[test]

@@ -69,6 +69,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         files: Vec::new(),
         links: Vec::new(),
         control: free_port(),
+        tunnel: free_port(),
         token_digest: token_digest(TOKEN),
         state: dir.join("state"),
         started: true,

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_model::crash::ExitLog;
@@ -33,7 +34,7 @@ use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_coun
 use crate::cpu_wait::CpuWaitMeter;
 use crate::link_probe::LinkProbe;
 use crate::wire::{self, Responder, Server};
-use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, large_files, launch, proxy};
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, large_files, launch, proxy, tunnel};
 
 /// Arguments of the subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]
@@ -130,6 +131,9 @@ async fn serve(spec: Spec, proxies: Handle) -> io::Result<u8> {
     let mut quit = signal(SignalKind::quit())?;
     let _ignored = signal(SignalKind::hangup())?;
     let mut server = listen(&spec).await?;
+    let tunnels = proxies.spawn(TcpListener::bind(("127.0.0.1", spec.tunnel))).await?;
+    let cannot_listen = |error| io::Error::other(format!("cannot listen on 127.0.0.1:{}: {error}", spec.tunnel));
+    proxies.spawn(tunnel::serve(tunnels.map_err(cannot_listen)?));
     let mut supervisor = ContainerSupervisor::start(spec, proxies)?;
     let code = loop {
         if let Some(code) = supervisor.exit_code() {

@@ -82,6 +82,8 @@ pub struct Spec {
     pub links: Vec<SpecLink>,
     /// The port on 127.0.0.1 at which the supervisor accepts trialnet's requests.
     pub control: u16,
+    /// The port on 127.0.0.1 at which the supervisor accepts [tunnels](crate::tunnel) to the pod's ports.
+    pub tunnel: u16,
     /// The [`token_digest`] of the token that clients must send in [`SupervisorRequest::Hello`].
     pub token_digest: String,
     /// The directory for the supervisor's state, such as start counts and events. It survives a container restart, but

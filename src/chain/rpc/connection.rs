@@ -13,11 +13,11 @@ use reqwest::header::HeaderMap;
 use reqwest::{ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use trialnet_model::Ms;
 use trialnet_model::error::with_causes;
 use trialnet_model::query::{Request, Tls};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 
 use super::grpc::Channel;
 use super::json::{from_json, quote, truncate};
@@ -63,6 +63,7 @@ impl Client {
             tls: None,
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
+            port_forward_timeout: PORT_FORWARD_TIMEOUT,
             node: endpoint.node,
         }
     }
@@ -112,6 +113,9 @@ type Fetched = (StatusCode, HeaderMap, Received);
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
+/// The least time for which a request waits for a port-forward to respond.
+const MIN_PORT_FORWARD_TIMEOUT: Ms = Ms::secs(2);
+
 /// The open connections to one node.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
@@ -138,6 +142,8 @@ pub struct Connection {
     pub(super) timeout: Duration,
     /// The port-forward to the node, if the node does not run on the host.
     port_forward: Option<PortForwardStatus>,
+    /// How long a request waits for the port-forward to respond. That time does not count against `timeout`.
+    port_forward_timeout: Ms,
     pub(super) node: Option<Arc<dyn NodeAccess>>,
 }
 
@@ -254,7 +260,14 @@ impl Connection {
         copy.pool = Arc::default();
         copy.is_pooled = false;
         copy.timeout = timeout.duration();
-        copy
+        copy.for_polling()
+    }
+
+    /// Returns this transport for requests that are repeated anyway. They wait for a stalled port-forward only about as
+    /// long as for the node.
+    pub(super) fn for_polling(mut self) -> Self {
+        self.port_forward_timeout = MIN_PORT_FORWARD_TIMEOUT.max(self.timeout.into());
+        self
     }
 
     /// Sends a request and returns its response, whose body may have at most `max_bytes` bytes.
@@ -286,20 +299,35 @@ impl Connection {
         fetched.map_err(|error| self.attribute_error(error))
     }
 
-    /// Applies the request timeout to a future.
+    /// Applies the request timeout to a future. Time that is spent in a port-forward does not count.
     ///
     /// # Errors
     /// If the future fails or does not finish in time.
     pub async fn with_timeout<T>(&self, future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-        let result = tokio::time::timeout(self.timeout, future).await;
-        let detail = || format!("no response within {}", Ms::from(self.timeout));
-        result.unwrap_or_else(|_| Err(RpcError::failed(RpcFailure::Timeout, detail())))
+        let expired = async {
+            let Some(port_forward) = &self.port_forward else {
+                tokio::time::sleep(self.timeout).await;
+                return Ok(());
+            };
+            Box::pin(port_forward.wait_for_timeout(self.timeout, self.port_forward_timeout)).await
+        };
+        let (cause, detail) = tokio::select! {
+            biased;
+            result = future => return result,
+            expired = expired => match expired {
+                Ok(()) => (RpcFailure::Timeout, format!("no response within {}", Ms::from(self.timeout))),
+                Err(failure) => failure,
+            },
+        };
+        Err(RpcError::failed(cause, truncate(detail)))
     }
 
     /// Replaces a connection error with the failure that the port-forward recorded, if any, which is more specific.
     fn attribute_error(&self, error: RpcError) -> RpcError {
         let known = self.port_forward.as_ref().and_then(PortForwardStatus::last_failure);
         match (error.to_failure().0, known) {
+            // The port-forward has responded to this request's probes, so only another connection is still opening.
+            (RpcFailure::Timeout, Some((RpcFailure::Opening, _))) => error,
             (RpcFailure::Refused | RpcFailure::Broken | RpcFailure::Timeout, Some((cause, detail))) => {
                 RpcError::failed(cause, truncate(detail))
             }

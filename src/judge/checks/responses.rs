@@ -90,10 +90,11 @@ impl Responses {
             return;
         };
         let (code, timeout) = match streak.cause {
-            RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
             RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
             RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
             _ if node.is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),
+            // The port-forward ends in the supervisor, so a silent supervisor explains this too.
+            RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
             RpcFailure::Timeout => (FindingCode::LivenessHang, RPC_FAILURE_TIMEOUT),
             RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
                 (FindingCode::LivenessUnreachable, RPC_FAILURE_TIMEOUT)

@@ -487,7 +487,7 @@ pub(crate) const fn describe_cause(cause: RpcFailure) -> &'static str {
         RpcFailure::Broken => "connection broken",
         RpcFailure::InvalidResponse => "invalid responses",
         RpcFailure::PortForward => "trialnet's port-forward is down",
-        RpcFailure::Opening => "trialnet's port-forward is not open yet",
+        RpcFailure::Opening => "trialnet's port-forward is too slow",
         RpcFailure::NotSent => "trialnet cannot send its request",
     }
 }

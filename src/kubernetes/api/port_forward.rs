@@ -1,7 +1,7 @@
 //! Forwards loopback ports to pod ports.
 //!
-//! Each TCP connection gets its own port-forward to the pod that currently has the name. After a pod is replaced, the
-//! next connection to the same local address reaches the new pod.
+//! The TCP connections to a port share one port-forward if the pod has a supervisor, and otherwise each gets its own
+//! (see `route`). After a pod is replaced, the next connection to the same local address reaches the new pod.
 //!
 //! Port-forward behavior, observed on Kubernetes 1.34 with containerd:
 //! - It opens even if nothing is listening. The pod's "connection refused" then arrives on the error channel.
@@ -14,6 +14,7 @@
 //! attempt is retried while the API server responds and reports the pod as running.
 
 mod refusals;
+mod route;
 
 use std::io;
 use std::pin::Pin;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use backon::Retryable as _;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 use k8s_openapi::api::core::v1::Pod;
@@ -31,14 +31,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::endpoint::{Endpoint, PortForwardStatus};
+use trialnet_chain::endpoint::{ByteStream, Endpoint, PortForwardStatus};
 use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
 
 use self::refusals::SharedProbe;
+use self::route::{Opened, Route};
 
 /// Timeout for one attempt to open a port-forward.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,36 +86,44 @@ impl PortForward {
 /// `infra/address` if there is no free port.
 pub fn open(client: Client, namespace: &str, pod: &str, port: u16) -> Result<PortForward, InfraError> {
     let name = pod.to_owned();
-    open_dynamic(client, namespace, pod, port, move || name.clone())
+    open_dynamic(client, namespace, port, None, move || name.clone())
 }
 
-/// Like [`open`], but calls `pod` for each connection to get the pod's current name. Errors name the chain node `node`.
+/// Like [`open`], but calls `pod` for each port-forward to get the pod's current name. With the `tunnel_port` of the
+/// pod's supervisor, all connections share one port-forward.
 ///
 /// # Errors
 /// `infra/address` if there is no free port.
 pub fn open_dynamic(
     client: Client,
     namespace: &str,
-    node: &str,
     port: u16,
-    pod: impl Fn() -> String + Send + 'static,
+    tunnel_port: Option<u16>,
+    pod: impl Fn() -> String + Send + Sync + 'static,
 ) -> Result<PortForward, InfraError> {
-    let bind = || -> io::Result<_> {
-        let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
-        Ok((listener.local_addr()?, listener))
-    };
-    let message = format!("cannot listen on a loopback port for the port-forward to {node}:{port}");
-    let (address, listener) = bind().context(InfraCode::Address, message)?;
-    let status = PortForwardStatus::default();
     let pods = Api::namespaced(client, namespace);
     let target = move || Target {
         pods: pods.clone(),
         pod: pod(),
         port,
     };
-    let accepting = tokio::spawn(accept(listener, target, status.clone()));
+    listen(Route::new(target, tunnel_port))
+}
+
+/// Listens on a free loopback port and forwards each connection along `route`.
+fn listen(route: Route) -> Result<PortForward, InfraError> {
+    let bind = || -> io::Result<_> {
+        let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        Ok((listener.local_addr()?, listener))
+    };
+    let Target { pod, port, .. } = route.target();
+    let message = format!("cannot listen on a loopback port for the port-forward to {pod}:{port}");
+    let (address, listener) = bind().context(InfraCode::Address, message)?;
+    let route = Arc::new(route);
+    let status = PortForwardStatus::new(Arc::<Route>::downgrade(&route));
+    let accepting = tokio::spawn(accept(listener, route, status.clone()));
     Ok(PortForward {
         endpoint: Endpoint {
             port_forward: Some(status),
@@ -150,15 +160,6 @@ struct Target {
 }
 
 impl Target {
-    /// Opens a port-forward to the pod. While the cluster is busy, retries for up to [`PORT_FORWARD_TIMEOUT`].
-    async fn open(self) -> OpenResult {
-        let deadline = Instant::now() + PORT_FORWARD_TIMEOUT.duration();
-        (|| self.connect())
-            .retry(std::iter::repeat(RETRY_DELAY))
-            .when(|(failure, _)| *failure == RpcFailure::Opening && Instant::now() < deadline)
-            .await
-    }
-
     async fn connect(&self) -> OpenResult {
         let Self { pods, pod, port } = self;
         let ports = [*port];
@@ -179,18 +180,6 @@ impl Target {
                 .classify_by_pod_state(&format!("not open within {} s", OPEN_TIMEOUT.as_secs()))
                 .await),
         }
-    }
-
-    /// Opens a port-forward only to see whether the port refuses it. Returns the reason if it does.
-    async fn probe_refusal(&self) -> Option<String> {
-        let (cause, reason) = match self.connect().await {
-            Ok(mut connection) => {
-                let error = timeout(REFUSAL_WINDOW, connection.read_u8()).await.ok()?.err()?;
-                self.classify_failure(&error.to_string()).await
-            }
-            Err(failure) => failure,
-        };
-        (cause == RpcFailure::Refused).then_some(reason)
     }
 
     /// Classifies an error on an open port-forward: either the pod is not listening, or the port-forward itself broke.
@@ -264,7 +253,7 @@ fn error_message(error: &Error) -> String {
     }
 }
 
-async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: PortForwardStatus) {
+async fn accept(listener: TcpListener, route: Arc<Route>, status: PortForwardStatus) {
     let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
     let mut admissions = JoinSet::new();
     let shared_probe = Arc::new(SharedProbe::default());
@@ -274,7 +263,9 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((local, _)) => {
-                    admissions.spawn(Box::pin(admit(local, target(), status.clone(), Arc::clone(&shared_probe))));
+                    let wait = route.begin_wait();
+                    let admitted = admit(local, Arc::clone(&route), status.clone(), Arc::clone(&shared_probe));
+                    admissions.spawn(Box::pin(admitted.map(|local| local.zip(Some(wait)))));
                 }
                 Err(error) => {
                     let reason = format!("could not accept a local connection: {error}");
@@ -283,10 +274,10 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
                 }
             },
             Some(admitted) = admissions.join_next() => {
-                if let Ok(Some(local)) = admitted {
+                if let Ok(Some((local, wait))) = admitted {
                     let (sender, opened) = oneshot::channel();
                     waiting.push(sender);
-                    open.spawn(forward_connection(local, opened, target(), status.clone()));
+                    open.spawn(forward_connection(local, opened, wait, route.target(), status.clone()));
                 }
             }
             Some(opened) = openings.join_next() => {
@@ -298,7 +289,7 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
         }
         waiting.retain(|one| !one.is_closed());
         while openings.len() < waiting.len().min(MAX_CONCURRENT_OPENS) {
-            openings.spawn(Box::pin(target().open()));
+            openings.spawn(Box::pin(Arc::clone(&route).open()));
         }
     }
 }
@@ -306,12 +297,12 @@ async fn accept(listener: TcpListener, target: impl Fn() -> Target, status: Port
 /// Returns the `local` connection, unless the port has refused the last one and still does. Then resets it.
 async fn admit(
     local: TcpStream,
-    target: Target,
+    route: Arc<Route>,
     status: PortForwardStatus,
     shared_probe: Arc<SharedProbe>,
 ) -> Option<TcpStream> {
     let probe = async {
-        let Ok(Some(reason)) = timeout(REFUSAL_PROBE_TIMEOUT, target.probe_refusal()).await else {
+        let Ok(Some(reason)) = timeout(REFUSAL_PROBE_TIMEOUT, route.probe_refusal()).await else {
             return false;
         };
         status.record_failure(RpcFailure::Refused, reason);
@@ -338,13 +329,16 @@ fn send_to_newest<T>(waiting: &mut Vec<oneshot::Sender<T>>, mut opened: T) {
 /// Forwards one local connection to the pod. On failure, records the reason before resetting the connection.
 async fn forward_connection(
     mut local: TcpStream,
-    opened: oneshot::Receiver<OpenResult>,
+    opened: oneshot::Receiver<Opened>,
+    wait: DropGuard,
     target: Target,
     status: PortForwardStatus,
 ) {
     // A failure only makes requests slower.
     drop(local.set_nodelay(true));
-    let result = match wait_for_open(opened, &target, &status).await {
+    let opened = wait_for_open(opened, &target, &status).await;
+    drop(wait);
+    let result = match opened {
         Ok(connection) => relay(&mut local, connection, &target, &status).await,
         Err(failed) => Err(failed),
     };
@@ -356,11 +350,7 @@ async fn forward_connection(
 }
 
 /// Waits for a port-forward to open. If that is slow, stores the cause in `status` to explain a client's timeout.
-async fn wait_for_open(
-    mut opened: oneshot::Receiver<OpenResult>,
-    target: &Target,
-    status: &PortForwardStatus,
-) -> OpenResult {
+async fn wait_for_open(mut opened: oneshot::Receiver<Opened>, target: &Target, status: &PortForwardStatus) -> Opened {
     let late = |after: Duration| format!("not open after {} ms", after.as_millis());
     let never = || Err(target.still_opening(&late(PORT_FORWARD_TIMEOUT.duration())));
     if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
@@ -390,7 +380,7 @@ async fn wait_for_open(
 /// Copies bytes between a local client and a pod, in both directions, until either side closes the connection.
 async fn relay(
     local: &mut TcpStream,
-    connection: Connection,
+    connection: Box<dyn ByteStream>,
     target: &Target,
     status: &PortForwardStatus,
 ) -> Result<(), (RpcFailure, String)> {
@@ -573,7 +563,7 @@ mod tests {
     use super::*;
     use crate::mock::{MockResponse, server, status};
 
-    fn running_pod() -> MockResponse {
+    pub(super) fn running_pod() -> MockResponse {
         let container = json!({ "name": "core", "image": "", "imageID": "", "ready": true, "restartCount": 0,
             "state": { "running": {} } });
         let status = json!({ "phase": "Running", "containerStatuses": [container] });

@@ -231,7 +231,7 @@ impl Nodes for AttachedNetwork {
     }
 
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
-        self.pods.endpoint(node, port)
+        self.pods.endpoint(node, port, None)
     }
 
     fn log(&self, node: &str, component: &str) -> PathBuf {

@@ -18,7 +18,7 @@ use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::process::{ContainerIdentity, NodeState, Replacement};
 use trialnet_model::record::Record;
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::spec::{Component, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, ObserveFrom, Removal};
 
@@ -30,7 +30,7 @@ use super::volumes::ReadOnlyMounts;
 use crate::faults::RENEW_TIMEOUT;
 use crate::faults::agents::LazyAgents;
 use crate::lifecycle::teardown;
-use crate::objects::observer;
+use crate::objects::{observer, tunnel_port};
 use crate::run::{Environment, RunPods, wait_until_unreachable};
 
 /// A supervisor's response time above which RPC polls are assumed to be delayed too; see [`Record::PollDelay`].
@@ -371,7 +371,13 @@ impl Nodes for Network {
     }
 
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
-        self.pods.endpoint(node, port)
+        // The supervisor in the port's own container runs whenever the port can be open.
+        let listens = |component: &Component| component.ports.iter().any(|own| own == port);
+        let owner = self
+            .nodes
+            .get(node)
+            .and_then(|node| node.spec.components.iter().position(listens));
+        self.pods.endpoint(node, port, owner.map(tunnel_port))
     }
 
     fn domain(&self) -> Option<String> {

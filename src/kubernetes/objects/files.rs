@@ -14,7 +14,7 @@ use trialnet_model::link::{LinkId, LinkShape};
 use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, format_size};
 
-use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, render_error};
+use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, render_error, tunnel_port};
 
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
@@ -111,6 +111,7 @@ impl MountedFiles {
                 files,
                 links: outbound_links(spec, index, addresses, links)?,
                 control: control_port(index),
+                tunnel: tunnel_port(index),
                 token_digest: options.token_digest.clone(),
                 state: Path::new(pod::STATE).join(&component.name),
                 started: spec.started,

@@ -128,7 +128,8 @@ impl RunPods {
     }
 
     /// Returns a local address that is port-forwarded to a node's named port, even after its pod is replaced.
-    pub(crate) fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+    /// `tunnel_port` is that of the supervisor which carries the connections, if the pod has one.
+    pub(crate) fn endpoint(&self, node: &str, port: &str, tunnel_port: Option<u16>) -> Result<Endpoint, InfraError> {
         let mut forwards = lock(&self.port_forwards);
         let entry = match forwards.entry((node.to_owned(), port.to_owned())) {
             Entry::Occupied(open) => return Ok(open.get().endpoint()),
@@ -143,7 +144,7 @@ impl RunPods {
             attached.unwrap_or_else(|| own.clone())
         };
         let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
-        let forward = port_forward::open_dynamic(client, &self.scope.namespace, node, number, pod)?;
+        let forward = port_forward::open_dynamic(client, &self.scope.namespace, number, tunnel_port, pod)?;
         Ok(entry.insert(forward).endpoint())
     }
 

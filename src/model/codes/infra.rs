@@ -181,7 +181,7 @@ infra_codes! {
          directory.";
     PortForward = "infra/port-forward", "trialnet lost its connection to a node",
         "The port-forward to the node is down; the node itself may be healthy. The API server or the pod's cluster \
-         node did not respond for 15 seconds, or a busy cluster did not open the port-forward within 30 seconds. The \
+         node did not respond for 15 seconds, or a busy cluster's port-forward stayed too slow for 30 seconds. The \
          finding has the port-forward's last error.";
     ObserverLost = "infra/observer-lost", "the in-cluster observer's records are unavailable",
         "With `observe.from = \"cluster\"`, a pod observes the nodes and trialnet fetches its records. That pod was \

@@ -47,6 +47,18 @@ fn a_silent_supervisor_is_reported_after_a_minute() {
 }
 
 #[test]
+fn a_silent_supervisor_explains_a_slow_port_forward() {
+    let mut sim = Sim::up(&plan(1));
+    sim.push(Record::Supervisor {
+        node: names(&[0]).concat(),
+        responds: false,
+    });
+    sim.mode[0] = Mode::Unreachable(RpcFailure::Opening);
+    sim.run(62_000);
+    assert_only_finding(&sim.tear_down(), "infra/agent-timeout", Class::Infrastructure, Some(0));
+}
+
+#[test]
 fn a_break_in_polling_restarts_the_count_of_lagging_polls() {
     let mut plan = plan(4);
     plan.invariants.max_stall = Ms::secs(10);

@@ -1,0 +1,177 @@
+//! The way from a loopback port to a pod's port: one tunnel to the pod's supervisor for all connections, or a
+//! port-forward for each if the pod has no supervisor.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use backon::Retryable as _;
+use futures::future::{BoxFuture, join_all};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use trialnet_agent::tunnel::Tunnel;
+use trialnet_chain::endpoint::{ByteStream, PortForwardProbe};
+use trialnet_model::PORT_FORWARD_TIMEOUT;
+use trialnet_model::error::with_causes;
+use trialnet_model::record::RpcFailure;
+use trialnet_model::sync::lock;
+
+use super::{OPEN_TIMEOUT, REFUSAL_WINDOW, RETRY_DELAY, Target};
+
+/// How long an opened port-forward shows that the cluster responds. Opening one is too costly to repeat more often.
+const OPEN_EVIDENCE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The kind of a failure, and its message.
+type Failure = (RpcFailure, String);
+/// A connection to a pod's port, or the reason why there is none.
+pub(super) type Opened = Result<Box<dyn ByteStream>, Failure>;
+
+/// Opens the connections to one port of a pod.
+pub(super) struct Route {
+    /// Returns the pod, by its current name, and the port.
+    target: Box<dyn Fn() -> Target + Send + Sync>,
+    /// Opens one port-forward. Tests replace it.
+    forward: Box<dyn Fn(Target) -> BoxFuture<'static, Opened> + Send + Sync>,
+    /// The port of the tunnel server in the pod, if it has one.
+    tunnel_port: Option<u16>,
+    /// The open tunnel. The lock is held while it opens.
+    tunnel: tokio::sync::Mutex<Option<Arc<Tunnel>>>,
+    /// When each local client that waits for a connection has arrived, and a token that is cancelled after its wait.
+    waiting: Mutex<Vec<(Instant, CancellationToken)>>,
+    /// When the latest port-forward has opened.
+    last_opened: Mutex<Option<Instant>>,
+    /// Held while a port-forward opens only to test the cluster.
+    testing: tokio::sync::Mutex<()>,
+}
+
+impl Route {
+    pub(super) fn new(target: impl Fn() -> Target + Send + Sync + 'static, tunnel_port: Option<u16>) -> Self {
+        Self {
+            target: Box::new(target),
+            forward: Box::new(|target| {
+                Box::pin(async move { Ok(Box::new(target.connect().await?) as Box<dyn ByteStream>) })
+            }),
+            tunnel_port,
+            tunnel: tokio::sync::Mutex::default(),
+            waiting: Mutex::default(),
+            last_opened: Mutex::default(),
+            testing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn target(&self) -> Target {
+        (self.target)()
+    }
+
+    /// Notes that a local client waits for a connection, until the returned guard is dropped.
+    pub(super) fn begin_wait(&self) -> DropGuard {
+        let (mut waiting, ended) = (lock(&self.waiting), CancellationToken::new());
+        waiting.retain(|(_, ended)| !ended.is_cancelled());
+        waiting.push((Instant::now(), ended.clone()));
+        ended.drop_guard()
+    }
+
+    /// Opens a connection to the port. While the cluster is busy, retries for up to [`PORT_FORWARD_TIMEOUT`].
+    pub(super) async fn open(self: Arc<Self>) -> Opened {
+        retry_while_busy(|| self.connect()).await
+    }
+
+    /// Opens a connection only to see whether the port refuses it. Returns the reason if it does.
+    pub(super) async fn probe_refusal(&self) -> Option<String> {
+        let (cause, reason) = match self.connect().await {
+            Ok(mut connection) => {
+                let error = timeout(REFUSAL_WINDOW, connection.read_u8()).await.ok()?.err()?;
+                self.target().classify_failure(&error.to_string()).await
+            }
+            Err(failure) => failure,
+        };
+        (cause == RpcFailure::Refused).then_some(reason)
+    }
+
+    async fn connect(&self) -> Opened {
+        let target = self.target();
+        let Some(tunnel_port) = self.tunnel_port else {
+            let stream = (self.forward)(target).await?;
+            *lock(&self.last_opened) = Some(Instant::now());
+            return Ok(stream);
+        };
+        let Target { pod, port, .. } = target;
+        let tunnel = self.get_or_open_tunnel(tunnel_port).await?;
+        match self.await_response(&tunnel, tunnel.connect(port)).await? {
+            Some(stream) => Ok(Box::new(stream)),
+            None => Err((RpcFailure::Refused, format!("{pod}:{port}: connection refused"))),
+        }
+    }
+
+    /// Returns the tunnel. If its port refuses connections, the container is down, and so is the node.
+    async fn get_or_open_tunnel(&self, port: u16) -> Result<Arc<Tunnel>, Failure> {
+        let mut current = self.tunnel.lock().await;
+        if let Some(tunnel) = &*current {
+            return Ok(Arc::clone(tunnel));
+        }
+        let transport = (self.forward)(Target { port, ..self.target() }).await?;
+        match with_open_timeout(Tunnel::open(transport)).await {
+            Ok(tunnel) => Ok(Arc::clone(current.insert(Arc::new(tunnel)))),
+            Err(error) => Err(self.target().classify_failure(&with_causes(&error)).await),
+        }
+    }
+
+    /// Waits for the `response` to a request through `tunnel`. If there is none, the next request opens a new tunnel.
+    async fn await_response<T>(
+        &self,
+        tunnel: &Arc<Tunnel>,
+        response: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, Failure> {
+        let error = match with_open_timeout(response).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        self.tunnel.lock().await.take_if(|current| Arc::ptr_eq(current, tunnel));
+        Err(self.target().classify_by_pod_state(&with_causes(&error)).await)
+    }
+
+    async fn try_round_trip(&self) -> Result<(), Failure> {
+        if let Some(port) = self.tunnel_port {
+            let tunnel = self.get_or_open_tunnel(port).await?;
+            return self.await_response(&tunnel, tunnel.ping()).await;
+        }
+        // A port-forward has no ping, but the container runtime has to respond for another one to open.
+        let _one_at_a_time = self.testing.lock().await;
+        let last_opened = *lock(&self.last_opened);
+        if last_opened.is_some_and(|at| at.elapsed() < OPEN_EVIDENCE_LIFETIME) {
+            return Ok(());
+        }
+        self.connect().await.map(drop)
+    }
+}
+
+impl PortForwardProbe for Route {
+    fn wait_until_open(&self, since: Instant) -> BoxFuture<'_, ()> {
+        let waiting = lock(&self.waiting);
+        let later = waiting.iter().filter(|(arrived, _)| *arrived >= since);
+        let ended = join_all(later.map(|(_, ended)| ended.clone().cancelled_owned()));
+        Box::pin(async { drop(ended.await) })
+    }
+
+    fn round_trip(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(retry_while_busy(|| self.try_round_trip()))
+    }
+}
+
+/// Repeats `attempt` while it fails because the cluster is busy, for up to [`PORT_FORWARD_TIMEOUT`].
+async fn retry_while_busy<T, F: Future<Output = Result<T, Failure>>>(attempt: impl FnMut() -> F) -> Result<T, Failure> {
+    let deadline = Instant::now() + PORT_FORWARD_TIMEOUT.duration();
+    attempt
+        .retry(std::iter::repeat(RETRY_DELAY))
+        .when(|(failure, _)| *failure == RpcFailure::Opening && Instant::now() < deadline)
+        .await
+}
+
+async fn with_open_timeout<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| io::Error::other(format!("no response within {} s", OPEN_TIMEOUT.as_secs()));
+    timeout(OPEN_TIMEOUT, future).await.map_err(late)?
+}
+
+#[cfg(test)]
+mod tests;
