@@ -19,8 +19,10 @@ use trialnet_model::sync::lock;
 
 use super::{OPEN_TIMEOUT, REFUSAL_WINDOW, RETRY_DELAY, Target};
 
-/// How long an opened port-forward shows that the cluster responds. Opening one is too costly to repeat more often.
-const OPEN_EVIDENCE_LIFETIME: Duration = Duration::from_secs(1);
+/// A port on which no pod listens (`tcpmux`). A port-forward has no ping, but the refusal from this port serves as one.
+const CLOSED_PORT: u16 = 1;
+/// For how long after its start such a round trip counts. It is too costly to repeat more often.
+const ROUND_TRIP_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The kind of a failure, and its message.
 type Failure = (RpcFailure, String);
@@ -39,10 +41,8 @@ pub(super) struct Route {
     tunnel: tokio::sync::Mutex<Option<Arc<Tunnel>>>,
     /// When each local client that waits for a connection has arrived, and a token that is cancelled after its wait.
     waiting: Mutex<Vec<(Instant, CancellationToken)>>,
-    /// When the latest port-forward has opened.
-    last_opened: Mutex<Option<Instant>>,
-    /// Held while a port-forward opens only to test the cluster.
-    testing: tokio::sync::Mutex<()>,
+    /// When the latest completed round trip to [`CLOSED_PORT`] began. The lock is held during a round trip.
+    last_round_trip: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Route {
@@ -55,8 +55,7 @@ impl Route {
             tunnel_port,
             tunnel: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
-            last_opened: Mutex::default(),
-            testing: tokio::sync::Mutex::default(),
+            last_round_trip: tokio::sync::Mutex::default(),
         }
     }
 
@@ -92,9 +91,7 @@ impl Route {
     async fn connect(&self) -> Opened {
         let target = self.target();
         let Some(tunnel_port) = self.tunnel_port else {
-            let stream = (self.forward)(target).await?;
-            *lock(&self.last_opened) = Some(Instant::now());
-            return Ok(stream);
+            return (self.forward)(target).await;
         };
         let Target { pod, port, .. } = target;
         let tunnel = self.get_or_open_tunnel(tunnel_port).await?;
@@ -136,13 +133,17 @@ impl Route {
             let tunnel = self.get_or_open_tunnel(port).await?;
             return self.await_response(&tunnel, tunnel.ping()).await;
         }
-        // A port-forward has no ping, but the container runtime has to respond for another one to open.
-        let _one_at_a_time = self.testing.lock().await;
-        let last_opened = *lock(&self.last_opened);
-        if last_opened.is_some_and(|at| at.elapsed() < OPEN_EVIDENCE_LIFETIME) {
+        let called = Instant::now();
+        let mut last = self.last_round_trip.lock().await;
+        if last.is_some_and(|begun| called < begun + ROUND_TRIP_LIFETIME) {
             return Ok(());
         }
-        self.connect().await.map(drop)
+        let (begun, port) = (Instant::now(), CLOSED_PORT);
+        let mut connection = (self.forward)(Target { port, ..self.target() }).await?;
+        // Container runtimes report the refusal in different ways.
+        drop(connection.read_u8().await);
+        *last = Some(begun);
+        Ok(())
     }
 }
 

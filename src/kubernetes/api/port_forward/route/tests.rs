@@ -86,6 +86,9 @@ impl Cluster {
                 sleep(open_time.duration()).await;
                 wait_out(&stalled_until).await;
                 opened.fetch_add(1, Ordering::Relaxed);
+                if target.port == CLOSED_PORT {
+                    return Ok(Box::new(tokio::io::empty()) as Box<dyn ByteStream>);
+                }
                 let pod = TcpStream::connect(("127.0.0.1", target.port)).await.unwrap();
                 pod.set_nodelay(true).unwrap();
                 let (near, far) = tokio::io::duplex(4096);
