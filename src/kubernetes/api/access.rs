@@ -456,13 +456,14 @@ async fn find_run_role(api: &Api, namespace: &str) -> Result<Option<String>, Fai
 
 /// Gives the credentials the run role in a namespace that a run has created, and waits until it is in effect. Does
 /// nothing if they control the namespace already, or have no such role. The binding gets the namespace's `labels`.
-pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) -> Result<(), Failure> {
+/// Returns whether they control the namespace afterwards.
+pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) -> Result<bool, Failure> {
     let has_control = || is_allowed(api, DELETE_NAMESPACE, "delete", Some(namespace));
     if has_control().await? {
-        return Ok(());
+        return Ok(true);
     }
     let Some(role) = find_run_role(api, namespace).await? else {
-        return Ok(());
+        return Ok(false);
     };
     let identity = api
         .create(&Manifest::new::<SelfSubjectReview>(json!({ "metadata": {} })))
@@ -474,13 +475,11 @@ pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) ->
     }));
     match api.create(&binding).await {
         // Another process of the run has deleted the namespace.
-        Err(failure) if matches!(failure.cause, Cause::NamespaceGone | Cause::Missing) => return Ok(()),
+        Err(failure) if matches!(failure.cause, Cause::NamespaceGone | Cause::Missing) => return Ok(false),
         created => created?,
     };
     let is_in_effect = || async { has_control().await.ok().filter(|allowed| *allowed).ok_or(()) };
-    // Otherwise the next request fails, and its error names the permission.
-    _ = is_in_effect.retry(BINDING_RETRIES).await;
-    Ok(())
+    Ok(is_in_effect.retry(BINDING_RETRIES).await.is_ok())
 }
 
 #[cfg(test)]

@@ -619,11 +619,15 @@ fn describe(view: &NamespaceView, host: &str) -> String {
 
 /// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet `name`.
 fn pod_creation_error(view: &NamespaceView, name: &str) -> Option<InfraError> {
-    let event = view.events.iter().filter(|event| event.name == name).find(|event| {
-        event.kind == "DaemonSet" && event.warning && !event.predates_run && event.reason == "FailedCreate"
-    })?;
-    // This is transient right after the namespace is created.
-    if event.message.contains("error looking up service account") {
+    let mut own = (view.events.iter().rev()).filter(|event| event.kind == "DaemonSet" && event.name == name);
+    let event = own
+        .next()
+        .filter(|event| !event.predates_run && event.reason == "FailedCreate")?;
+    // The controller retries. A webhook may have been unreachable, or the new namespace may lack its service account.
+    let is_rejection = ["is forbidden", "denied"]
+        .iter()
+        .any(|text| event.message.contains(text));
+    if !is_rejection || event.message.contains("error looking up service account") {
         return None;
     }
     let message = format!(

@@ -52,12 +52,11 @@ pub(crate) async fn create(api: &Api, options: &mut Options, expiry: Ms) -> Resu
 pub(crate) async fn create_namespace(api: &Api, options: &Options) -> Result<(), Failure> {
     let namespace = objects::namespace(options);
     api.claim(&namespace).await?;
-    Box::pin(access::bind_run_role(
-        api,
-        namespace.name(),
-        &namespace.value["metadata"]["labels"],
-    ))
-    .await
+    let labels = &namespace.value["metadata"]["labels"];
+    // Without the role, the next request fails, and its error names the permission.
+    Box::pin(access::bind_run_role(api, namespace.name(), labels))
+        .await
+        .map(drop)
 }
 
 /// Compares the spec of the lease's Job as it was `sent` and as it was `admitted`.

@@ -126,10 +126,8 @@ async fn delete_namespace(api: &Api, namespace: &Namespace, params: &DeleteParam
     let name = namespace.name_any();
     match api.delete::<Namespace>(None, &name, params).await {
         Err(failure) if failure.cause == Cause::Forbidden => {
-            if Box::pin(access::bind_run_role(api, &name, &json!(namespace.labels())))
-                .await
-                .is_err()
-            {
+            let labels = json!(namespace.labels());
+            if Box::pin(access::bind_run_role(api, &name, &labels)).await != Ok(true) {
                 return Err(failure);
             }
             api.delete::<Namespace>(None, &name, params).await.map(drop)

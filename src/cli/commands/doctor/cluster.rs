@@ -11,9 +11,7 @@ use trialnet_kubernetes::node_agents::Source;
 use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, namespace_name, quantity};
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
 use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
-use trialnet_kubernetes::{
-    Client, access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage,
-};
+use trialnet_kubernetes::{access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{ObserveFrom, Plan, Provider, Resources};
 use trialnet_report::describe::count;
