@@ -1,5 +1,6 @@
 //! Tests whether a pod can connect to its peers, to tell a blocked network from a chain that does not start.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The addresses of a peer's pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
+    /// The name that nodes dial.
+    pub host: String,
     /// A probe listener in the pod, which accepts connections whether or not the node runs.
     pub listener: SocketAddr,
-    /// The `host:port` that nodes dial. It is tried second, because the node would log the connection, and it is
-    /// needed because a policy may allow only this port.
-    pub service: String,
+    /// The port that nodes dial. It is tried second, because the node would log the connection, and it is needed
+    /// because a policy may allow only this port.
+    pub port: u16,
 }
 
 /// Returns, for each peer in order, why it cannot be reached; `None` if it can.
@@ -26,41 +29,58 @@ pub(crate) async fn test_peers(peers: &[Peer]) -> Vec<Option<String>> {
     join_all(peers.iter().map(|peer| async { test_peer(peer).await.err() })).await
 }
 
-async fn test_peer(Peer { listener, service }: &Peer) -> Result<(), String> {
-    let resolved = timeout(TIMEOUT, lookup_host(service)).await.ok();
-    let address = resolved.and_then(|addresses| addresses.ok()?.next());
-    let address = address.ok_or_else(|| format!("the DNS lookup of {service} failed"))?;
-    if connect(*listener).await.is_ok() {
-        return Ok(());
+async fn test_peer(Peer { host, listener, port }: &Peer) -> Result<(), String> {
+    if !matches!(timeout(TIMEOUT, lookup_host((host.as_str(), *port))).await, Ok(Ok(_))) {
+        return Err(format!("the DNS lookup of {host} failed"));
     }
-    connect(address).await
+    let Err(to_listener) = connect(*listener).await else {
+        return Ok(());
+    };
+    let node = SocketAddr::new(listener.ip(), *port);
+    match connect(node).await {
+        Err(to_node) if is_blocked(to_listener.kind(), to_node.kind()) => Err(format!("{node}: {to_node}")),
+        _ => Ok(()),
+    }
 }
 
-async fn connect(address: SocketAddr) -> Result<(), String> {
-    match timeout(TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(format!("{address}: {error}")),
-        Err(_) => Err(format!("the connection to {address} timed out")),
-    }
+/// Returns whether a path is blocked, given why the connections to the probe listener and to the node have failed.
+///
+/// If the policy engine drops packets, as the first failure shows, a refusal comes from a node that is not listening.
+fn is_blocked(to_listener: io::ErrorKind, to_node: io::ErrorKind) -> bool {
+    (to_listener, to_node) != (io::ErrorKind::TimedOut, io::ErrorKind::ConnectionRefused)
+}
+
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
+    timeout(TIMEOUT, TcpStream::connect(address)).await.map_err(late)?
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind::{ConnectionRefused, TimedOut};
+
     use trialnet_testutil::{freeze_clock, reserve_port};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn either_address_proves_that_a_peer_is_reachable() {
+    async fn either_port_proves_that_a_peer_is_reachable() {
         let _frozen = freeze_clock();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (open, (_reserved, closed)) = (listener.local_addr().unwrap(), reserve_port());
-        let peers = [(open, closed), (closed, open), (closed, closed)].map(|(listener, service)| Peer {
+        let peers = [(open, closed), (closed, open), (closed, closed)].map(|(listener, node)| Peer {
+            host: node.ip().to_string(),
             listener,
-            service: service.to_string(),
+            port: node.port(),
         });
         let causes = test_peers(&peers).await;
         assert_eq!(causes[..2], [None, None]);
         assert!(causes[2].as_ref().unwrap().contains("refused"), "{causes:?}");
+    }
+
+    #[test]
+    fn a_node_that_does_not_listen_on_an_allowed_port_is_not_blocked() {
+        assert!(!is_blocked(TimedOut, ConnectionRefused));
+        assert!(is_blocked(TimedOut, TimedOut) && is_blocked(ConnectionRefused, ConnectionRefused));
     }
 }

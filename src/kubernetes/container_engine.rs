@@ -89,12 +89,15 @@ mod tests {
 
     use super::*;
 
+    /// A command on PATH, and what it prints as its version.
+    type Installed = (&'static str, &'static str);
+
     #[test]
     fn the_engine_is_found_as_kind_finds_it() {
         let docker = ("docker", "Docker version 27.5.1, build 9f9e405");
         let nerdctl = ("nerdctl", "nerdctl version 2.0.3");
         let podman = ("podman", "podman version 4.3.1");
-        let cases: [(Option<&str>, &[(&str, &str)], &str); 9] = [
+        let cases: [(Option<&str>, &[Installed], &str); 9] = [
             (None, &[podman, nerdctl, docker], "docker"),
             (None, &[podman, nerdctl], "nerdctl"),
             (None, &[podman, ("finch", "finch version v1.7.0")], "finch"),

@@ -177,14 +177,11 @@ impl Run {
         let mut pin = None;
         // A run on attached pods gets here only once it has chosen its node agents.
         if let Need::Run(_) | Need::SharedNamespace(_) = need {
-            let shared = self.scope.shared_namespace();
             if options.agent_requirements.any() {
-                node_agents::choose(&api, &options.run_id, shared).await?;
+                node_agents::choose(&api, &options.run_id, self.scope.shared_namespace()).await?;
             }
             if options.features.contains(&Feature::Volumes) {
-                pin = storage::check(&api, settings.storage_class.as_deref(), shared)
-                    .await?
-                    .pin;
+                pin = storage::check(&api, settings.storage_class.as_deref()).await?.pin;
             }
         }
         if let Some(pin) = pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {

@@ -22,9 +22,19 @@ use super::protocol::{DiskRule, VOLUMES};
 use crate::disk::{self, Disk, Mount};
 use crate::process_table;
 
-/// The volumes that the node agent has made read-only: the pod's UID, and the device and inode of the volume's root.
+/// The mounts that the node agent has made read-only.
 #[derive(Default)]
-pub(super) struct ReadOnlyVolumes(Arc<Mutex<BTreeSet<(String, u64, u64)>>>);
+pub(super) struct ReadOnlyVolumes(Arc<Mutex<BTreeSet<MountId>>>);
+
+/// A volume in one container. Another container of the pod may have the same volume read-only from its start.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MountId {
+    pod: String,
+    /// The inode of the container's mount namespace.
+    namespace: u64,
+    /// The device and the inode of the volume's root.
+    root: (u64, u64),
+}
 
 impl ReadOnlyVolumes {
     /// Remounts `path` read-only or read-write in each of the pod's mount namespaces. Returns `false` if none has that
@@ -41,15 +51,17 @@ impl ReadOnlyVolumes {
             let mut flags = container.flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
             flags.set(MsFlags::MS_RDONLY, read_only);
             let (volumes, pod, none) = (Arc::clone(&self.0), pod.to_owned(), None::<&str>);
+            let namespace = container.namespace.metadata()?.ino();
             container.enter_volume(move |volume| {
                 if statvfs(volume)?.flags().contains(FsFlags::ST_RDONLY) == read_only {
                     return Ok(());
                 }
                 let root = fs::metadata(volume)?;
-                let id = (pod, root.dev(), root.ino());
+                let root = (root.dev(), root.ino());
+                let id = MountId { pod, namespace, root };
                 if read_only {
                     lock(&volumes).insert(id);
-                } else if !lock(&volumes).contains(&id) {
+                } else if !lock(&volumes).remove(&id) {
                     return Err(io::Error::other("this node agent has not made the volume read-only"));
                 }
                 mount(none, volume, none, flags, none).map_err(|error| match error {

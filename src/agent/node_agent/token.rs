@@ -18,6 +18,8 @@ const RENEWAL_AGE: Ms = Ms::secs(5 * 60);
 pub const SYSTEM: &str = "trialnet-system";
 /// The prefix of the names of the namespaces that runs create.
 pub const RUN_NAMESPACE_PREFIX: &str = "trialnet-";
+/// The suffix of the namespace that a run creates for its own node agents.
+pub const AGENT_NAMESPACE_SUFFIX: &str = "-agent";
 
 /// The permission that a [`Token`] grants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,8 +57,9 @@ impl Claims {
     /// Returns whether the key of these claims is valid for the pods of `namespace`.
     #[must_use]
     pub fn covers(&self, namespace: &str) -> bool {
+        let has_agents = namespace == SYSTEM || namespace.ends_with(AGENT_NAMESPACE_SUFFIX);
         match self.namespace.as_str() {
-            SYSTEM => namespace.starts_with(RUN_NAMESPACE_PREFIX) && namespace != SYSTEM,
+            SYSTEM => namespace.starts_with(RUN_NAMESPACE_PREFIX) && !has_agents,
             own => own == namespace,
         }
     }
@@ -168,10 +171,10 @@ mod tests {
     fn only_the_system_key_covers_more_than_one_namespace() {
         let covered = |key| {
             let claims = Claims::new("cafe", key, [].into(), at(0));
-            ["team", "team-b", "trialnet-a-1", SYSTEM].map(|namespace| claims.covers(namespace))
+            ["team", "team-b", "trialnet-a-1", SYSTEM, "trialnet-1-agent"].map(|namespace| claims.covers(namespace))
         };
-        assert_eq!(covered("team"), [true, false, false, false]);
-        assert_eq!(covered(SYSTEM), [false, false, true, false]);
+        assert_eq!(covered("team"), [true, false, false, false, false]);
+        assert_eq!(covered(SYSTEM), [false, false, true, false, false]);
     }
 
     #[test]

@@ -93,12 +93,14 @@ pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
 fn describe_reach(options: &Options<'_>) -> Vec<String> {
     let mut paragraphs = vec![match options.place {
         Place::OwnNamespace => "These roles control all of trialnet's runs in the cluster. They can also list all \
-                                namespaces, cluster nodes and volumes, and create any number of namespaces."
+                                namespaces, cluster nodes and volumes, and create any number of namespaces, with any \
+                                labels. Do not let another policy trust a namespace by a label alone."
             .to_owned(),
         Place::Shared(namespace) => format!(
             "This role amounts to control of the namespace {namespace}: it can create pods there, and so read its \
              Secrets and act as its service accounts. The namespace must enforce the `baseline` or `restricted` Pod \
-             Security Standard, or such a pod can take over its cluster node."
+             Security Standard, or such a pod can take over its cluster node. Without the admission plugin \
+             DenyServiceExternalIPs, a Service can intercept the traffic of other namespaces."
         ),
         Place::Attached(namespace) => format!(
             "This role can read the logs of every pod in the namespace {namespace}, connect to any of its ports, \
@@ -121,12 +123,16 @@ fn describe_reach(options: &Options<'_>) -> Vec<String> {
         ),
         (
             options.node_agent,
-            "With the key of the node agents, the subject can inject faults into every pod that the role reaches.",
+            match options.place {
+                Place::OwnNamespace => "The key of the node agents allows faults in every namespace named trialnet-*.",
+                _ => "The key of the node agents allows faults in every pod of the namespace.",
+            },
         ),
         (
             options.kube_nodes,
             "The permission to patch cluster nodes is not confined: it can cordon, taint and relabel each of them, \
-             and so evict any workload. The subject can also list all pods, with their environment variables.",
+             and so evict any workload. The subject can also list all pods, with their environment variables, and \
+             create and delete the namespaces of runs.",
         ),
     ];
     paragraphs.extend(

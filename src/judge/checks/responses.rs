@@ -101,7 +101,12 @@ impl Responses {
             }
         };
         let timer = self.timers.entry(i).or_default();
-        let Some(since) = timer.start(streak.since.max(ready)) else {
+        // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
+        let began = match streak.cause {
+            RpcFailure::Opening => streak.unanswered_since,
+            _ => streak.since,
+        };
+        let Some(since) = timer.start(began.max(ready)) else {
             return;
         };
         let duration = streak.last.since(since);

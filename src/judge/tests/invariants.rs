@@ -125,6 +125,16 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
 }
 
 #[test]
+fn timeouts_that_alternate_with_slow_port_forwards_are_reported() {
+    let mut sim = Sim::up(&plan(4));
+    for cause in [RpcFailure::Timeout, RpcFailure::Opening].repeat(9) {
+        sim.mode[2] = Mode::Unreachable(cause);
+        sim.run(2000);
+    }
+    assert_only_finding(&sim.tear_down(), "infra/port-forward", Class::Infrastructure, Some(2));
+}
+
+#[test]
 fn a_declared_kill_explains_rpc_failures_exit_and_restart() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms::secs(6)));

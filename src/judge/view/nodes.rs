@@ -130,6 +130,8 @@ pub(crate) enum Corruption {
 pub(crate) struct FailureStreak {
     /// When the failures began: the time of the first failed request, or of the latest failure that a fault explains.
     pub(crate) since: Ms,
+    /// Like `since`, but including the directly preceding failures of other kinds.
+    pub(crate) unanswered_since: Ms,
     /// When the first failure was recorded, by which time the node was certainly unavailable.
     pub(crate) first_seen: Ms,
     /// When the last failed request was sent.
@@ -337,10 +339,12 @@ impl Nodes {
         }
         // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
         let forward_failure = |cause: RpcFailure| cause.is_infrastructure().then_some(cause);
+        let unanswered_since = node.rpc_failure.as_ref().map_or(sent, |streak| streak.unanswered_since);
         let streak = match &mut node.rpc_failure {
             Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
             other => other.insert(FailureStreak {
                 since: sent,
+                unanswered_since,
                 first_seen: run.now,
                 last: sent,
                 cause,
@@ -352,6 +356,7 @@ impl Nodes {
         detail.clone_into(&mut streak.detail);
         if excused {
             streak.since = sent;
+            streak.unanswered_since = sent;
         }
         Some(Change::PollFailed(i))
     }

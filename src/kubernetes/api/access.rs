@@ -179,7 +179,7 @@ const WHOLE_NAMESPACE: &[Permission] = &[
     allow("pods", &["deletecollection"], "a fast teardown"),
     allow("persistentvolumeclaims", &["deletecollection"], "a fast teardown").only_for(Feature::Volumes),
     allow("nodes", &["list"], "checking cluster capacity").scope(Scope::Optional),
-    allow("persistentvolumes", &["list", "patch"], "deleting retained volumes")
+    allow("persistentvolumes", &["list"], "checking that the volumes are deleted")
         .scope(Scope::Optional)
         .only_for(Feature::Volumes),
     allow("storageclasses.storage.k8s.io", &["list"], "checking the storage class")

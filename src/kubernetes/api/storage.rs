@@ -5,18 +5,22 @@
 //! can write to, so trialnet pins its pods to the primary node.
 
 use itertools::Itertools as _;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use kube::api::PostParams;
-use serde_json::json;
 use trialnet_model::error::{InfraCode, InfraError};
 
-use super::{Api, Cause, Failure, Manifest, hostname};
+use super::{Api, Cause, Failure, hostname};
 use crate::objects::CONTROL_PLANE;
 
-/// The annotation that marks the default storage class.
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+/// The annotations that mark the default storage class.
+const DEFAULT_CLASS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
+/// The advice for a claim that gets no volume.
+pub(crate) const CLASS_HELP: &str =
+    "set `storage_class` in [backend.kubernetes], or `persistence = \"ephemeral\"` in [network]";
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the cluster node where minikube runs its storage provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
@@ -44,23 +48,18 @@ pub struct Storage {
     pub pin: Option<Pin>,
 }
 
-/// Checks that claims of the `requested` class, or else of the default class, can get volumes. `shared` is the existing
-/// namespace of the run, if it has one. What the credentials may not read is assumed to be in order.
+/// Checks that claims of the `requested` class, or else of the default class, can get volumes. What the credentials may
+/// not read is assumed to be in order.
 ///
 /// # Errors
 /// `infra/volume` if there is no such class; any other failure of the API server.
-pub async fn check(api: &Api, requested: Option<&str>, shared: Option<&str>) -> Result<Storage, InfraError> {
+pub async fn check(api: &Api, requested: Option<&str>) -> Result<Storage, InfraError> {
     let Some(classes) = if_allowed(api.list::<StorageClass>(None, "").await)? else {
-        return match (requested, shared) {
-            (None, Some(namespace)) if lacks_default_class(api, namespace).await => Err(missing_class(None, None)),
-            _ => Ok(Storage::default()),
-        };
+        return Ok(Storage::default());
     };
     let is_default = |class: &StorageClass| {
-        class
-            .annotations()
-            .get(DEFAULT_CLASS)
-            .is_some_and(|value| value == "true")
+        let mut marks = DEFAULT_CLASS.iter().filter_map(|key| class.annotations().get(*key));
+        marks.any(|value| value == "true")
     };
     // Of several defaults, Kubernetes takes the newest.
     let class = (classes.iter())
@@ -74,11 +73,13 @@ pub async fn check(api: &Api, requested: Option<&str>, shared: Option<&str>) -> 
         });
     }
     // A claim can also bind a volume that an administrator has created.
-    let volumes = if_allowed(api.list::<PersistentVolume>(None, "").await)?.unwrap_or_default();
+    let Some(volumes) = if_allowed(api.list::<PersistentVolume>(None, "").await)? else {
+        return Ok(Storage::default());
+    };
     let mut specs = volumes.into_iter().filter_map(|volume| volume.spec);
     match specs.any(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == requested) {
         true => Ok(Storage::default()),
-        false => Err(missing_class(requested, Some(&classes))),
+        false => Err(missing_class(requested, &classes)),
     }
 }
 
@@ -89,34 +90,19 @@ fn if_allowed<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// Returns whether a claim in `namespace` is admitted without a class in a dry run.
-async fn lacks_default_class(api: &Api, namespace: &str) -> bool {
-    let claim = Manifest::new::<PersistentVolumeClaim>(json!({
-        "metadata": { "generateName": "trialnet-", "namespace": namespace },
-        "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
-    }));
-    let dry_run = PostParams {
-        dry_run: true,
-        field_manager: None,
-    };
-    let admitted = api.post(&claim, &dry_run).await;
-    admitted.is_ok_and(|claim| claim["spec"]["storageClassName"].is_null())
-}
-
-fn missing_class(requested: Option<&str>, classes: Option<&[StorageClass]>) -> InfraError {
+fn missing_class(requested: Option<&str>, classes: &[StorageClass]) -> InfraError {
     let problem = requested.map_or_else(
         || "the cluster has no default storage class".to_owned(),
         |name| format!("the storage class {name} does not exist"),
     );
     let message = match classes {
-        None | Some([]) => problem,
-        Some(classes) => format!(
+        [] => problem,
+        classes => format!(
             "{problem}; available: {}",
             classes.iter().map(ResourceExt::name_any).join(", ")
         ),
     };
-    let help = "set `storage_class` in [backend.kubernetes], or `persistence = \"ephemeral\"` in [network]";
-    InfraError::new(InfraCode::Volume, message).with_help(help)
+    InfraError::new(InfraCode::Volume, message).with_help(CLASS_HELP)
 }
 
 impl Pin {
@@ -165,7 +151,7 @@ mod tests {
 
     /// A cluster with minikube's default class, a class `local-path`, and this many nodes.
     fn minikube(nodes: usize) -> Api {
-        let default = json!({ "storageclass.kubernetes.io/is-default-class": "true" });
+        let default = json!({ DEFAULT_CLASS[1]: "true" });
         let classes = json!([
             { "metadata": { "name": "standard", "annotations": default }, "provisioner": MINIKUBE_HOSTPATH },
             { "metadata": { "name": "local-path" }, "provisioner": "rancher.io/local-path" },
@@ -198,7 +184,7 @@ mod tests {
             (3, Some("local-path"), None),
             (1, None, None),
         ] {
-            let found = check(&minikube(nodes), class, None).await.unwrap();
+            let found = check(&minikube(nodes), class).await.unwrap();
             assert_eq!(found.pin.as_ref(), expected, "{nodes} nodes, {class:?}");
         }
     }
@@ -212,7 +198,7 @@ mod tests {
             ),
             false => MockResponse::Json(200, json!({ "items": volumes })),
         });
-        check(&Api::new(client), None, None).await
+        check(&Api::new(client), None).await
     }
 
     #[tokio::test(start_paused = true)]
@@ -226,14 +212,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_role_of_one_namespace_finds_the_default_class_with_a_dry_run() {
-        for class in [Some("standard"), None] {
-            let (client, _) = server(move |request| match request.method.as_str() {
-                "POST" => MockResponse::Json(201, json!({ "spec": { "storageClassName": class } })),
-                _ => status(403, "Forbidden", r#"User "ci" cannot list resource "storageclasses""#),
-            });
-            let checked = check(&Api::new(client), None, Some("team")).await;
-            assert_eq!(checked.is_ok(), class.is_some());
-        }
+    async fn storage_that_the_credentials_cannot_read_is_accepted() {
+        let (client, _) = server(|_| status(403, "Forbidden", r#"User "ci" cannot list resource "storageclasses""#));
+        assert_eq!(check(&Api::new(client), None).await, Ok(Storage::default()));
     }
 }

@@ -65,10 +65,7 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
     };
     let spare = spare.await;
     let pin = match cluster.provider {
-        Provider::Minikube => storage::check(api, None, None)
-            .await
-            .ok()
-            .and_then(|storage| storage.pin),
+        Provider::Minikube => storage::check(api, None).await.ok().and_then(|storage| storage.pin),
         _ => None,
     };
     let workers = names(|node| is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));

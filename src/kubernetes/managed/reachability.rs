@@ -25,13 +25,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const PEERS_PER_NODE: usize = 8;
 
 impl Network {
-    /// Waits until the pods at the ends of `links` can connect to each other. Skips the nodes without a supervisor.
+    /// Waits until the pods at the ends of `links` can connect to each other. Skips the nodes without a supervisor,
+    /// and the links to nodes that start later.
     ///
     /// # Errors
     /// `infra/pods-unreachable`, after [`TIMEOUT`] or half of the start timeout, whichever is shorter.
     pub(super) async fn wait_until_reachable(&self, env: &Environment, links: &[LinkId]) -> Result<(), InfraError> {
         let deadline = Instant::now() + TIMEOUT.min(env.options.start.duration() / 2);
-        let own = (links.iter()).filter(|link| self.node(&link.from).is_ok() && self.node(&link.to).is_ok());
+        let is_started = |name| self.node(name).is_ok_and(|node| node.spec.started);
+        let own = (links.iter()).filter(|link| self.node(&link.from).is_ok() && is_started(&link.to));
         let mut pending = sample(&own.unique_by(|link| (&link.from, &link.to)).collect_vec());
         loop {
             let blocked = self.find_blocked(&pending).await;
@@ -58,7 +60,8 @@ impl Network {
             let addresses = self.pods.addresses.nodes.get(&link.to)?;
             let peer = Peer {
                 listener: *listeners.get(&link.to)?,
-                service: format!("{}:{}", addresses.host, addresses.ports.get(&link.port)?),
+                host: addresses.host.clone(),
+                port: *addresses.ports.get(&link.port)?,
             };
             Some((&link.from, (link, peer)))
         };

@@ -10,10 +10,11 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 use trialnet_agent::node_agent::protocol::POD_LOGS;
 pub use trialnet_agent::node_agent::token::SYSTEM;
+use trialnet_agent::node_agent::token::{AGENT_NAMESPACE_SUFFIX, RUN_NAMESPACE_PREFIX};
 use trialnet_model::containers;
 
 use super::manifest::with;
-use super::{Kind, MANAGED_BY, MANAGER, Manifest, Options, RunScope, namespace_name, patch, pod};
+use super::{Kind, MANAGED_BY, MANAGER, Manifest, Options, RunScope, patch, pod};
 
 /// The label on the node agents' objects. Its value is [`INSTALLED`], or the ID of the run that they belong to.
 pub const AGENTS: &str = "trialnet.dev/agents";
@@ -33,7 +34,7 @@ const LIMITS: [(&str, &str); 2] = [("cpu", "2"), ("memory", "1Gi")];
 /// Returns the name of the namespace that a run creates for its own node agents.
 #[must_use]
 pub fn own_namespace(run: &str) -> String {
-    namespace_name(run, "agent")
+    format!("{RUN_NAMESPACE_PREFIX}{run}{AGENT_NAMESPACE_SUFFIX}")
 }
 
 /// Returns the name of the DaemonSet of a run's own node agents.

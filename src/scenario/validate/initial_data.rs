@@ -137,6 +137,14 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
     if saved.upgrades().any(|(_, upgrade)| upgrade.keys.is_some()) {
         return Some("the run that saved the state has moved a validator's key".to_owned());
     }
+    // Templates insert the ID into commands and configuration files, so it must not come unseen from an archive.
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
+    if own.overrides.chain_id.is_none() && !chain_id(saved).chars().all(is_plain) {
+        let id = chain_id(saved);
+        return Some(format!(
+            "the saved chain ID {id:?} has special characters, and `chain_id` does not state it"
+        ));
+    }
     if own.overrides.genesis_file.is_some() && own.overrides.genesis_file != old.overrides.genesis_file {
         return Some("the saved state was not made from this genesis file".to_owned());
     }
@@ -225,6 +233,8 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
             .into_iter()
             .filter(|(key, _)| chain.configuration().is_in_genesis(key)),
     );
+    let mut config_templates = old.overrides.config_templates;
+    config_templates.retain(|key, _| chain.configuration().is_in_genesis(key));
     let own = std::mem::take(&mut network.overrides);
     network.overrides = trialnet_model::overrides::Overrides {
         chain_id: Some(chain_id(&saved)),
@@ -232,6 +242,7 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         network: own.network,
         versions: own.versions,
         groups: own.groups,
+        config_templates,
         ..old.overrides
     };
     network.keys = old.keys;
@@ -272,6 +283,44 @@ pub(super) fn check_steps(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut R
             message,
             "no operator account",
             "add the node to the scenario that saves the state",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::overrides::GenesisSource;
+
+    use super::*;
+
+    #[test]
+    fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
+        let plan = trialnet_chain::sample::plan("devnode", 1, 0);
+        let chain = trialnet_chain::chain_by_name("devnode");
+        assert_eq!(find_difference(&plan, &plan, chain), None);
+
+        let mut saved = plan.clone();
+        saved.network.overrides.chain_id = Some("x;id".to_owned());
+        assert!(
+            find_difference(&plan, &saved, chain)
+                .unwrap()
+                .contains("special characters")
+        );
+        assert_eq!(
+            find_difference(&saved, &saved, chain),
+            None,
+            "the scenario states the ID"
+        );
+
+        let mut saved = plan.clone();
+        saved.network.overrides.genesis_source = Some(GenesisSource {
+            path: "/etc/passwd".into(),
+            size: 1,
+        });
+        assert!(
+            find_difference(&plan, &saved, chain)
+                .unwrap()
+                .contains("`genesis.from`")
         );
     }
 }

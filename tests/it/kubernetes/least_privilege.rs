@@ -132,6 +132,24 @@ async fn the_cluster_wide_role_runs_a_network_and_reaches_nothing_else() {
     };
     let create = "create --dry-run=server -f -";
     team.kubectl(create, &namespace("trialnet-a", "baseline")).unwrap();
+    // Through another subject or an external IP address, the role could leave its namespaces.
+    let entered = &format!("trialnet-{own}");
+    let _entered = Applied::new(&namespace(entered, "baseline"));
+    let bind = format!("-n {entered} create rolebinding own --clusterrole {own}-run");
+    team.kubectl(&format!("{bind} --user system:serviceaccount:{own}:ci"), "")
+        .unwrap();
+    let spec = json!({ "ports": [{ "port": 53 }], "externalIPs": ["192.0.2.1"] });
+    let service = json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "a" }, "spec": spec });
+    let is_refused = |args: &str, input: &str| {
+        team.kubectl(args, input)
+            .is_err_and(|error| error.contains("denied request"))
+    };
+    assert!(is_refused(&format!("{bind} --serviceaccount {entered}:default"), ""));
+    let create_service = format!("-n {entered} {create}");
+    wait_until("the binding is in effect", async || {
+        is_refused(&create_service, &service.to_string())
+    })
+    .await;
     for (args, input) in [
         (create, namespace("trialnet-a", "privileged")),
         (create, namespace(SYSTEM, "baseline")),

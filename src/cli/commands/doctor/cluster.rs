@@ -71,7 +71,7 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
     let uses_volumes = networks
         .iter()
         .any(|network| used_features(network).contains(&Feature::Volumes));
-    let storage = uses_volumes.then(|| storage::check(&api, settings.storage_class.as_deref(), shared));
+    let storage = uses_volumes.then(|| storage::check(&api, settings.storage_class.as_deref()));
     let storage = OptionFuture::from(storage).await;
     let pin = storage.as_ref().and_then(|storage| storage.as_ref().ok()?.pin.as_ref());
     checks.extend(check_kube_nodes(kube_nodes, plan, pin));
@@ -280,7 +280,7 @@ fn describe_storage(storage: &Result<Storage, InfraError>) -> Check {
     match storage {
         Ok(storage) => Check::pass(
             "storage class",
-            storage.class.as_deref().unwrap_or("none is known to be missing"),
+            storage.class.as_deref().unwrap_or("not checked, or existing volumes"),
         ),
         Err(error) => Check::error("storage class", error),
     }

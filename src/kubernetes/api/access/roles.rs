@@ -203,7 +203,7 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
         "matchConstraints": { "resourceRules": [
             on("", "namespaces", &["CREATE", "UPDATE", "DELETE"]),
             on(RBAC_GROUP, "rolebindings", &["CREATE"]),
-            on("", "persistentvolumes", &["UPDATE"]),
+            on("", "services", &["CREATE", "UPDATE"]),
         ] },
         "matchConditions": [
             { "name": "subject", "expression": subject.to_condition() },
@@ -220,13 +220,16 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
                 format!("[dyn(namespaceObject)].all(n, {is_run_namespace})"),
                 "roles may be bound only in the namespaces of trialnet's runs",
             ),
+            // This policy would not apply to another subject, such as a service account of the namespace.
             validate(
-                "persistentvolumes",
-                format!(
-                    "has(oldObject.spec.claimRef) && oldObject.spec.claimRef.namespace.startsWith('{RUN_NAMESPACE_PREFIX}') \
-                     && has(object.spec.claimRef) && object.spec.claimRef == oldObject.spec.claimRef"
-                ),
-                "only the volumes of trialnet's runs may be changed",
+                "rolebindings",
+                "object.subjects.all(s, s.kind == 'User' && s.name == request.userInfo.username)".to_owned(),
+                "roles may be bound only to the user who creates the binding",
+            ),
+            validate(
+                "services",
+                "!has(object.spec.externalIPs)".to_owned(),
+                "a Service with externalIPs could intercept the traffic of other namespaces",
             ),
         ],
     });

@@ -46,7 +46,6 @@ fn the_default_role_has_no_cluster_wide_access_to_workloads_or_secrets() {
             "list nodes",
             "list persistentvolumes",
             "list storageclasses",
-            "patch persistentvolumes",
         ]
     );
     let bound = objects

@@ -12,6 +12,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 
 use super::{Container, Event, NamespaceView, Pod, State};
 use crate::api::failure::{PATCH_HELP, is_denied_by_policy};
+use crate::api::storage::CLASS_HELP;
 use crate::api::{kubectl, on_node};
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
@@ -118,6 +119,9 @@ impl NamespaceView {
         let lacks_field = has("untolerated taint") && !has("Insufficient") || has("must specify");
         if self.bindings.is_none() && (lacks_field || error.code == InfraCode::PodRefused) {
             return PATCH_HELP.to_owned();
+        }
+        if self.bindings.is_none() && error.code == InfraCode::Unschedulable && has("unbound") {
+            return CLASS_HELP.to_owned();
         }
         let command = kubectl(self.context.as_deref(), Some(&self.scope.namespace), "describe");
         format!("for details, run: {command} {kind} {name}")
