@@ -393,7 +393,7 @@ impl Environment {
 
     async fn create_lease(&self, mut options: objects::Options) -> Result<objects::Options, InfraError> {
         if let Some(gap) = lease::create(&self.api, &mut options, expiry()?).await? {
-            tracing::warn!("{gap}");
+            gap.log();
         }
         Ok(options)
     }
@@ -414,7 +414,7 @@ impl Environment {
         };
         lease::create_namespace(&self.api, &options).await?;
         if let Some(gap) = lease::bind_namespace(&self.api, &options).await? {
-            tracing::warn!("{gap}");
+            gap.log();
         }
         Ok(())
     }

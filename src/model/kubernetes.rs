@@ -123,8 +123,8 @@ crate::keywords! {
     /// The traffic that a run's NetworkPolicy blocks.
     #[derive(Default)]
     pub enum Isolation {
-        /// Other workloads cannot connect to the pods, and the pods can connect only to each other, to the cluster's DNS
-        /// and to `allow_egress`.
+        /// Other workloads cannot connect to the pods, and the pods can connect only to each other, to the cluster's
+        /// DNS and to `allow_egress`.
         #[default]
         Full = "full",
         /// Other workloads cannot connect to the pods. The pods can connect to whatever the namespace's own policies

@@ -58,7 +58,7 @@ pub(crate) struct RbacArgs {
     pull_secrets: Vec<PullSecret>,
 }
 
-/// Implements `trialnet rbac`: prints the roles for runs and their bindings as YAML, after a comment on what they allow.
+/// Implements `trialnet rbac`: prints the roles and their bindings as YAML, after a comment on what they allow.
 pub(super) fn run(args: &RbacArgs, ui: &Ui) -> Result<u8, CommandError> {
     let subject = match (&args.user, &args.group, args.service_account.clone()) {
         (Some(user), _, _) => Subject::User(user.clone()),

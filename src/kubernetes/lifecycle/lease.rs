@@ -32,6 +32,16 @@ pub(crate) enum CleanupGap {
     NoIpAddress,
 }
 
+impl CleanupGap {
+    /// Logs the gap. One that every run has on an older cluster is no warning; `trialnet doctor` reports it.
+    pub(crate) fn log(self) {
+        match self {
+            Self::JobChanged(_) => tracing::warn!("{self}"),
+            Self::NoIpAddress => tracing::debug!("{self}"),
+        }
+    }
+}
+
 /// Creates the lease and, unless the run's namespace is shared, that namespace. Sets [`Options::lease_uid`].
 pub(crate) async fn create(api: &Api, options: &mut Options, expiry: Ms) -> Result<Option<CleanupGap>, Failure> {
     options.expires = Some(expires_in(expiry));

@@ -21,9 +21,8 @@ const PACKET_LOSS: &str = "[[steps]]\nid = 'loss'\npacket_loss = { percent = 20 
 
 /// Returns a scenario with two devnodes. `rest` starts with keys of `[backend.kubernetes]`.
 fn devnodes(rest: &str) -> String {
-    format!(
-        "name = 'NAME'\n[network]\nchain = 'devnode'\nblock_time = '500ms'\nvalidators = 2\n[backend.kubernetes]\n{rest}"
-    )
+    let network = "[network]\nchain = 'devnode'\nblock_time = '500ms'\nvalidators = 2";
+    format!("name = 'NAME'\n{network}\n[backend.kubernetes]\n{rest}")
 }
 
 /// Waits for a run that must end with `verdict` and leave nothing behind. Returns its findings as text.

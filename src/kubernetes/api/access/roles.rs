@@ -131,7 +131,12 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
         let run_role = format!("{name}{RUN_ROLE_SUFFIX}");
         let may_bind = [
             json!({ "apiGroups": [RBAC_GROUP], "resources": ["rolebindings"], "verbs": ["create"] }),
-            json!({ "apiGroups": [RBAC_GROUP], "resources": ["clusterroles"], "resourceNames": [run_role], "verbs": ["get", "bind"] }),
+            json!({
+                "apiGroups": [RBAC_GROUP],
+                "resources": ["clusterroles"],
+                "resourceNames": [run_role],
+                "verbs": ["get", "bind"],
+            }),
         ];
         rules
             .entry(None)
@@ -197,13 +202,12 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
         let expression = format!("request.resource.resource != '{resource}' || {expression}");
         json!({ "expression": expression, "message": message, "reason": "Forbidden" })
     };
-    let on = |group: &str, resource: &str, operations: &[&str]| json!({ "apiGroups": [group], "apiVersions": ["*"], "resources": [resource], "operations": operations });
     let spec = json!({
         "failurePolicy": "Fail",
         "matchConstraints": { "resourceRules": [
-            on("", "namespaces", &["CREATE", "UPDATE", "DELETE"]),
-            on(RBAC_GROUP, "rolebindings", &["CREATE"]),
-            on("", "services", &["CREATE", "UPDATE"]),
+            match_requests("", "namespaces", &["CREATE", "UPDATE", "DELETE"]),
+            match_requests(RBAC_GROUP, "rolebindings", &["CREATE"]),
+            match_requests("", "services", &["CREATE", "UPDATE"]),
         ] },
         "matchConditions": [
             { "name": "subject", "expression": subject.to_condition() },
@@ -239,4 +243,9 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
         Manifest::new::<ValidatingAdmissionPolicy>(json!({ "metadata": metadata, "spec": spec })),
         Manifest::new::<ValidatingAdmissionPolicyBinding>(binding),
     ]
+}
+
+/// Returns the rule of an admission policy that matches these `operations` on a resource.
+fn match_requests(group: &str, resource: &str, operations: &[&str]) -> Value {
+    json!({ "apiGroups": [group], "apiVersions": ["*"], "resources": [resource], "operations": operations })
 }
