@@ -2,7 +2,7 @@
 //! direction alone, because it retransmits and needs replies.
 //!
 //! Connection tracking treats each datagram of an unanswered flow as a new connection, which a NetworkPolicy engine may
-//! judge in user space, and so delay, reorder or drop. A sender therefore first exchanges a [`HANDSHAKE`] on each flow.
+//! judge in user space, and so delay, reorder or drop. A sender therefore first exchanges a handshake on each flow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

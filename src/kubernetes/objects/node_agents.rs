@@ -1,6 +1,6 @@
 //! The objects of the node agents: a privileged DaemonSet, and a Secret with one key for each namespace that it serves.
 //!
-//! An administrator [installs](installation) them once for the whole cluster, or a run creates them for itself.
+//! An administrator installs them once for the whole cluster, or a run creates them for itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
