@@ -81,7 +81,7 @@ pub use trialnet_kubernetes::provider::Flags as ClusterOptions;
 pub use trialnet_model::codes::FindingCode;
 pub use trialnet_model::record::Event;
 pub use trialnet_model::verdict::{
-    CheckReport, ExcuseReport, Finding, ObligationReport, ObligationState, Report, Verdict,
+    CheckReport, ExcuseReport, ExemptionReport, Finding, ObligationReport, ObligationState, Report, Verdict,
 };
 pub use trialnet_model::{BackendKind, Plan, ScenarioPlan};
 pub use trialnet_report::run_dir::RunDirError;

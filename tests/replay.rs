@@ -1,7 +1,9 @@
 //! Judges a recorded run of each real-chain scenario again, so that the unit tier covers the judge with real data.
 //!
-//! `scenarios/NAME.toml` has two files in `fixtures/recordings`: `NAME.jsonl.gz`, the `records.jsonl` of one run, and
-//! `NAME.snap`, a snapshot of the report. The plan is not stored; it is built from the scenario and the recorded seed.
+//! `scenarios/NAME.toml` has two files in `fixtures/recordings`: `NAME.jsonl.gz` has the plan of one run in its first
+//! line, followed by its `records.jsonl`, and `NAME.snap` is a snapshot of the report. A recording therefore stays valid
+//! when its scenario is edited.
+//!
 //! `cargo xtask record` sets `TRIALNET_TEST_RECORD`, which makes each test run its scenario and replace the recording.
 
 use std::fmt::Write as _;
@@ -15,12 +17,10 @@ use flate2::write::GzEncoder;
 use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_judge::Judge;
-use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{Phase, Record, TimedRecord};
-use trialnet_model::verdict::{Finding, Report};
-use trialnet_model::{BackendKind, env};
-use trialnet_report::run_dir::RECORDS;
-use trialnet_scenario::{LoadedScenario, Options, RenderStyle};
+use trialnet_model::verdict::Report;
+use trialnet_model::{BackendKind, Plan, env};
+use trialnet_report::run_dir::{PLAN, RECORDS};
+use trialnet_scenario::Options;
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
@@ -30,16 +30,15 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
-/// One test for each scenario of a chain other than the devnode, named like the file without its extension.
+/// One test for each recording, named like its scenario without the extension. While recording, every scenario of a
+/// single network other than the devnode has a test.
 fn trials() -> Result<Vec<Trial>, Failed> {
     let mut trials = Vec::new();
     for file in trialnet_cli::commands::files::expand(&[SCENARIOS.into()])? {
         let scenario: toml::Value = toml::from_str(&fs::read_to_string(&file)?)?;
-        // A recording holds the records of a single network.
-        let Some(network) = scenario.get("network") else {
-            continue;
-        };
-        if network["chain"].as_str() != Some("devnode") {
+        let is_real_chain = |network: &toml::Value| network["chain"].as_str() != Some("devnode");
+        let is_recordable = is_recording() && scenario.get("network").is_some_and(is_real_chain);
+        if is_recordable || recording_path(&file)?.is_file() {
             let name = file.with_extension("").display().to_string();
             trials.push(Trial::test(name, move || replay(&file)));
         }
@@ -47,63 +46,42 @@ fn trials() -> Result<Vec<Trial>, Failed> {
     Ok(trials)
 }
 
-fn replay(scenario: &Path) -> Result<(), Failed> {
+fn is_recording() -> bool {
+    env::var("TRIALNET_TEST_RECORD").is_some()
+}
+
+fn recording_path(scenario: &Path) -> Result<PathBuf, Failed> {
     let name = scenario.strip_prefix(SCENARIOS)?.with_extension("");
-    let recording = Path::new(RECORDINGS).join(format!("{}.jsonl.gz", name.display()));
-    if env::var("TRIALNET_TEST_RECORD").is_some() {
+    Ok(Path::new(RECORDINGS).join(format!("{}.jsonl.gz", name.display())))
+}
+
+fn replay(scenario: &Path) -> Result<(), Failed> {
+    let recording = recording_path(scenario)?;
+    if is_recording() {
         record(scenario, &recording)?;
     }
-    let report = decompress(&recording).and_then(|records| judge(scenario, &records));
-    let report = report.map_err(|error| {
-        format!(
-            "{}\nhelp: if the scenario is new or has changed, run `cargo xtask record {}`",
-            error.message().unwrap_or_default(),
-            name.display()
-        )
-    })?;
+    let report = judge(&decompress(&recording)?)?;
 
     let mut settings = insta::Settings::clone_current();
     settings.set_snapshot_path(std::path::absolute(recording.with_file_name(""))?);
     settings.set_prepend_module_to_snapshot(false);
     settings.set_omit_expression(true);
-    let snapshot = name.file_name().unwrap_or_default().display().to_string();
+    let snapshot = scenario.file_stem().unwrap_or_default().display().to_string();
     let summary = summarize(&report)?;
     settings.bind(|| insta::assert_snapshot!(snapshot, summary));
     Ok(())
 }
 
-/// Loads the run that is recorded: of a `[matrix]`, the first.
-fn load_first_run(scenario: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Failed> {
-    Ok(trialnet_scenario::load_all(scenario, &Options { seed, backend })
-        .map_err(|errors| errors.render(RenderStyle::PLAIN))?
-        .remove(0))
-}
-
-/// Judges `records` and checks the report against the scenario's `outcome`.
-fn judge(scenario: &Path, records: &str) -> Result<Report, Failed> {
-    let records: Vec<TimedRecord> = records.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    let Some(&Record::Begin { seed, backend, .. }) = records.first().map(|first| &first.record) else {
-        return Err("the recording does not start with a `begin` record".into());
-    };
-    let loaded = load_first_run(scenario, backend, Some(seed))?;
-    let mut judge = Judge::new(loaded.plan.first());
-    for record in &records {
-        judge.feed(record);
+/// Judges a recording, and checks the report against the `outcome` of its plan.
+fn judge(recording: &str) -> Result<Report, Failed> {
+    let mut lines = recording.lines();
+    let plan: Plan = serde_json::from_str(lines.next().ok_or("the recording is empty")?)?;
+    let mut judge = Judge::new(&plan);
+    for line in lines {
+        judge.feed(&serde_json::from_str(line)?);
     }
     let report = judge.report();
-    // A recording from before the closing audit cannot prove a pass. It must still lack nothing but evidence.
-    let has_phase = |phase| records.iter().any(|timed| timed.record == Record::Phase(phase));
-    let predates_audit = has_phase(Phase::Settling) && !has_phase(Phase::Auditing);
-    let lacks_records = |finding: &Finding| {
-        matches!(
-            finding.code,
-            FindingCode::EvidenceNotEvaluated | FindingCode::EvidenceFaultEnded
-        )
-    };
-    if predates_audit && loaded.plan.outcome().is_none() && report.findings.iter().all(lacks_records) {
-        return Ok(report);
-    }
-    match trialnet_report::outcome::check_outcome(&loaded.plan, &report) {
+    match trialnet_report::outcome::check_outcome(&plan.into(), &report) {
         Ok(()) => Ok(report),
         Err(mismatch) => Err(format!("{mismatch}\n{:#?}", report.findings).into()),
     }
@@ -137,9 +115,14 @@ fn summarize(report: &Report) -> Result<String, Failed> {
     Ok(text)
 }
 
-/// Runs a scenario and stores its records. A run with an unexpected outcome leaves the old recording in place.
+/// Runs a scenario, or the first run of its `[matrix]`, and stores the plan and the records. A run with an unexpected
+/// outcome leaves the old recording in place.
 fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
-    let local = load_first_run(scenario, BackendKind::Local, None);
+    let options = Options {
+        seed: None,
+        backend: BackendKind::Local,
+    };
+    let local = trialnet_scenario::load_all(scenario, &options);
     let backend: &[&str] = if local.is_ok() {
         &["--backend", "local"]
     } else {
@@ -152,23 +135,24 @@ fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
         .arg("run")
         .arg(scenario)
         .args(backend)
-        .args(local.map(|run| format!("--only={}", run.plan.name())))
+        .args(local.map(|runs| format!("--only={}", runs[0].plan.name())))
         .arg("--dir")
         .arg(dir.path().join("run"))
         .env(env::STATE_DIR, dir.path().join("state"))
         .output()?;
     let records = fs::read_to_string(dir.path().join("run").join(RECORDS))
         .map_err(|error| format!("{error}\n{}", String::from_utf8_lossy(&output.stderr)))?;
-    let records = redact_paths(records, dir.path())?;
-    judge(scenario, &records)?;
+    let plan: serde_json::Value = serde_json::from_str(&fs::read_to_string(dir.path().join("run").join(PLAN))?)?;
+    let text = redact_paths(format!("{plan}\n{records}"), dir.path())?;
+    judge(&text)?;
 
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-    encoder.write_all(records.as_bytes())?;
+    encoder.write_all(text.as_bytes())?;
     fs::create_dir_all(recording.with_file_name(""))?;
     Ok(fs::write(recording, encoder.finish()?)?)
 }
 
-/// Replaces this host's directories, which appear in log lines and probe details, with placeholders.
+/// Replaces this host's directories, which appear in the plan, in log lines and in probe details, with placeholders.
 fn redact_paths(records: String, run_dir: &Path) -> Result<String, Failed> {
     let home = env::var("HOME").map(PathBuf::from);
     let dirs = [

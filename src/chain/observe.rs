@@ -55,7 +55,7 @@ pub struct Config {
     /// How many of the newest blocks are not final yet. The observer skips their headers and application states.
     #[serde(default)]
     pub depth: u64,
-    /// Whether to record each node's newest blocks as [`Record::Branch`].
+    /// Whether to record each node's newest blocks as [`Record::Branch`], even if it reports no finalized height.
     #[serde(default)]
     pub records_branches: bool,
     /// The height of the chain's first block. If `None`, the observer searches each node's last 1,000 heights for it.

@@ -107,7 +107,7 @@ pub(crate) async fn mine_blocks(network: &Network, node: &str, blocks: u64) -> S
     let node = node.to_owned();
     network
         .engine
-        .wait_until(crate::network::RPC_TIMEOUT, move |judge| {
+        .wait_until(network.plan.timeouts.settle, move |judge| {
             judge.view().knows_branch(&node, height)
         })
         .await;

@@ -20,7 +20,7 @@ use trialnet_model::record::Query;
 use trialnet_model::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
 use trialnet_model::sync::lock;
 use trialnet_model::upgrade::{KeyMove, Upgrade};
-use trialnet_model::{Action, Attach, Condition, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode, effects};
+use trialnet_model::{Action, Attach, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode, effects};
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
@@ -380,11 +380,7 @@ pub(crate) const fn tested_query(step: &Step) -> Option<Query> {
     let Action::Expect(expect) = &step.action else {
         return None;
     };
-    match expect.condition {
-        Condition::Peers(_) => Some(Query::Peers),
-        Condition::Validators { .. } => Some(Query::Validators),
-        _ => None,
-    }
+    expect.condition.tested_query()
 }
 
 /// Returns the node names by validator address, in upper-case hex.

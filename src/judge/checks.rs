@@ -4,6 +4,7 @@ pub(crate) mod agreement;
 mod assertions;
 mod escrow;
 mod faults;
+mod finality;
 mod lag;
 mod load;
 pub(crate) mod minority;
@@ -11,12 +12,10 @@ pub(crate) mod processes;
 mod recovery;
 mod regression;
 pub(crate) mod responses;
-mod rollouts;
 mod shutdown;
 mod stall;
 pub(crate) mod steps;
 mod transactions;
-mod validators;
 mod workload;
 
 use crate::check::Check;
@@ -40,17 +39,15 @@ impl Checks {
                 Box::new(regression::HeightRegression::default()),
                 Box::new(minority::Minority::default()),
                 Box::new(stall::Stall::default()),
-                Box::new(stall::FinalityStall::default()),
+                Box::new(finality::FinalityStall::default()),
                 Box::new(lag::Lag::default()),
                 Box::new(processes::Restarts),
                 Box::new(responses::Responses::default()),
-                Box::new(validators::ValidatorSet::default()),
                 Box::new(transactions::Transactions::default()),
                 Box::new(escrow::Escrow::default()),
                 Box::new(load::Loads::default()),
                 Box::new(workload::Workloads::default()),
                 Box::new(assertions::Assertions::default()),
-                Box::new(rollouts::Rollouts),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),
             ],

@@ -2,12 +2,19 @@
 
 pub(crate) use trialnet_model::quorum::holds_quorum;
 use trialnet_model::quorum::{Effect, NetworkModel};
-use trialnet_model::{Fault, Plan, Targets, effects, quorum};
+use trialnet_model::{Fault, Ms, Plan, Targets, effects, quorum};
 
 /// Returns how many blocks already in progress may still be committed after nodes lose their quorum.
 pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {
     net.consensus
         .max_trailing_blocks(net.powers.iter().filter(|power| **power > 0).count())
+}
+
+/// Returns the longest time that committing or syncing one block may take because links are delayed by `delay`.
+///
+/// A block takes three sequential messages, and several rounds if the consensus timeouts are shorter than the delay.
+pub(crate) const fn block_time_under_delay(delay: Ms) -> Ms {
+    Ms(delay.0.saturating_mul(10))
 }
 
 /// Returns the plan's network as input for the quorum analysis. The result's `powers` has one entry per node, and a

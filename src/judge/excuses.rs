@@ -8,7 +8,7 @@ mod restarts;
 pub(crate) mod starvation;
 
 use trialnet_model::Ms;
-use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::codes::{Dependency, InfraCode};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
@@ -18,6 +18,8 @@ use crate::excuses::starvation::Starvation;
 use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
 use crate::view::change::Change;
+use crate::view::faults::FaultId;
+use crate::view::nodes::NodeId;
 use crate::view::steps::has_expectation;
 
 /// How late the judge may learn that a resource ran out, because resources are polled.
@@ -34,8 +36,8 @@ pub(crate) enum Cause {
     Exhaustion,
     /// The clusters of the network have lost their connection.
     Disconnection,
-    /// The fault with this index did not work as declared, or could not be reverted.
-    FailedFault(usize),
+    /// This fault did not work as declared, or could not be reverted.
+    FailedFault(FaultId),
     /// Kubernetes was late to restart a target of a fault.
     LateRestart,
     /// A service has exited.
@@ -52,7 +54,7 @@ pub(crate) struct Excuse {
     pub(crate) cause: Cause,
     pub(crate) description: String,
     /// The nodes on which the condition was measured; empty for the host.
-    pub(crate) nodes: Vec<usize>,
+    pub(crate) nodes: Vec<NodeId>,
     pub(crate) from: Ms,
     /// `None` if the condition has not ended.
     pub(crate) until: Option<Ms>,
@@ -72,22 +74,22 @@ impl Excuse {
     }
 
     /// Returns the excuse that the fault at index `at` provides; `None` if it has worked as declared.
-    pub(crate) fn of_fault(view: &View, at: usize) -> Option<Self> {
+    pub(crate) fn of_fault(view: &View, at: FaultId) -> Option<Self> {
         let tracked = &view.faults[at];
         let (description, from) = match tracked.invalid_reason() {
-            Some(reason) => (reason, tracked.planned?),
+            Some(reason) => (reason, tracked.planned()?),
             None => {
-                let failed = tracked.revert_failed?;
-                let description = format!("\"{}\" could not be reverted", tracked.fault.id);
-                (description, tracked.ending.or(tracked.reverted).unwrap_or(failed))
+                let failed = tracked.revert_failed()?;
+                let description = format!("\"{}\" could not be reverted", tracked.fault().id);
+                (description, tracked.ending().or(tracked.reverted()).unwrap_or(failed))
             }
         };
         Some(Self {
             cause: Cause::FailedFault(at),
             description,
-            nodes: tracked.targets.clone(),
+            nodes: tracked.targets().to_vec(),
             from,
-            until: tracked.revert_verified,
+            until: tracked.revert_verified(),
         })
     }
 
@@ -100,10 +102,8 @@ impl Excuse {
     fn covers(&self, view: &View, draft: &DraftFinding) -> bool {
         let is_deadline = matches!(draft.symptom, Symptom::MissedDeadline { .. } | Symptom::SlowLoad { .. });
         let blames_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
-        let is_recovery = matches!(
-            draft.code,
-            FindingCode::ExpectRecovery | FindingCode::LivenessNotRecovered | FindingCode::UpgradeGate
-        );
+        let dependency = draft.code.dependency();
+        let is_recovery = matches!(dependency, Dependency::Recovery | Dependency::Upgrade);
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
             Cause::Starvation | Cause::LateRestart => blames_chain && is_deadline,
@@ -114,22 +114,15 @@ impl Excuse {
             Cause::FailedFault(at) => {
                 let is_expectation = draft
                     .step
-                    .is_some_and(|step| has_expectation(&view.run.plan.steps[step]))
+                    .is_some_and(|step| has_expectation(&view.run.plan().steps[step]))
                     && draft.class != Class::SafetyViolated;
-                let was_slowed = blames_chain && is_deadline && view.faults[at].exceeded_scope;
-                let is_premise = draft.depends_on.contains(&at) && view.faults[at].no_effect.is_some();
+                let was_slowed = blames_chain && is_deadline && view.faults[at].exceeded_scope();
+                let is_premise = draft.depends_on.contains(&at) && view.faults[at].no_effect().is_some();
                 is_premise || is_concurrent && (is_expectation || was_slowed)
             }
+            // A relayer or an indexer can affect any value that a scenario reads, but not the chain's progress.
             Cause::ServiceExit => {
-                // A relayer or an indexer can affect any value that a scenario reads, but not the chain's progress.
-                let may_use_service = matches!(
-                    draft.code,
-                    FindingCode::ExpectCommand
-                        | FindingCode::ExpectRpc
-                        | FindingCode::ExpectMetric
-                        | FindingCode::ExpectLog
-                );
-                may_use_service && draft.symptom != Symptom::WrongValue && is_concurrent
+                dependency == Dependency::Services && draft.symptom != Symptom::WrongValue && is_concurrent
             }
             Cause::UndecidedBranch => is_recovery,
             Cause::UnreadSigners => {
@@ -152,7 +145,7 @@ pub(crate) struct Excuses {
 
 impl Excuses {
     pub(crate) fn observe(&mut self, view: &View, record: &Record) {
-        if view.run.closed.is_some() {
+        if view.run.closed().is_some() {
             return;
         }
         self.starvation.observe(view, record);
@@ -160,19 +153,19 @@ impl Excuses {
             Record::InfraError(error) if is_exhaustion(error.code().into()) => self.listed.push(Excuse {
                 cause: Cause::Exhaustion,
                 description: error.message().to_owned(),
-                nodes: Vec::from_iter(error.node().and_then(|name| view.nodes.index_of(name))),
-                from: view.run.now.since(DETECTION_DELAY),
+                nodes: Vec::from_iter(error.node().and_then(|name| view.nodes.id_of(name))),
+                from: view.run.now().since(DETECTION_DELAY),
                 until: None,
             }),
             Record::InfraError(error) if error.code() == InfraCode::ClusterLink => self.listed.push(Excuse {
                 cause: Cause::Disconnection,
                 description: error.message().to_owned(),
                 nodes: Vec::new(),
-                from: view.run.now.since(DISCONNECTION_DELAY),
+                from: view.run.now().since(DISCONNECTION_DELAY),
                 until: None,
             }),
             Record::Fault { id, state, .. } => {
-                let Some(at) = view.faults.index_of(id) else { return };
+                let Some(at) = view.faults.id_of(id) else { return };
                 if matches!(
                     state,
                     FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed
@@ -184,7 +177,7 @@ impl Excuses {
                     .iter_mut()
                     .filter(|excuse| excuse.cause == Cause::FailedFault(at))
                 {
-                    excuse.until = view.faults[at].revert_verified;
+                    excuse.until = view.faults[at].revert_verified();
                 }
             }
             _ => {}
@@ -195,9 +188,9 @@ impl Excuses {
         {
             self.listed.push(Excuse {
                 cause: Cause::ServiceExit,
-                description: format!("the service {} has exited", view.nodes[i].name),
+                description: format!("the service {} has exited", view.nodes[i].name()),
                 nodes: vec![i],
-                from: view.run.now,
+                from: view.run.now(),
                 until: None,
             });
         }

@@ -20,7 +20,7 @@ use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Condition, Expect, Ms, Window};
 
-use crate::check::Check;
+use crate::check::{Check, CheckId};
 use crate::checks::steps::unfinished_step_draft;
 use crate::excuses::Excuse;
 use crate::expect::attempts::Attempts;
@@ -29,8 +29,9 @@ use crate::expect::halts::{HaltRule, RecoveryRule};
 use crate::expect::load_goals::LoadRule;
 use crate::expect::rule::{Decision, Rule};
 use crate::expect::window::Evaluator;
-use crate::findings::{DraftFinding, FindingEntry, Findings};
-use crate::obligations::{Proof, State, Subject, held_unless};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger, Subject};
+use crate::obligations::{Obligation, Obligations, whole_network};
 use crate::overrules::expects_no_quorum;
 use crate::view::View;
 
@@ -49,8 +50,8 @@ pub enum StepOutcome {
 }
 
 fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
-    let began = view.steps.get(step)?.began?;
-    Some(match &view.run.plan.steps[step].action {
+    let began = view.steps.get(step)?.began()?;
+    Some(match &view.run.plan().steps[step].action {
         Action::Expect(expect) => match (&expect.condition, expect.window) {
             (Condition::Halt { of }, window) => Box::new(HaltRule::new(view, of, began, window)),
             (Condition::Recovery { of }, window) => Box::new(RecoveryRule::new(of, began, window)),
@@ -77,9 +78,10 @@ fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
 #[derive(Clone, Debug)]
 struct Decided {
     at: Ms,
-    code: FindingCode,
+    check: CheckId,
     outcome: StepOutcome,
-    obligations: Vec<(Subject, State)>,
+    /// The subjects on which the expectation was met; empty if it has a finding.
+    subjects: Vec<Subject>,
 }
 
 /// The expectations that have begun, by step index.
@@ -90,7 +92,7 @@ pub(crate) struct Expectations {
 }
 
 impl Check for Expectations {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         match record {
             Record::Step {
                 step,
@@ -109,21 +111,21 @@ impl Check for Expectations {
             Record::Headers { .. } | Record::AppState { .. } => return,
             _ => {}
         }
-        if view.run.infra_lost {
+        if view.run.infra_lost() {
             return;
         }
-        let is_teardown = view.run.closed.is_some() && *record != Record::Phase(Phase::TearingDown);
+        let is_teardown = view.run.closed().is_some() && *record != Record::Phase(Phase::TearingDown);
         self.open.retain(|step, rule| {
             let forbids_line =
                 |expect: &Expect| matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never;
             if is_teardown && !view.run.expectation(*step).is_some_and(forbids_line) {
                 return true;
             }
-            let Some(decision) = rule.evaluate(view, record, findings) else {
+            let Some(decision) = rule.evaluate(view, record, ledger.findings()) else {
                 return true;
             };
             self.decided
-                .insert(*step, conclude(view, *step, rule.as_ref(), decision, findings));
+                .insert(*step, conclude(view, *step, rule.as_ref(), decision, ledger));
             false
         });
     }
@@ -132,23 +134,27 @@ impl Check for Expectations {
         true
     }
 
-    fn deadlines(&self, view: &View) -> Vec<Ms> {
+    fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
         self.open.values().flat_map(|rule| rule.deadlines(view)).collect()
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let decided = self.decided.iter().map(|(step, decided)| {
-            let obligations = match self.find_failed_fault(view, *step) {
-                Some(_) => Vec::new(),
-                None => decided.obligations.clone(),
-            };
-            Proof::new(decided.code.as_str(), &[], obligations).in_step(*step)
+            let is_valid = self.find_failed_fault(view, *step).is_none();
+            let subjects = decided.subjects.iter().filter(|_| is_valid);
+            Obligations::new(
+                decided.check,
+                subjects.map(|subject| (*subject, Obligation::Evaluated)).collect(),
+            )
         });
         let open = self.open.iter().map(|(step, rule)| {
-            let missing = vec![unfinished_step_draft(view, &view.run.plan.steps[*step])];
-            Proof::new(rule.define().0.as_str(), &[], held_unless(missing)).in_step(*step)
+            let missing = vec![unfinished_step_draft(view, &view.run.plan().steps[*step])];
+            Obligations::new(
+                CheckId::Expectation(*step, rule.define().0.as_str()),
+                whole_network(missing),
+            )
         });
-        decided.chain(open).chain(self.prove_activity(view)).collect()
+        decided.chain(open).chain(self.require_activity(view)).collect()
     }
 }
 
@@ -157,7 +163,7 @@ impl Expectations {
     pub(crate) fn outcome(&self, view: &View, step: usize) -> Option<StepOutcome> {
         let outcome = match (self.decided.get(&step), self.open.get(&step)) {
             (Some(decided), _) => decided.outcome.clone(),
-            (None, Some(_)) if view.run.infra_lost => {
+            (None, Some(_)) if view.run.infra_lost() => {
                 StepOutcome::Inconclusive("the infrastructure that ran the nodes is gone".to_owned())
             }
             (None, Some(rule)) => StepOutcome::Pending(rule.describe(view)),
@@ -179,19 +185,22 @@ impl Expectations {
 
     /// Returns a fault that did not work as declared during `step`. Even an expectation that was met is then invalid.
     fn find_failed_fault(&self, view: &View, step: usize) -> Option<Excuse> {
-        let until = self.decided_at(step).or(view.run.closed).unwrap_or(view.run.now);
-        let mut failed = (0..view.faults.len()).filter_map(|at| Excuse::of_fault(view, at));
+        let until = self.decided_at(step).or(view.run.closed()).unwrap_or(view.run.now());
+        let mut failed = view
+            .faults
+            .iter()
+            .filter_map(|tracked| Excuse::of_fault(view, tracked.id()));
         failed.find(|excuse| excuse.overlaps(view.steps.began(&view.run, step), until))
     }
 
     /// Returns an unchecked obligation for a run in which nothing has happened that could have failed.
-    fn prove_activity(&self, view: &View) -> Option<Proof> {
+    fn require_activity(&self, view: &View) -> Option<Obligations> {
         let ready = view
             .run
-            .ready
-            .filter(|_| view.nodes.iter().any(|node| node.last.is_some()))?;
+            .ready()
+            .filter(|_| view.nodes.iter().any(|node| node.polls().last().is_some()))?;
         let is_met = |decided: &Decided| matches!(decided.outcome, StepOutcome::Met(_));
-        if view.chain.heights.quorum > view.run.ready_height || self.decided.values().any(is_met) {
+        if view.chain.quorum_height() > view.run.ready_height() || self.decided.values().any(is_met) {
             return None;
         }
         let expected = "at least one expectation is met or one block is committed";
@@ -200,41 +209,47 @@ impl Expectations {
             view.nodes.describe_heights()
         );
         let draft = DraftFinding::new(FindingCode::EvidenceNoProgress, ready, expected, observed)
-            .at_height(view.chain.heights.quorum);
-        Some(Proof::new("progress", &[], held_unless(vec![draft])))
+            .at_height(view.chain.quorum_height());
+        Some(Obligations::new(
+            CheckId::Mandatory("progress"),
+            whole_network(vec![draft]),
+        ))
     }
 }
 
 /// Whether `step` expects a halt, although its nodes have had a quorum ever since it began. That happens if a fault
 /// expires early. A chain that stalls then must not pass.
 fn is_unexplained_halt(view: &View, step: usize) -> bool {
-    let planned = &view.run.plan.steps[step];
-    if !expects_no_quorum(planned) || planned.overrules_quorum() || view.chain.net.consensus == ConsensusModel::Unknown
+    let planned = &view.run.plan().steps[step];
+    if !expects_no_quorum(planned)
+        || planned.overrules_quorum()
+        || view.chain.net().consensus == ConsensusModel::Unknown
     {
         return false;
     }
-    let liveness = &view.quorum.liveness;
+    let liveness = view.quorum.liveness();
     let quorum_since = match planned.expected_halt() {
         Some(_) => liveness.live_since,
         None => liveness.finalizing_since,
     };
     let is_connected = match view.run.expectation(step).and_then(|expect| expect.nodes.as_ref()) {
-        Some(names) => view.nodes.indices_of(names).iter().any(|i| liveness.quorum_side[*i]),
+        Some(names) => view.nodes.ids_of(names).iter().any(|i| view.quorum.is_connected(*i)),
         None => true,
     };
     is_connected && quorum_since.is_some_and(|since| since <= view.steps.began(&view.run, step))
 }
 
-/// Reports the finding of a decision, if it has one, and returns the step's outcome.
-fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findings: &mut Findings) -> Decided {
+/// Writes a decision to the ledger, and returns the step's outcome.
+fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledger: &mut Ledger) -> Decided {
     let (code, condition) = rule.define();
     let observed = rule.describe(view);
     let began = view.steps.began(&view.run, step);
-    let decided = |outcome, obligations| Decided {
-        at: view.run.now,
-        code,
+    let check = CheckId::Expectation(step, code.as_str());
+    let decided = |outcome, subjects| Decided {
+        at: view.run.now(),
+        check,
         outcome,
-        obligations,
+        subjects,
     };
     let draft = match decision {
         Decision::Met if is_unexplained_halt(view, step) => {
@@ -247,13 +262,13 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findi
             if subjects.is_empty() {
                 subjects.push(None);
             }
-            return decided(
-                StepOutcome::Met(observed),
-                subjects.into_iter().map(|subject| (subject, State::Held)).collect(),
-            );
+            for subject in &subjects {
+                ledger.record(view, check, *subject, Evaluation::Fine);
+            }
+            return decided(StepOutcome::Met(observed), subjects);
         }
         Decision::Failed { node, when, symptom } => {
-            let height = node.map_or(Some(view.chain.heights.quorum), |i| view.nodes[i].height());
+            let height = node.map_or(Some(view.chain.quorum_height()), |i| view.nodes[i].height());
             let draft = DraftFinding::new(code, began, format!("{condition} {when}").trim_end(), &observed);
             draft
                 .on_node(node)
@@ -276,17 +291,10 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, findi
         }
         Decision::Other(draft) => *draft,
     };
-    let mut entry = FindingEntry::new(draft.in_step(step), Vec::new());
-    // An invariant may have reported the same safety violation already.
-    let is_known =
-        entry.draft.class == Class::SafetyViolated && findings.assign_to_step(entry.draft.code, entry.draft.node, step);
-    if !is_known {
-        entry.excuse = findings.add(view, entry.draft.clone());
-    }
-    let outcome = match (&entry.excuse, entry.state()) {
-        (Some(excuse), _) => StepOutcome::Inconclusive(format!("{}; {observed}", excuse.description)),
-        (None, State::Failed(_)) => StepOutcome::Failed(observed),
-        (None, _) => StepOutcome::Inconclusive(entry.draft.observed.clone()),
+    let outcome = match ledger.report_for_step(view, check, draft.clone().in_step(step)) {
+        Some(excuse) => StepOutcome::Inconclusive(format!("{}; {observed}", excuse.description)),
+        None if draft.class < Class::Infrastructure => StepOutcome::Failed(observed),
+        None => StepOutcome::Inconclusive(draft.observed),
     };
-    decided(outcome, vec![(entry.draft.node, entry.state())])
+    decided(outcome, Vec::new())
 }

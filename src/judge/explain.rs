@@ -2,7 +2,7 @@
 //! that is closest to the cause first. A fatal log line decides the verdict only if the network never becomes ready.
 
 use trialnet_model::Ms;
-use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
 use trialnet_model::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
@@ -11,7 +11,8 @@ use crate::excuses::Cause;
 use crate::findings::{DraftFinding, FindingEntry, Symptom};
 use crate::text::{format_duration, join_list};
 use crate::view::View;
-use crate::view::nodes::{MAX_GAP, NodeTrack, describe_cause};
+use crate::view::nodes::polls::{MAX_GAP, describe_cause};
+use crate::view::nodes::{NodeId, NodeTrack};
 
 /// How long before a stall a fatal error may be logged and still explain it. The last height is observed with a delay.
 const FATAL_LINE_LEAD: Ms = Ms::secs(5);
@@ -28,7 +29,7 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
         observed = format!("{observed}; repeated {times}");
         observed.extend(entry.last_height.map(|height| format!(", last at height {height}")));
     }
-    let name = |i: usize| view.nodes[i].name.clone();
+    let name = |i: NodeId| view.nodes[i].name().clone();
     Finding {
         code: match entry.excuse.as_ref().map(|excuse| excuse.cause) {
             Some(Cause::Starvation) => FindingCode::EvidenceStarved,
@@ -96,14 +97,8 @@ fn distance_from_cause(entry: &FindingEntry) -> u8 {
 fn lacks_progress(draft: &DraftFinding) -> bool {
     let needs_blocks = draft.class == Class::LivenessFailed
         || matches!(
-            draft.code,
-            FindingCode::ExpectHeight
-                | FindingCode::ExpectFinality
-                | FindingCode::ExpectLag
-                | FindingCode::ExpectTx
-                | FindingCode::MembershipNotInForce
-                | FindingCode::UpgradeGate
-                | FindingCode::RunTimeout
+            draft.code.dependency(),
+            Dependency::Blocks | Dependency::Node | Dependency::Upgrade
         );
     needs_blocks && matches!(draft.symptom, Symptom::MissedDeadline { .. })
 }
@@ -120,12 +115,12 @@ fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> 
 
 /// Returns a finding for the first fatal log line after which its node made no progress. It considers the log of
 /// `node`, or else those of all nodes that should be running.
-pub(crate) fn fatal_error_draft(view: &View, node: Option<usize>) -> Option<DraftFinding> {
-    let (at, i, line) = view.logs.fatal_lines.iter().find(|(at, i, _)| {
+pub(crate) fn fatal_error_draft(view: &View, node: Option<NodeId>) -> Option<DraftFinding> {
+    let (at, i, line) = view.logs.fatal_lines().iter().find(|(at, i, _)| {
         let track = &view.nodes[*i];
-        let should_run = track.started && !view.faults.is_taken_out(&view.quorum, *i);
+        let should_run = track.started() && !view.faults.is_taken_out(&view.quorum, *i);
         let is_concerned = node.map_or(should_run, |named| named == *i);
-        is_concerned && *at >= track.process_started && track.grew <= *at + MAX_GAP
+        is_concerned && *at >= track.process().started_at() && track.polls().grew() <= *at + MAX_GAP
     })?;
     let observed = format!("the node has made no progress since{FATAL_LINE_LABEL}{line}");
     let draft = DraftFinding::new(
@@ -134,7 +129,7 @@ pub(crate) fn fatal_error_draft(view: &View, node: Option<usize>) -> Option<Draf
         "no fatal error in the node's log",
         observed,
     );
-    Some(draft.on_node(*i).at_height(view.nodes[*i].max_height))
+    Some(draft.on_node(*i).at_height(view.nodes[*i].polls().max_height()))
 }
 
 /// Describes the fault that ended last, and the last known state of each node. Nodes in one state share a line.
@@ -142,25 +137,25 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
     let ended = view
         .faults
         .iter()
-        .filter_map(|tracked| Some((tracked.revert_verified?, tracked)));
+        .filter_map(|tracked| Some((tracked.revert_verified()?, tracked)));
     let last = ended.filter(|(at, _)| *at <= draft.detected).max_by_key(|(at, _)| *at);
     let mut lines = Vec::from_iter(last.map(|(at, tracked)| {
-        let targets = join_list(tracked.targets.iter().map(|i| view.nodes[*i].name.clone()));
+        let targets = join_list(tracked.targets().iter().map(|i| view.nodes[*i].name().clone()));
         let ago = format_duration(draft.detected.since(at));
         format!(
             "last fault: {} `{}` on {targets}, ended {ago} earlier",
-            tracked.fault.keyword(),
-            tracked.fault.id
+            tracked.fault().keyword(),
+            tracked.fault().id
         )
     }));
-    let mut nodes = view.nodes.indices_where(|i| view.nodes[i].started);
+    let mut nodes = view.nodes.ids_where(|i| view.nodes[i].started());
     nodes.sort_by_key(|i| draft.node != Some(*i));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for node in nodes.into_iter().map(|i| &view.nodes[i]) {
         let state = describe_state(node);
         match groups.iter_mut().find(|(known, _)| *known == state) {
-            Some((_, names)) => names.push(node.name.clone()),
-            None => groups.push((state, vec![node.name.clone()])),
+            Some((_, names)) => names.push(node.name().clone()),
+            None => groups.push((state, vec![node.name().clone()])),
         }
     }
     lines.extend(
@@ -173,18 +168,19 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
 
 fn describe_state(node: &NodeTrack) -> String {
     let mut parts = Vec::from_iter(node.height().map(|height| format!("height {height}")));
-    match (&node.rpc_failure, &node.last) {
-        _ if node.alive == Some(false) => parts.push("not running".to_owned()),
+    match (node.polls().rpc_failure(), node.polls().last()) {
+        _ if node.process().alive() == Some(false) => parts.push("not running".to_owned()),
         (Some(streak), _) => parts.push(describe_cause(streak.cause).to_owned()),
         (None, Some(last)) => {
-            parts.extend(node.round.map(|round| format!("round {round}")));
+            parts.extend(node.answers().round().map(|round| format!("round {round}")));
             parts.push(if last.catching_up { "syncing" } else { "not syncing" }.to_owned());
-            parts.extend(node.peers.map(|peers| trialnet_model::count(peers, "peer")));
+            parts.extend(node.answers().peers().map(|peers| trialnet_model::count(peers, "peer")));
         }
         (None, None) => parts.push("not observed".to_owned()),
     }
     parts.extend(
-        node.frequent_error
+        node.answers()
+            .frequent_error()
             .iter()
             .map(|(line, count)| format!("{count} × {line}")),
     );
@@ -196,7 +192,7 @@ fn describe_state(node: &NodeTrack) -> String {
 /// about the whole network quotes the error of any node; a start timeout quotes the first of the run.
 fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     let observed = draft.observed.as_str();
-    let mut matching = view.logs.fatal_lines.iter().filter(|(at, i, _)| match draft.node {
+    let mut matching = view.logs.fatal_lines().iter().filter(|(at, i, _)| match draft.node {
         Some(node) => node == *i,
         None => *at + FATAL_LINE_LEAD >= draft.since,
     });
@@ -205,7 +201,7 @@ fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     } else if draft.code.family() == "liveness" && draft.code != FindingCode::LivenessFatalError {
         matching.next_back()
     } else if draft.code == FindingCode::Infra(InfraCode::StartTimeout) {
-        view.logs.fatal_lines.first()
+        view.logs.fatal_lines().first()
     } else {
         None
     };
@@ -218,6 +214,6 @@ fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     }
     match draft.node {
         Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
-        None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", view.nodes[*i].name),
+        None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", view.nodes[*i].name()),
     }
 }

@@ -7,8 +7,9 @@ use trialnet_model::verdict::Class;
 
 use crate::excuses::starvation::Starvation;
 use crate::excuses::{Excuse, Excuses};
-use crate::obligations::{State, violations_of};
 use crate::view::View;
+use crate::view::faults::FaultId;
+use crate::view::nodes::NodeId;
 
 /// How an obligation was violated, which decides what can excuse the violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,14 +24,14 @@ pub(crate) enum Symptom {
     SlowLoad { since: Ms },
 }
 
-/// A finding in the judge's internal form, with node indices and absolute times. The report converts it to a `Finding`.
+/// A finding in the judge's internal form, with node IDs and absolute times. The report converts it to a `Finding`.
 #[derive(Clone, Debug)]
 pub(crate) struct DraftFinding {
     pub(crate) code: FindingCode,
     /// The class of the finding if it has no excuse.
     pub(crate) class: Class,
     pub(crate) symptom: Symptom,
-    pub(crate) node: Option<usize>,
+    pub(crate) node: Option<NodeId>,
     pub(crate) height: Option<u64>,
     pub(crate) expected: String,
     pub(crate) observed: String,
@@ -38,8 +39,8 @@ pub(crate) struct DraftFinding {
     /// When the judge detected the problem, which may be later than its start (`since`).
     pub(crate) detected: Ms,
     pub(crate) step: Option<usize>,
-    /// The indices of the faults that the finding assumes to have worked. If one did not, the finding is invalid.
-    pub(crate) depends_on: Vec<usize>,
+    /// The faults that the finding assumes to have worked. If one did not, the finding is invalid.
+    pub(crate) depends_on: Vec<FaultId>,
 }
 
 impl DraftFinding {
@@ -75,7 +76,7 @@ impl DraftFinding {
         Self { class, ..self }
     }
 
-    pub(crate) fn on_node(mut self, node: impl Into<Option<usize>>) -> Self {
+    pub(crate) fn on_node(mut self, node: impl Into<Option<NodeId>>) -> Self {
         self.node = node.into();
         self
     }
@@ -124,24 +125,17 @@ impl FindingEntry {
         self.excuse.as_ref().map_or(self.draft.class, Excuse::class)
     }
 
-    /// Returns the state in which the finding leaves its obligation.
-    pub(crate) fn state(&self) -> State {
-        match self.class() < Class::Infrastructure {
-            true => State::Failed(self.draft.code),
-            false => State::unchecked(self.draft.clone()),
-        }
-    }
-
-    /// Appends the finding to `entries`, or counts it as a repetition of an earlier one.
-    pub(crate) fn merge_into(self, entries: &mut Vec<Self>) {
-        let is_same = |other: &&mut Self| other.draft.is_same(&self.draft) && other.class() == self.class();
-        match entries.iter_mut().find(is_same) {
-            Some(first) => {
-                first.repeats += 1;
-                first.last_height = self.draft.height.or(first.last_height);
-            }
-            None => entries.push(self),
-        }
+    /// Appends the finding to `entries`, or counts it as a repetition of an earlier one. Returns its index.
+    pub(crate) fn merge_into(self, entries: &mut Vec<Self>) -> usize {
+        let is_same = |other: &Self| other.draft.is_same(&self.draft) && other.class() == self.class();
+        let Some(index) = entries.iter().position(is_same) else {
+            entries.push(self);
+            return entries.len() - 1;
+        };
+        let first = &mut entries[index];
+        first.repeats += 1;
+        first.last_height = self.draft.height.or(first.last_height);
+        index
     }
 }
 
@@ -170,41 +164,30 @@ impl Findings {
         }
     }
 
-    /// Stores a finding with its excuse, unless its invariant is disabled. Returns the excuse.
-    pub(crate) fn add(&mut self, view: &View, mut draft: DraftFinding) -> Option<Excuse> {
-        let mut disabled = view.run.plan.invariants.disabled.iter();
-        let is_disabled =
-            draft.step.is_none() && disabled.any(|invariant| violations_of(*invariant).contains(&draft.code));
-        if is_disabled || self.follows_from_lost_control(view, &draft) {
+    /// Stores a finding, and returns its index and its excuse. Returns `None` if the finding only shows that trialnet
+    /// has lost the nodes, which has its own finding and ends the run.
+    pub(crate) fn add(&mut self, view: &View, mut draft: DraftFinding) -> Option<(usize, Option<Excuse>)> {
+        let is_consequence = match draft.class {
+            Class::Infrastructure => false,
+            Class::LivenessFailed | Class::ExpectationFailed => view.run.infra_lost(),
+            _ => view.run.deleted_externally(),
+        };
+        if is_consequence {
             return None;
         }
-        draft.detected = view.run.now;
+        draft.detected = view.run.now();
         let excuse = self.excuses.find(view, &draft);
         let mut entry = FindingEntry::new(draft, view.faults.active_ids());
         entry.excuse.clone_from(&excuse);
-        entry.merge_into(&mut self.entries);
-        excuse
+        Some((entry.merge_into(&mut self.entries), excuse))
     }
 
-    /// Whether a finding only shows that pods were removed externally or that the supervisor is gone, which has its own
-    /// finding and ends the run.
-    fn follows_from_lost_control(&self, view: &View, draft: &DraftFinding) -> bool {
-        match draft.code {
-            FindingCode::Infra(
-                InfraCode::FaultExceededScope
-                | InfraCode::FaultNoEffect
-                | InfraCode::RevertFailed
-                | InfraCode::ExitAtStart,
-            ) => {
-                view.run.deleted_externally
-                    || self
-                        .drafts()
-                        .any(|other| other.code == FindingCode::Infra(InfraCode::Evicted))
-            }
-            FindingCode::Infra(_) => false,
-            _ if matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed) => view.run.infra_lost,
-            _ => view.run.deleted_externally,
-        }
+    /// Whether something other than trialnet has removed a pod.
+    pub(crate) fn has_lost_pod(&self, view: &View) -> bool {
+        view.run.deleted_externally()
+            || self
+                .drafts()
+                .any(|draft| draft.code == FindingCode::Infra(InfraCode::Evicted))
     }
 
     pub(crate) fn entries(&self) -> &[FindingEntry] {
@@ -236,26 +219,14 @@ impl Findings {
             .any(|draft| draft.code == code && draft.step == Some(step))
     }
 
-    /// Attributes to `step` an existing finding that has this `code` and `node` but no step. Returns `false` if there
-    /// is no such finding.
-    pub(crate) fn assign_to_step(&mut self, code: FindingCode, node: Option<usize>, step: usize) -> bool {
-        let mut drafts = self.entries.iter_mut().map(|entry| &mut entry.draft);
-        let found = drafts.find(|draft| draft.code == code && draft.node == node && draft.step.is_none());
-        found.map(|draft| draft.step = Some(step)).is_some()
-    }
-
-    /// Whether a finding reports that node `i` does not respond or has exited.
-    pub(crate) fn reports_down(&self, view: &View, i: usize) -> bool {
-        let is_down = |draft: &DraftFinding| {
-            draft.node == Some(i)
-                && matches!(
-                    draft.code,
-                    FindingCode::LivenessHang
-                        | FindingCode::LivenessUnreachable
-                        | FindingCode::Infra(InfraCode::PortForward)
-                )
-        };
-        view.nodes.has_crashed(&view.run, i) || view.nodes[i].rpc_failure.is_some() && self.drafts().any(is_down)
+    /// Attributes to the step of `draft` an existing finding that has its code and node, but no step. Returns that
+    /// finding's index.
+    pub(crate) fn assign_to_step(&mut self, draft: &DraftFinding) -> Option<usize> {
+        let is_same =
+            |other: &DraftFinding| other.code == draft.code && other.node == draft.node && other.step.is_none();
+        let index = self.drafts().position(is_same)?;
+        self.entries[index].draft.step = draft.step;
+        Some(index)
     }
 
     /// Returns what was observed if the action of `step`, such as a load, did not have the required result.
@@ -267,27 +238,5 @@ impl Findings {
             .iter()
             .find(is_unmet)
             .map(|entry| entry.draft.observed.as_str())
-    }
-}
-
-/// The timer of a failure that lasts, such as a stall. It reports each episode once. If the finding is excused, the
-/// timer starts again, so that a failure that outlasts its excuse is still reported.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FailureTimer {
-    /// When the last finding was reported, and whether it was excused.
-    reported: Option<(Ms, bool)>,
-}
-
-impl FailureTimer {
-    /// Returns the start of the timeout of an episode that began at `began`; `None` if the episode has its finding.
-    pub(crate) fn start(&self, began: Ms) -> Option<Ms> {
-        match self.reported {
-            Some((at, is_excused)) if at > began => is_excused.then_some(at),
-            _ => Some(began),
-        }
-    }
-
-    pub(crate) fn report(&mut self, view: &View, findings: &mut Findings, draft: DraftFinding) {
-        self.reported = Some((view.run.now, findings.add(view, draft).is_some()));
     }
 }

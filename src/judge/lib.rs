@@ -1,9 +1,10 @@
 //! The judge: computes a run's findings and verdict from its records. It has no clock and no I/O, so judging a stored
 //! run gives the same result as judging it live.
 //!
-//! Each record first updates the [`View`] of the nodes, faults and steps, and then goes to every check. A check owns
-//! its state, and has one *obligation* per node, which ends as held, failed, waived or unchecked. A run passes only if
-//! none is failed or unchecked. Checks do not decide who is to blame: the module `excuses` does, for every finding.
+//! Each record first updates the [`View`] of the nodes, faults and steps, and then goes to every check. A check writes
+//! an *evaluation* of the record to the ledger: fine, violated or exempt. From these, each of its *obligations* ends as
+//! held, failed, waived or unchecked, and a run passes only if none is failed or unchecked. Checks do not decide who is
+//! to blame: the module `excuses` does, for every finding.
 //!
 //! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
 //! polled. Late responses are ordered by `sent`.
@@ -15,6 +16,7 @@ mod excuses;
 mod expect;
 mod explain;
 mod findings;
+mod ledger;
 mod obligations;
 mod overrules;
 mod report;
@@ -34,9 +36,11 @@ use crate::checks::Checks;
 use crate::checks::processes::may_follow_from_halt;
 pub use crate::expect::StepOutcome;
 use crate::explain::to_finding;
-use crate::findings::{DraftFinding, FindingEntry, Findings};
-use crate::obligations::{Proof, State};
+use crate::findings::{DraftFinding, FindingEntry};
+use crate::ledger::Ledger;
+use crate::obligations::Conclusion;
 pub use crate::view::View;
+use crate::view::nodes::NodeId;
 pub use crate::view::recovery::GateStatus;
 pub use crate::view::upgrade_halts::HaltStatus;
 
@@ -45,7 +49,7 @@ pub use crate::view::upgrade_halts::HaltStatus;
 pub struct Judge {
     view: View,
     checks: Checks,
-    findings: Findings,
+    ledger: Ledger,
 }
 
 impl Judge {
@@ -55,7 +59,7 @@ impl Judge {
         Self {
             view: View::new(plan),
             checks: Checks::new(),
-            findings: Findings::default(),
+            ledger: Ledger::default(),
         }
     }
 
@@ -64,50 +68,43 @@ impl Judge {
     /// A recurring problem is returned only the first time. [`Judge::report`] counts the repetitions, and may blame a
     /// different node for a hash conflict, or apply an excuse that was measured later.
     pub fn feed(&mut self, record: &TimedRecord) -> Vec<Finding> {
-        let was_closed = self.view.run.closed.is_some();
-        let had_ended = self.view.run.ended.is_some();
+        let was_closed = self.view.run.closed().is_some();
+        let had_ended = self.view.run.ended().is_some();
         self.view.apply(record);
         let record = &record.record;
-        self.findings.observe(&self.view, record);
+        self.ledger.observe(&self.view, record);
         for check in self.checks.iter_mut() {
             if !was_closed || check.judges_teardown() {
-                check.observe(&self.view, record, &mut self.findings);
+                check.observe(&self.view, record, &mut self.ledger);
             }
         }
         if *record == Record::End && !had_ended {
             self.report_unchecked();
         }
         let mut new = self.checks.agreement.conflicts.take_new(&self.view);
-        new.extend(self.findings.take_new());
-        for entry in &new {
-            self.view
-                .on_finding(entry.draft.code, entry.draft.node, entry.draft.step);
-        }
+        new.extend(self.ledger.take_new_findings());
         new.iter().map(|entry| to_finding(&self.view, entry)).collect()
     }
 
     /// Adds a finding for each unchecked obligation, unless a failure already explains why evidence is missing.
     fn report_unchecked(&mut self) {
         let has_failed = self.entries().iter().any(|entry| entry.class() < Class::Inconclusive);
-        if has_failed || self.view.run.interrupted {
+        if has_failed || self.view.run.interrupted() {
             return;
         }
-        for proof in self.proofs() {
-            for (_, state) in proof.obligations {
-                if let State::Unchecked(Some(draft)) = state
-                    && !self.findings.has_same(&draft)
-                {
-                    self.findings.add(&self.view, *draft);
-                }
+        let conclusions = self.conclude_checks().into_iter();
+        for draft in conclusions.flat_map(Conclusion::into_missing_evidence) {
+            if !self.ledger.findings().has_same(&draft) {
+                self.ledger.report_on_run(&self.view, draft);
             }
         }
-        if self.view.run.auditing.is_none() && self.findings.entries().is_empty() {
+        if self.view.run.auditing().is_none() && self.ledger.findings().entries().is_empty() {
             let observed = "the run ended before the recovery was checked";
-            self.findings.add(
+            self.ledger.report_on_run(
                 &self.view,
                 DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    self.view.run.now,
+                    self.view.run.now(),
                     "recovery after the last step",
                     observed,
                 ),
@@ -117,16 +114,16 @@ impl Judge {
 
     /// Returns all findings so far.
     fn entries(&self) -> Vec<FindingEntry> {
-        let mut entries = self.findings.entries().to_vec();
+        let mut entries = self.ledger.findings().entries().to_vec();
         entries.extend(self.checks.agreement.conflicts.findings(&self.view));
         entries
     }
 
     /// Returns the current state of every obligation.
-    fn proofs(&self) -> Vec<Proof> {
-        let entries = self.entries();
-        let proofs = self.checks.iter().flat_map(|check| check.proofs(&self.view));
-        proofs.map(|proof| proof.conclude(&self.view, &entries)).collect()
+    fn conclude_checks(&self) -> Vec<Conclusion> {
+        let all = self.checks.iter().flat_map(|check| check.obligations(&self.view));
+        all.map(|obligations| obligations.conclude(&self.view, &self.ledger))
+            .collect()
     }
 
     /// Returns the state of the nodes, faults and steps.
@@ -141,19 +138,22 @@ impl Judge {
     /// that no deadline is pending.
     #[must_use]
     pub fn next_due(&self) -> Option<Ms> {
-        if self.view.run.closed.is_some() {
+        if self.view.run.closed().is_some() {
             return None;
         }
-        let of_checks = self.checks.iter().flat_map(|check| check.deadlines(&self.view));
+        let of_checks = self
+            .checks
+            .iter()
+            .flat_map(|check| check.deadlines(&self.view, &self.ledger));
         let due = of_checks.chain(self.view.deadlines()).map(|due| due + Ms(1));
-        due.filter(|due| *due > self.view.run.now).min()
+        due.filter(|due| *due > self.view.run.now()).min()
     }
 
     /// Whether the run must end now: after an infrastructure error, or after a failed invariant unless the scenario
     /// continues. A failed expectation ends its own step.
     #[must_use]
     pub fn should_stop(&self) -> bool {
-        let stops_at_failure = !self.view.run.plan.invariants.continue_on_failure;
+        let stops_at_failure = !self.view.run.plan().invariants.continue_on_failure;
         let is_final = |entry: &FindingEntry| match entry.class() {
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
@@ -164,7 +164,7 @@ impl Judge {
             _ => false,
         };
         stops_at_failure && self.checks.agreement.conflicts.has_announced()
-            || self.findings.entries().iter().any(is_final)
+            || self.ledger.findings().entries().iter().any(is_final)
     }
 
     /// Whether the time for the final recovery has expired, so that any unmet condition is in the report.
@@ -177,8 +177,8 @@ impl Judge {
     #[must_use]
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
         let mut requests = self.checks.agreement.audit_requests(&self.view);
-        let is_down = |i: usize| self.findings.reports_down(&self.view, i);
-        requests.retain(|request| !self.view.nodes.index_of(&request.node).is_some_and(is_down));
+        let is_down = |i: NodeId| self.ledger.reports_down(&self.view, i);
+        requests.retain(|request| !self.view.nodes.id_of(&request.node).is_some_and(is_down));
         requests
     }
 
@@ -191,19 +191,17 @@ impl Judge {
     /// Returns the nodes that trialnet must still stop at the end of the run, to check their shutdown.
     #[must_use]
     pub fn awaited_shutdowns(&self) -> Vec<NodeName> {
-        self.view
-            .run
-            .plan
-            .node_names(&self.checks.shutdown.running_nodes(&self.view))
+        self.view.nodes.names(&self.checks.shutdown.running_nodes(&self.view))
     }
 
     /// Whether the outcome of a request to `node` that failed at `since` is clear: either the node has responded again,
     /// or a finding reports that the node is down. The engine waits for this.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
-        self.view.nodes.index_of(node).is_none_or(|i| {
-            self.findings.reports_down(&self.view, i) || self.view.nodes[i].sample_since(since).is_some()
-        })
+        self.view
+            .nodes
+            .id_of(node)
+            .is_none_or(|i| self.ledger.reports_down(&self.view, i) || self.view.nodes[i].sample_since(since).is_some())
     }
 
     /// Returns the current outcome of the step with this index. A step without an expectation is `Met` once it has
@@ -217,12 +215,12 @@ impl Judge {
             return outcome;
         }
         match (
-            track.failed.as_deref().or_else(|| self.findings.unmet_result_of(step)),
-            track.ended,
+            track.failed().or_else(|| self.ledger.findings().unmet_result_of(step)),
+            track.ended(),
         ) {
             (Some(observed), _) => StepOutcome::Failed(observed.to_owned()),
-            (None, Some(_)) => StepOutcome::Met(track.load.describe()),
-            (None, None) => StepOutcome::Pending(track.load.describe()),
+            (None, Some(_)) => StepOutcome::Met(track.load().describe()),
+            (None, None) => StepOutcome::Pending(track.load().describe()),
         }
     }
 }

@@ -1,28 +1,34 @@
-//! The state of each check on each node.
+//! Derives the state of each check on each node from the [`Ledger`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::Invariant;
-use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState};
+use trialnet_model::codes::FindingCode;
+use trialnet_model::verdict::{CheckReport, Class, ExemptionReport, ObligationReport, ObligationState};
+use trialnet_model::{Invariant, Ms};
 
+use crate::check::CheckId;
 use crate::findings::{DraftFinding, FindingEntry};
+use crate::ledger::{Ledger, Subject, Tally};
 use crate::overrules::describe_waiver;
 use crate::view::View;
+use crate::view::exemptions::Exemption;
+use crate::view::nodes::NodeId;
 
-/// The state of one obligation.
+/// What a check says about one subject. No variant makes the obligation hold.
 #[derive(Clone, Debug)]
-pub(crate) enum State {
-    Held,
-    Failed(FindingCode),
+pub(crate) enum Obligation {
+    /// The subject's evaluations decide.
+    Evaluated,
     /// Holds the reason, which names the step or setting that waives the obligation.
     Waived(String),
     /// Holds the finding that says which evidence is missing; `None` if the run ended before the evidence was due,
     /// which another finding reports.
     Unchecked(Option<Box<DraftFinding>>),
+    /// A finding with this code, which the check has not written to the ledger, fails the obligation.
+    Failed(FindingCode),
 }
 
-impl State {
+impl Obligation {
     pub(crate) fn unchecked(draft: DraftFinding) -> Self {
         Self::Unchecked(Some(Box::new(draft)))
     }
@@ -31,106 +37,62 @@ impl State {
         Self::Waived(reason.into())
     }
 
-    fn describe(self) -> (ObligationState, String) {
-        match self {
-            Self::Held => (ObligationState::Held, String::new()),
-            Self::Failed(code) => (ObligationState::Failed, code.to_string()),
-            Self::Waived(reason) => (ObligationState::Waived, reason),
-            Self::Unchecked(Some(draft)) => (ObligationState::Unchecked, draft.observed),
-            Self::Unchecked(None) => (ObligationState::Unchecked, "the run ended early".to_owned()),
+    /// An excused finding leaves its obligation unchecked.
+    fn of_finding(entry: &FindingEntry) -> Self {
+        match entry.class() < Class::Infrastructure {
+            true => Self::Failed(entry.draft.code),
+            false => Self::unchecked(entry.draft.clone()),
         }
     }
 }
-
-/// The node that an obligation is about, by index; `None` for the network as a whole.
-pub(crate) type Subject = Option<usize>;
 
 /// The obligations of one invariant or expectation.
 #[derive(Clone, Debug)]
-pub(crate) struct Proof {
-    name: &'static str,
-    invariant: Option<Invariant>,
-    /// The codes of the findings that fail an obligation.
-    codes: &'static [FindingCode],
-    step: Option<usize>,
+pub(crate) struct Obligations {
+    check: CheckId,
+    /// Whether the check is evaluated at every poll, so that its evaluations cover intervals.
+    is_continuous: bool,
     extent: String,
-    pub(crate) obligations: Vec<(Subject, State)>,
-}
-
-/// Returns the codes of the findings that violate an invariant.
-pub(crate) const fn violations_of(invariant: Invariant) -> &'static [FindingCode] {
-    match invariant {
-        Invariant::Fork => &[FindingCode::SafetyFork],
-        Invariant::AppState => &[FindingCode::SafetyAppState],
-        Invariant::HashChange => &[FindingCode::SafetyHashChange],
-        Invariant::HeightRegression => &[FindingCode::SafetyHeightRegression],
-        Invariant::ParentLink => &[FindingCode::SafetyParentLink],
-        Invariant::Minority => &[FindingCode::SafetyMinorityGrowth, FindingCode::SafetyGrewWithoutQuorum],
-        Invariant::DoubleSign => &[FindingCode::SafetyDoubleSign],
-        Invariant::Escrow => &[FindingCode::SafetyEscrow, FindingCode::LivenessPacket],
-        Invariant::MaxStall => &[FindingCode::LivenessStall],
-        Invariant::MaxFinalityStall => &[FindingCode::LivenessFinality],
-        Invariant::MaxLag => &[FindingCode::LivenessLag],
-        Invariant::Restarts => &[
-            FindingCode::LivenessExit,
-            FindingCode::LivenessRestart,
-            FindingCode::Infra(InfraCode::ExitAtStart),
-            FindingCode::Infra(InfraCode::ServiceExited),
-        ],
-        Invariant::CleanShutdown => &[FindingCode::LivenessShutdown],
-        Invariant::Coverage => &[],
-    }
+    list: Vec<(Subject, Obligation)>,
 }
 
 /// Returns one obligation for each node other than a twin, which exists only as a part of a fault.
-pub(crate) fn each_node(view: &View, state: impl Fn(usize) -> State) -> Vec<(Subject, State)> {
-    let nodes = view.nodes.indices_where(|i| !view.run.plan.is_twin(i));
-    nodes.into_iter().map(|i| (Some(i), state(i))).collect()
+pub(crate) fn each_node(view: &View, obligation: impl Fn(NodeId) -> Obligation) -> Vec<(Subject, Obligation)> {
+    let nodes = view.nodes.ids_where(|i| !view.nodes[i].is_twin());
+    nodes.into_iter().map(|i| (Some(i), obligation(i))).collect()
 }
 
-/// Returns the obligations of a check of the whole network, which holds unless some evidence is `missing`.
-pub(crate) fn held_unless(missing: Vec<DraftFinding>) -> Vec<(Subject, State)> {
+/// Returns the obligations of a check of the whole network, whose evaluations decide unless evidence is `missing`.
+pub(crate) fn whole_network(missing: Vec<DraftFinding>) -> Vec<(Subject, Obligation)> {
     if missing.is_empty() {
-        return vec![(None, State::Held)];
+        return vec![(None, Obligation::Evaluated)];
     }
-    missing
-        .into_iter()
-        .map(|draft| (draft.node, State::unchecked(draft)))
-        .collect()
+    let unchecked = |draft: DraftFinding| (draft.node, Obligation::unchecked(draft));
+    missing.into_iter().map(unchecked).collect()
 }
 
-impl Proof {
-    /// Creates the proof of a check that a scenario cannot disable. Findings with one of `codes` fail it.
-    pub(crate) fn new(name: &'static str, codes: &'static [FindingCode], obligations: Vec<(Subject, State)>) -> Self {
+impl Obligations {
+    pub(crate) const fn new(check: CheckId, list: Vec<(Subject, Obligation)>) -> Self {
         Self {
-            name,
-            invariant: None,
-            codes,
-            step: None,
+            check,
+            is_continuous: false,
             extent: String::new(),
-            obligations,
+            list,
         }
     }
 
-    pub(crate) fn of(invariant: Invariant, obligations: Vec<(Subject, State)>) -> Self {
+    /// Like [`Self::new`], for a check that is evaluated at every poll. A subject that is exempt from the first step to
+    /// the last is then waived.
+    pub(crate) fn continuous(check: CheckId, list: Vec<(Subject, Obligation)>) -> Self {
         Self {
-            invariant: Some(invariant),
-            ..Self::new(invariant.as_str(), violations_of(invariant), obligations)
+            is_continuous: true,
+            ..Self::new(check, list)
         }
     }
 
-    /// Creates the proof of an invariant that does not apply to this network.
-    pub(crate) fn waived(invariant: Invariant, reason: &str) -> Self {
-        Self::of(invariant, vec![(None, State::waived(reason))])
-    }
-
-    /// Lists the invariant as waived for each of these steps, which have overruled the quorum calculation.
-    pub(crate) fn waived_for(mut self, view: &View, steps: &BTreeSet<usize>) -> Self {
-        let waivers = steps
-            .iter()
-            .map(|step| (None, State::Waived(describe_waiver(&view.run.plan.steps[*step]))));
-        self.obligations.extend(waivers);
-        self
+    /// Creates the obligations of a check that does not apply to this network.
+    pub(crate) fn waived(check: CheckId, reason: &str) -> Self {
+        Self::new(check, vec![(None, Obligation::waived(reason))])
     }
 
     /// Sets the text that says what the evidence covers.
@@ -138,52 +100,184 @@ impl Proof {
         Self { extent, ..self }
     }
 
-    pub(crate) fn in_step(self, step: usize) -> Self {
-        Self {
-            step: Some(step),
-            ..self
-        }
-    }
-
-    /// Waives a disabled invariant, and applies the findings. An excused finding leaves its obligation unchecked.
-    pub(crate) fn conclude(mut self, view: &View, entries: &[FindingEntry]) -> Self {
-        if let Some(invariant) = self.invariant.filter(|invariant| view.run.is_disabled(*invariant)) {
-            return match view.run.plan.network.uncheckable_invariants().contains(&invariant) {
-                true if invariant == Invariant::MaxStall => Self::waived(invariant, "only steps make blocks"),
-                true => Self::waived(invariant, "the chain's definition does not provide the data"),
-                false => Self::waived(invariant, "by `invariants.disabled`"),
-            };
-        }
-        for entry in entries.iter().filter(|entry| self.codes.contains(&entry.draft.code)) {
+    /// Fails the obligations that these findings are about.
+    pub(crate) fn with_findings<'a>(mut self, entries: impl Iterator<Item = &'a FindingEntry>) -> Self {
+        for entry in entries {
             let node = entry.draft.node;
-            let is_replaced = |subject: Subject, state: &State| {
-                (subject == node || subject.is_none() || node.is_none()) && !matches!(state, State::Failed(_))
-            };
-            self.obligations
-                .retain(|(subject, state)| !is_replaced(*subject, state));
-            self.obligations.push((node, entry.state()));
-        }
-        if self.obligations.is_empty() {
-            self.obligations.push((None, State::Unchecked(None)));
+            self.list.retain(|(subject, obligation)| {
+                let is_concerned = *subject == node || subject.is_none() || node.is_none();
+                !is_concerned || matches!(obligation, Obligation::Failed(_))
+            });
+            self.list.push((node, Obligation::of_finding(entry)));
         }
         self
     }
 
+    /// Decides each obligation by its evaluations and findings.
+    pub(crate) fn conclude(mut self, view: &View, ledger: &Ledger) -> Conclusion {
+        if let Some(invariant) = self
+            .check
+            .invariant()
+            .filter(|invariant| view.run.is_disabled(*invariant))
+        {
+            let reason = match view.run.plan().network.uncheckable_invariants().contains(&invariant) {
+                true if invariant == Invariant::MaxStall => "only steps make blocks",
+                true => "the chain's definition does not provide the data",
+                false => "by `invariants.disabled`",
+            };
+            return Conclusion {
+                obligations: Self::waived(self.check, reason),
+                exemptions: BTreeMap::new(),
+            };
+        }
+        let mut exemptions: BTreeMap<Exemption, BTreeMap<Subject, Ms>> = BTreeMap::new();
+        let unevaluated = Tally::default();
+        for (subject, obligation) in std::mem::take(&mut self.list) {
+            let tally = ledger.tally(self.check, subject).unwrap_or(&unevaluated);
+            let obligation = match obligation {
+                Obligation::Evaluated => self.decide(view, subject, tally),
+                other => other,
+            };
+            if matches!(obligation, Obligation::Evaluated) {
+                let times = tally.exempt_times(view).into_iter();
+                for (exemption, time) in times.filter(|(_, time)| !self.is_continuous || *time > Ms(0)) {
+                    exemptions.entry(exemption).or_default().insert(subject, time);
+                }
+            }
+            self.list.push((subject, obligation));
+        }
+        // A step that overrules the calculation weakens the verdict, however short its faults are.
+        for (exemption, _) in exemptions.extract_if(.., |exemption, _| matches!(exemption, Exemption::Overruled(_))) {
+            self.list.push((None, waive(view, None, exemption)));
+        }
+        let check = self.check;
+        let mut obligations = self.with_findings(ledger.findings_of(check));
+        if obligations.list.is_empty() {
+            obligations.list.push((None, Obligation::Unchecked(None)));
+        }
+        Conclusion {
+            obligations,
+            exemptions,
+        }
+    }
+
+    /// Returns [`Obligation::Evaluated`] only if the evaluations in `tally` make the obligation hold.
+    fn decide(&self, view: &View, subject: Subject, tally: &Tally) -> Obligation {
+        if let Some(exemption) = tally.exempt_throughout().filter(|_| self.is_continuous) {
+            return waive(view, subject, exemption);
+        }
+        if tally.was_fine() {
+            return Obligation::Evaluated;
+        }
+        if let Some(exemption) = tally.exempt_times(view).into_keys().next() {
+            return waive(view, subject, exemption);
+        }
+        if view.run.auditing().is_none() {
+            return Obligation::Unchecked(None);
+        }
+        let draft = DraftFinding::new(
+            FindingCode::EvidenceNotEvaluated,
+            view.run.now(),
+            format!("evidence for the check `{}`", self.name()),
+            "the check was never evaluated",
+        );
+        Obligation::unchecked(draft.on_node(subject))
+    }
+
+    const fn name(&self) -> &'static str {
+        match self.check {
+            CheckId::Invariant(invariant) => invariant.as_str(),
+            CheckId::Mandatory(name) | CheckId::Expectation(_, name) => name,
+        }
+    }
+}
+
+/// The final state of one check.
+#[derive(Clone, Debug)]
+pub(crate) struct Conclusion {
+    /// The obligations that remain [`Obligation::Evaluated`] have held.
+    obligations: Obligations,
+    /// For how long each exemption applied to each subject that has held.
+    exemptions: BTreeMap<Exemption, BTreeMap<Subject, Ms>>,
+}
+
+impl Conclusion {
+    /// Returns the findings that say which evidence is missing.
+    pub(crate) fn into_missing_evidence(self) -> impl Iterator<Item = DraftFinding> {
+        (self.obligations.list.into_iter()).filter_map(|(_, obligation)| match obligation {
+            Obligation::Unchecked(draft) => draft.map(|draft| *draft),
+            _ => None,
+        })
+    }
+
     pub(crate) fn into_report(self, view: &View) -> CheckReport {
-        let mut groups: BTreeMap<(ObligationState, String), BTreeSet<usize>> = BTreeMap::new();
-        for (subject, state) in self.obligations {
-            groups.entry(state.describe()).or_default().extend(subject);
+        let name = self.obligations.name().to_owned();
+        let Obligations {
+            check,
+            is_continuous,
+            extent,
+            list,
+        } = self.obligations;
+        let mut groups: BTreeMap<(ObligationState, String), BTreeSet<NodeId>> = BTreeMap::new();
+        for (subject, obligation) in list {
+            let key = match obligation {
+                Obligation::Evaluated => (ObligationState::Held, String::new()),
+                Obligation::Failed(code) => (ObligationState::Failed, code.to_string()),
+                Obligation::Waived(reason) => (ObligationState::Waived, reason),
+                Obligation::Unchecked(Some(draft)) => (ObligationState::Unchecked, draft.observed),
+                Obligation::Unchecked(None) => (ObligationState::Unchecked, "the run ended early".to_owned()),
+            };
+            groups.entry(key).or_default().extend(subject);
         }
         let obligations = groups.into_iter().map(|((state, reason), nodes)| ObligationReport {
             state,
-            nodes: nodes.into_iter().map(|i| view.nodes[i].name.clone()).collect(),
+            nodes: view.nodes.names(&nodes),
             reason,
         });
+        let end = view.run.closed().unwrap_or(view.run.now());
+        let total = end.since(view.run.ready().unwrap_or(end));
+        let exemptions = self.exemptions.into_iter().map(|(exemption, times)| ExemptionReport {
+            nodes: view.nodes.names(times.keys().flatten()),
+            cause: describe_exemption(view, exemption),
+            duration_ms: times
+                .values()
+                .max()
+                .filter(|_| is_continuous)
+                .map(|time| (time.0, total.0)),
+        });
         CheckReport {
-            name: self.name.to_owned(),
-            step: self.step,
-            extent: self.extent,
+            name,
+            step: match check {
+                CheckId::Expectation(step, _) => Some(step),
+                CheckId::Invariant(_) | CheckId::Mandatory(_) => None,
+            },
+            extent,
             obligations: obligations.collect(),
+            exemptions: exemptions.collect(),
         }
+    }
+}
+
+/// Returns the waiver for a subject that had this exemption instead of evaluations.
+fn waive(view: &View, subject: Subject, exemption: Exemption) -> Obligation {
+    let left_down = subject.and_then(|i| view.faults.why_left_down(&view.nodes, i));
+    Obligation::Waived(match exemption {
+        Exemption::Overruled(step) => describe_waiver(&view.run.plan().steps[step]),
+        _ if let Some(reason) = left_down => reason,
+        _ => format!("exempt throughout, because of {}", describe_exemption(view, exemption)),
+    })
+}
+
+fn describe_exemption(view: &View, exemption: Exemption) -> String {
+    match exemption {
+        Exemption::Fault(fault) => {
+            let tracked = &view.faults[fault];
+            format!("{} `{}`", tracked.fault().keyword(), tracked.fault().id)
+        }
+        Exemption::Step(step) | Exemption::Overruled(step) => format!("step {}", step + 1),
+        Exemption::LateStart => "a late start".to_owned(),
+        Exemption::Topology => "the topology".to_owned(),
+        Exemption::Crash => "an unexpected exit".to_owned(),
+        Exemption::InfraError => "an infrastructure error".to_owned(),
     }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::verdict::{
-    CheckReport, FaultReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict,
+    CheckReport, FaultReport, FinalityReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport,
+    Verdict,
 };
 use trialnet_model::{Action, Condition, FORMAT, Ms, Step};
 
@@ -17,6 +18,7 @@ use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::load::rates::LoadView;
+use crate::view::nodes::NodeId;
 
 impl Judge {
     /// Returns the report so far. Before the `End` record, it is the report of a run that was cut off at this point.
@@ -24,41 +26,41 @@ impl Judge {
     pub fn report(&self) -> Report {
         let view = &self.view;
         let mut entries = self.entries();
-        if view.run.ended.is_none() {
-            let observed = format!("the records end {} after the start", format_duration(view.run.now));
+        if view.run.ended().is_none() {
+            let observed = format!("the records end {} after the start", format_duration(view.run.now()));
             let draft = DraftFinding::new(
                 FindingCode::RunIncomplete,
-                view.run.now,
+                view.run.now(),
                 "records up to the end of the run",
                 observed,
             );
             entries.push(FindingEntry::new(draft, view.faults.active_ids()));
         }
         let findings = rank_findings(view, entries);
-        let checks = Vec::from_iter(self.proofs().into_iter().map(|proof| proof.into_report(view)));
-        let steps = view.run.plan.steps.iter().filter(|step| step.remote().is_none());
+        let checks = Vec::from_iter(self.conclude_checks().into_iter().map(|check| check.into_report(view)));
+        let steps = view.run.plan().steps.iter().filter(|step| step.remote().is_none());
         let faults = view
             .faults
             .iter()
-            .filter(|tracked| tracked.planned.is_some() || !tracked.impact.upgrades);
+            .filter(|tracked| tracked.planned().is_some() || !tracked.impact().upgrades);
         Report {
             format: FORMAT,
             verdict: derive_verdict(view, &findings, &checks),
-            scenario: view.run.plan.title(),
-            seed: view.run.plan.seed,
-            backend: view.run.plan.backend,
+            scenario: view.run.plan().title(),
+            seed: view.run.plan().seed,
+            backend: view.run.plan().backend,
             coverage: self.checks.agreement.coverage(view),
-            finality: view.chain.finality_report(&view.run, &view.nodes),
+            finality: finality_report(view),
             findings,
             checks,
             steps: steps.map(|step| self.step_report(step)).collect(),
             faults: faults.map(|tracked| fault_report(view, tracked)).collect(),
-            load: LoadView::all_periods(view, self.findings.starvation()),
+            load: LoadView::all_periods(view, self.ledger.findings().starvation()),
             upgrades: view.upgrades.reports(&view.run),
             mixed_versions: view.upgrades.mixed_periods(),
             versions: view.upgrades.current_versions(&view.nodes),
             timings: timings(view),
-            disabled_invariants: view.run.plan.invariants.disabled.iter().copied().collect(),
+            disabled_invariants: view.run.plan().invariants.disabled.iter().copied().collect(),
             networks: BTreeMap::new(),
         }
     }
@@ -68,7 +70,7 @@ impl Judge {
     pub fn step_report(&self, step: &Step) -> StepReport {
         let view = &self.view;
         let track = &view.steps[step.index];
-        let fault = view.faults.iter().find(|tracked| tracked.step == Some(step.index));
+        let fault = view.faults.iter().find(|tracked| tracked.step() == Some(step.index));
         let (state, observed) = match self.step_outcome(step.index) {
             StepOutcome::Pending(observed) => (StepEnd::NotReached, observed),
             StepOutcome::Met(observed) => (StepEnd::Ok, observed),
@@ -92,8 +94,8 @@ impl Judge {
             index: step.index,
             title: step_title(step),
             state,
-            began_ms: track.began.map(|at| view.run.since_ready(at)),
-            ended_ms: track.ended.or(decided).map(|at| view.run.since_ready(at)),
+            began_ms: track.began().map(|at| view.run.since_ready(at)),
+            ended_ms: track.ended().or(decided).map(|at| view.run.since_ready(at)),
             observed,
             overlap: overlap_report(view, step),
         }
@@ -102,23 +104,23 @@ impl Judge {
 
 fn overlap_report(view: &View, step: &Step) -> Option<OverlapReport> {
     let overlap = view.scopes.overlap(step.index)?;
-    let faults = overlap.ids.iter().flat_map(|id| view.faults.repetitions(id));
-    let targets: BTreeSet<usize> = faults.flat_map(|tracked| tracked.targets.iter().copied()).collect();
+    let faults = overlap.ids().iter().flat_map(|id| view.faults.repetitions(id));
+    let targets: BTreeSet<NodeId> = faults.flat_map(|tracked| tracked.targets().iter().copied()).collect();
     // The chain may commit more blocks between the decision and the end of the step.
     let most = match view.run.expectation(step.index).map(|expect| &expect.condition) {
         Some(Condition::Progress { blocks }) => *blocks,
         _ => u64::MAX,
     };
     Some(OverlapReport {
-        nodes: targets.iter().map(|i| view.nodes[*i].name.clone()).collect(),
-        blocks: overlap.blocks.min(most),
+        nodes: targets.iter().map(|i| view.nodes[*i].name().clone()).collect(),
+        blocks: overlap.blocks().min(most),
     })
 }
 
 /// Returns the class of the worst finding. Even without one, a run passes only if every obligation is held or waived.
 fn derive_verdict(view: &View, findings: &[Finding], checks: &[CheckReport]) -> Verdict {
     let mut obligations = checks.iter().flat_map(|check| &check.obligations);
-    let best = if view.run.stopped_by.is_some() {
+    let best = if view.run.stopped_by().is_some() {
         Verdict::Interrupted
     } else if obligations.all(|obligation| obligation.state >= ObligationState::Waived) {
         Verdict::Passed
@@ -128,45 +130,79 @@ fn derive_verdict(view: &View, findings: &[Finding], checks: &[CheckReport]) -> 
     findings.iter().map(|finding| finding.class).fold(best, Verdict::min)
 }
 
+/// Returns `None` for a chain with instant finality.
+fn finality_report(view: &View) -> Option<FinalityReport> {
+    let (chain, branches) = (&view.chain, &view.branches);
+    let has_depth = view.run.plan().network.records_branches();
+    let mut report = FinalityReport {
+        head: chain.max_height(),
+        finalized: (chain.finalized_height()).or(has_depth.then(|| chain.final_height(chain.max_height())))?,
+        reorgs: branches.reorgs(),
+        ..FinalityReport::default()
+    };
+    for node in view.nodes.chain_nodes() {
+        let (seen, unseen) = (
+            branches.deepest_reorg(node.id()),
+            branches.unseen_depth(&view.run, node.id()),
+        );
+        report.max_reorg_depth = report.max_reorg_depth.max(seen);
+        if seen > 0 {
+            report.reorg_depths.insert(node.name().clone(), seen);
+        }
+        if unseen > seen {
+            report.unseen_depths.insert(node.name().clone(), unseen);
+        }
+    }
+    Some(report)
+}
+
 fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
     let ms = |at: Option<Ms>| at.map(|at| view.run.since_ready(at));
     FaultReport {
-        id: tracked.fault.id.clone(),
-        kind: tracked.fault.keyword().to_owned(),
-        targets: tracked.targets.iter().map(|i| view.nodes[*i].name.clone()).collect(),
-        planned_ms: ms(tracked.planned),
-        injected_ms: ms(tracked.injected),
-        verified_ms: ms(tracked.verified),
-        blocks: tracked.commits.map(|commits| commits.blocks()),
-        manual_heal_ms: ms(tracked.manual_heal),
-        reverted_ms: ms(tracked.reverted),
-        revert_verified_ms: ms(tracked.revert_verified),
-        recovery_ms: tracked
-            .recovered
-            .zip(tracked.revert_verified)
-            .map(|(end, start)| end.since(start).0),
-        dropped: (tracked.dropped_targets.iter())
-            .map(|(i, at)| (view.nodes[*i].name.clone(), view.run.since_ready(*at)))
+        id: tracked.fault().id.clone(),
+        kind: tracked.fault().keyword().to_owned(),
+        targets: tracked
+            .targets()
+            .iter()
+            .map(|i| view.nodes[*i].name().clone())
             .collect(),
-        skipped: tracked.skipped.clone(),
+        planned_ms: ms(tracked.planned()),
+        injected_ms: ms(tracked.injected()),
+        verified_ms: ms(tracked.verified()),
+        blocks: tracked.commits().map(|commits| commits.blocks()),
+        manual_heal_ms: ms(tracked.manual_heal()),
+        reverted_ms: ms(tracked.reverted()),
+        revert_verified_ms: ms(tracked.revert_verified()),
+        recovery_ms: tracked
+            .recovered()
+            .zip(tracked.revert_verified())
+            .map(|(end, start)| end.since(start).0),
+        dropped: (tracked.dropped_targets().iter())
+            .map(|(i, at)| (view.nodes[*i].name().clone(), view.run.since_ready(*at)))
+            .collect(),
+        skipped: tracked.skipped().map(str::to_owned),
     }
 }
 
 fn timings(view: &View) -> BTreeMap<String, u64> {
     let run = &view.run;
     let spans = [
-        ("prepare", run.begun, run.starting),
-        ("start", run.starting.or(run.begun), run.ready.or(run.closed)),
-        ("run", run.ready, run.settling.or(run.closed).or(Some(view.run.now))),
-        ("settle", run.settling, run.closed),
-        ("teardown", run.closed, run.ended),
+        ("prepare", run.begun(), run.starting()),
+        ("start", run.starting().or(run.begun()), run.ready().or(run.closed())),
+        (
+            "run",
+            run.ready(),
+            run.settling().or(run.closed()).or(Some(view.run.now())),
+        ),
+        ("settle", run.settling(), run.closed()),
+        ("teardown", run.closed(), run.ended()),
     ];
     let span = |(name, from, to): (&str, Option<Ms>, Option<Ms>)| Some((name.to_owned(), to?.since(from?).0));
     spans.into_iter().filter_map(span).collect()
 }
 
 fn describe_verification(tracked: &FaultTrack) -> String {
-    match (tracked.planned, tracked.verified) {
+    match (tracked.planned(), tracked.verified()) {
         (Some(planned), Some(verified)) => format!("verified after {}", format_duration(verified.since(planned))),
         _ => String::new(),
     }

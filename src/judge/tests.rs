@@ -13,12 +13,14 @@ mod disks;
 mod escrow;
 mod evidence;
 mod excuse_scope;
+mod exemptions;
 mod exhaustion;
 mod expectations;
 mod explanations;
 mod fault_lifecycle;
 mod fault_scope;
 mod finality;
+mod harmless_faults;
 mod initial_height;
 mod invariants;
 mod late_restarts;
@@ -56,6 +58,7 @@ use trialnet_model::*;
 
 use super::{Judge, StepOutcome};
 use crate::HaltStatus;
+use crate::view::nodes::NodeId;
 
 const BLOCK: u64 = 200;
 
@@ -73,6 +76,7 @@ enum Mode {
 }
 
 /// A simulated network, its records, and a judge that receives each record immediately.
+#[derive(Clone)]
 struct Sim {
     plan: Plan,
     at: u64,
@@ -92,6 +96,8 @@ struct Sim {
     states: bool,
     /// The finalized height that every node reports, up to its own height.
     finalized: Option<u64>,
+    /// The height beyond which each node finalizes nothing.
+    highest_finalized: Vec<u64>,
     /// The last peers and validators of each node, which the observer records again if an expectation tests them.
     repeated: BTreeMap<(String, Query), Record>,
     records: Vec<TimedRecord>,
@@ -175,6 +181,10 @@ fn plan_with_leaf_node() -> Plan {
     (plan.network.nodes[4].role, plan.network.nodes[4].power) = (Role::Full, 0);
     plan.network.links.retain(|&(a, b)| b != 4 || a == 3);
     plan
+}
+
+const fn node_id(index: usize) -> NodeId {
+    NodeId::from_index(index)
 }
 
 fn names(nodes: &[usize]) -> Vec<String> {
@@ -303,6 +313,7 @@ impl Sim {
             understate_by: vec![0; nodes],
             states: true,
             finalized: None,
+            highest_finalized: vec![u64::MAX; nodes],
             repeated: BTreeMap::new(),
             records: Vec::new(),
             judge: Judge::new(plan),
@@ -450,7 +461,9 @@ impl Sim {
             sent: Ms(sent),
             took: Ms(2),
             height,
-            finalized: self.finalized.map(|finalized| finalized.min(height)),
+            finalized: self
+                .finalized
+                .map(|finalized| finalized.min(height).min(self.highest_finalized[i])),
             hash,
             catching_up: false,
             version: "1".to_owned(),
@@ -620,7 +633,7 @@ impl Sim {
     /// Describes what the final recovery still needs from the nodes.
     fn describe_unsettled(&self) -> String {
         let view = self.judge.view();
-        let nodes = view.recovery().settling().into_iter().flatten().enumerate();
+        let nodes = view.recovery().settling().into_iter().flatten();
         crate::text::join_list(nodes.filter_map(|(i, state)| view.recovery().describe_settling(i, state)))
     }
 
@@ -673,7 +686,7 @@ impl Sim {
     /// Ends the run as the engine does: with an audit and a shutdown if it has reached the final recovery.
     fn tear_down(&mut self) -> Report {
         let run = &self.judge.view().run;
-        if run.settling.is_some() && run.auditing.is_none() && !self.judge.should_stop() {
+        if run.settling().is_some() && run.auditing().is_none() && !self.judge.should_stop() {
             self.audit();
         }
         self.push(Record::Phase(Phase::TearingDown));

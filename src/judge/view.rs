@@ -1,8 +1,8 @@
 //! The state of the nodes, faults and steps, as the records show it. Checks read it; it reports no findings.
 //!
-//! The [`View`] consists of parts that own their state. A part's methods take the other parts that they need as
-//! arguments, and only parts that precede it in the struct. Questions that span many parts have read-only types of
-//! their own, such as [`Symptoms`].
+//! The [`View`] consists of parts with private fields. Only [`View::apply`] updates a part, through the part's own
+//! methods, which get other parts only to read them. Questions that span many parts have read-only types of their own,
+//! such as [`Exemptions`].
 //!
 //! The *quorum height* is the height that a quorum of nodes has reached; the *max height* is the highest on any node.
 //! Neither ever decreases. On a chain that builds blocks without a quorum, one validator raises the quorum height.
@@ -11,11 +11,14 @@
 //! The chain may halt from the start of a fault's injection until its revert is verified. It must halt only from the
 //! fault's verification until the revert begins.
 
+pub(crate) mod assumptions;
 mod branches;
 mod calculator;
+mod catch_up;
 mod chain;
 pub(crate) mod change;
 mod double_signs;
+pub(crate) mod exemptions;
 pub(crate) mod fault_scope;
 pub(crate) mod faults;
 pub(crate) mod load;
@@ -31,7 +34,6 @@ mod run;
 pub(crate) mod settle;
 mod signatures;
 pub(crate) mod steps;
-mod symptoms;
 pub(crate) mod txs;
 mod upgrade;
 pub(crate) mod upgrade_halts;
@@ -39,23 +41,24 @@ pub(crate) mod upgrade_halts;
 use trialnet_model::record::Sample;
 use trialnet_model::{Ms, Plan};
 
-use self::branches::Branches;
+use crate::view::branches::Branches;
 use crate::view::calculator::Calculator;
 use crate::view::chain::Chain;
 use crate::view::change::Change;
 use crate::view::double_signs::DoubleSigns;
+use crate::view::exemptions::Exemptions;
 use crate::view::fault_scope::FaultScopes;
 use crate::view::faults::Faults;
 use crate::view::logs::Logs;
 use crate::view::membership::Memberships;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::quorum::Quorum;
+use crate::view::quorum::inputs::QuorumInputs;
 use crate::view::recovery::RecoveryStatus;
 use crate::view::run::Run;
 use crate::view::settle::Settle;
 use crate::view::signatures::Signatures;
 use crate::view::steps::Steps;
-use crate::view::symptoms::Symptoms;
 use crate::view::txs::Txs;
 use crate::view::upgrade::Upgrades;
 use crate::view::upgrade_halts::UpgradeHalts;
@@ -80,15 +83,19 @@ pub struct View {
     pub(crate) settle: Settle,
     /// What the latest record has changed, where the record alone does not show that.
     pub(crate) change: Option<Change>,
+    quorum_inputs: QuorumInputs,
+    /// Whether a [`Change::PowerMismatch`] has occurred.
+    has_power_mismatch: bool,
 }
 
 impl View {
     pub(crate) fn new(plan: &Plan) -> Self {
+        let nodes = Nodes::new(plan);
         Self {
             run: Run::new(plan),
-            nodes: Nodes::new(plan),
+            chain: Chain::new(plan, &nodes),
+            nodes,
             quorum: Quorum::default(),
-            chain: Chain::new(plan),
             branches: Branches::default(),
             faults: Faults::new(plan),
             steps: Steps::new(plan),
@@ -101,25 +108,28 @@ impl View {
             signatures: Signatures::default(),
             settle: Settle::default(),
             change: None,
+            quorum_inputs: QuorumInputs::default(),
+            has_power_mismatch: false,
         }
     }
 
     /// Returns the times at which a fault or a node's time to catch up expires.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Ms> {
         let faults = self.faults.iter().flat_map(|tracked| {
-            let reverted = tracked.revert_verified.filter(|_| tracked.recovered.is_none());
+            let reverted = tracked.revert_verified().filter(|_| tracked.recovered().is_none());
             [
-                reverted.map(|at| at + tracked.recovery_timeout),
+                reverted.map(|at| at + tracked.recovery_timeout()),
                 tracked.certain_until(),
             ]
         });
-        faults.chain(self.nodes.iter().map(|node| node.join_by)).flatten()
+        let joining = self.quorum.liveness().absent.iter().map(|i| self.nodes[*i].join_by());
+        faults.chain(joining).flatten()
     }
 
-    /// Returns the sample that the latest record has added, with the index of its node.
-    pub(crate) fn new_sample(&self) -> Option<(usize, &Sample)> {
+    /// Returns the sample that the latest record has added, with its node.
+    pub(crate) fn new_sample(&self) -> Option<(NodeId, &Sample)> {
         match self.change {
-            Some(Change::Sampled(i)) => Some((i, self.nodes[i].last.as_ref()?)),
+            Some(Change::Sampled(i)) => Some((i, self.nodes[i].polls().last()?)),
             _ => None,
         }
     }
@@ -135,9 +145,9 @@ impl View {
         }
     }
 
-    /// Returns the failures of nodes that faults and steps account for.
-    pub(crate) const fn symptoms(&self) -> Symptoms<'_> {
-        Symptoms {
+    /// Returns what the faults and steps exempt the nodes from.
+    pub(crate) const fn exemptions(&self) -> Exemptions<'_> {
+        Exemptions {
             run: &self.run,
             nodes: &self.nodes,
             quorum: &self.quorum,

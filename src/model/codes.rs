@@ -9,7 +9,7 @@ mod run_directory;
 pub mod scenario;
 
 pub use catalog::{all, find};
-pub use findings::FindingCode;
+pub use findings::{Dependency, FindingCode};
 pub use infra::InfraCode;
 
 /// A code, its one-line title, and an explanation with the remedy.

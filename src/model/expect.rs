@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::reading::{Predicate, ValueSource};
+use crate::record::Query;
 use crate::{Ms, NodeName};
 
 /// The content of an `expect` step: a condition that must hold on some nodes within a time window.
@@ -173,16 +174,47 @@ impl Condition {
     /// must then be met before the scenario ends that fault.
     #[must_use]
     pub const fn is_restored_by_revert(&self) -> bool {
-        matches!(
-            self,
+        // No wildcard: a wrong default would let a new expectation pass after the fault that it must tolerate.
+        match self {
             Self::Height(_)
-                | Self::Progress { .. }
-                | Self::Finality(_)
-                | Self::Lag(_)
-                | Self::Peers(_)
-                | Self::Tx { .. }
-                | Self::Value(..)
-        )
+            | Self::Progress { .. }
+            | Self::Finality(_)
+            | Self::Lag(_)
+            | Self::Peers(_)
+            | Self::Tx { .. }
+            | Self::Value(..) => true,
+            // These have their own rules for faults.
+            Self::Halt { .. } | Self::Recovery { .. } | Self::Load { .. } => false,
+            // These wait for an event, which may well be a consequence of the revert.
+            Self::Log(_) | Self::Evidence { .. } | Self::Packet { .. } | Self::Reorg(_) | Self::Restarts(_) => false,
+            // No fault changes these.
+            Self::Version { .. } | Self::Validators { .. } | Self::Balances => false,
+        }
+    }
+
+    /// Returns the observer's query whose result the condition tests, if the observer records it only on request.
+    #[must_use]
+    pub const fn tested_query(&self) -> Option<Query> {
+        match self {
+            Self::Peers(_) => Some(Query::Peers),
+            Self::Validators { .. } => Some(Query::Validators),
+            Self::Height(_)
+            | Self::Progress { .. }
+            | Self::Finality(_)
+            | Self::Lag(_)
+            | Self::Tx { .. }
+            | Self::Value(..)
+            | Self::Halt { .. }
+            | Self::Recovery { .. }
+            | Self::Load { .. }
+            | Self::Log(_)
+            | Self::Evidence { .. }
+            | Self::Packet { .. }
+            | Self::Reorg(_)
+            | Self::Restarts(_)
+            | Self::Version { .. }
+            | Self::Balances => None,
+        }
     }
 }
 

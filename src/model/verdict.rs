@@ -106,6 +106,22 @@ pub struct CheckReport {
     pub extent: String,
     /// The check's obligations, worst first. Nodes with the same state and reason share an entry.
     pub obligations: Vec<ObligationReport>,
+    /// When the check did not apply to the nodes on which it held, one entry per cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exemptions: Vec<ExemptionReport>,
+}
+
+/// A part of the run in which a check did not apply to some nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExemptionReport {
+    /// The exempt nodes; empty for the network as a whole.
+    pub nodes: Vec<NodeName>,
+    /// The fault or step that can cause a violation, such as ``kill `victim` ``.
+    pub cause: String,
+    /// For a check that is evaluated continuously: the longest total time for which any of the nodes was exempt, and
+    /// the time from the network's readiness to its teardown, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration_ms: Option<(u64, u64)>,
 }
 
 /// The state of a check on some nodes.
@@ -197,7 +213,11 @@ pub struct FinalityReport {
     pub max_reorg_depth: u64,
     /// The depth of the deepest reorganization of each node that had one.
     #[serde(default)]
-    pub reorg_depths: std::collections::BTreeMap<String, u64>,
+    pub reorg_depths: BTreeMap<NodeName, u64>,
+    /// For each node that may have had a deeper reorganization before the observer read its blocks: the greatest
+    /// possible depth.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unseen_depths: BTreeMap<NodeName, u64>,
 }
 
 /// The result of a step.

@@ -1,11 +1,15 @@
 //! Summarizes what a run has checked, and what was waived or left unchecked.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
-use trialnet_model::verdict::{CheckReport, ObligationReport, ObligationState, Report};
+use trialnet_model::verdict::{CheckReport, ExemptionReport, ObligationReport, ObligationState, Report};
 
-use crate::describe::{count, format_node_names, prefixed};
+use crate::describe::{count, format_node_names, format_seconds, prefixed};
+
+/// The most exemptions that are listed for one check.
+const MAX_EXEMPTIONS: usize = 2;
 
 /// Returns one line for each group of invariants that held on the same nodes and heights, such as
 /// `fork, parent-link: 4 of 4 nodes, heights 1-212`.
@@ -18,12 +22,46 @@ pub(crate) fn held_lines(report: &Report) -> Vec<String> {
             .unique()
             .count();
         let extent = prefixed(", ", Some(&check.extent).filter(|extent| !extent.is_empty()));
+        let exemptions = describe_exemptions(&check.exemptions);
         // The summary has rows of its own for the steps and the faults.
         match all {
-            0 => (!check.extent.is_empty()).then(|| check.extent.clone()),
-            _ => Some(format!("{} of {all} nodes{extent}", held.nodes.len())),
+            0 => (!check.extent.is_empty()).then(|| format!("{}{exemptions}", check.extent)),
+            _ => Some(format!("{} of {all} nodes{extent}{exemptions}", held.nodes.len())),
         }
     })
+}
+
+/// Describes the longest exemptions as a suffix, such as ``; validator-3 exempt for 6.0s of 40s (kill `victim`)``.
+fn describe_exemptions(exemptions: &[ExemptionReport]) -> String {
+    let longest = exemptions
+        .iter()
+        .sorted_by_key(|exemption| Reverse(exemption.duration_ms));
+    let mut parts = longest.take(MAX_EXEMPTIONS).map(describe_exemption).collect_vec();
+    if exemptions.len() > MAX_EXEMPTIONS {
+        let more = count(exemptions.len() - MAX_EXEMPTIONS, "more exemption");
+        parts.push(format!("{more} in verdict.json"));
+    }
+    parts.iter().map(|part| format!("; {part}")).join("")
+}
+
+fn describe_exemption(
+    ExemptionReport {
+        nodes,
+        cause,
+        duration_ms,
+    }: &ExemptionReport,
+) -> String {
+    let subject = match nodes.as_slice() {
+        [] => String::new(),
+        nodes => format!("{} ", format_node_names(nodes)),
+    };
+    match duration_ms {
+        Some((exempt, total)) => {
+            let (exempt, total) = (format_seconds(*exempt), format_seconds(*total));
+            format!("{subject}exempt for {exempt} of {total} ({cause})")
+        }
+        None => format!("{subject}exempt during {cause}"),
+    }
 }
 
 /// Counts the invariants of all networks of a run that has passed: `13 invariants held, 1 waived`. One that is waived

@@ -525,7 +525,8 @@ fn format_coverage(report: &Report) -> String {
 /// Formats the heights and the reorganizations: `finalized 96, head 118; 1 reorg, at most 3 blocks deep (a-0: 3)`.
 fn format_finality(finality: &FinalityReport) -> String {
     let reorgs = match finality.reorgs {
-        0 => "no reorgs".to_owned(),
+        0 if finality.unseen_depths.is_empty() => "no reorgs".to_owned(),
+        0 => "no reorg was observed".to_owned(),
         reorgs => {
             let depth = count(finality.max_reorg_depth, "block");
             let mut nodes = Vec::from_iter(&finality.reorg_depths);
@@ -538,7 +539,19 @@ fn format_finality(finality: &FinalityReport) -> String {
             )
         }
     };
-    format!("finalized {}, head {}; {reorgs}", finality.finalized, finality.head)
+    let unseen = finality.unseen_depths.values().max().map(|depth| {
+        let nodes = format_node_names(&finality.unseen_depths.keys().cloned().collect_vec());
+        format!(
+            "the observer may have missed one of up to {} on {nodes}",
+            count(*depth, "block")
+        )
+    });
+    format!(
+        "finalized {}, head {}; {reorgs}{}",
+        finality.finalized,
+        finality.head,
+        prefixed("; ", unseen)
+    )
 }
 
 /// Describes each chain halt that the quorum analysis predicted and that no `expect.halt` step checks. Returns nothing

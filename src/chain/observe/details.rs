@@ -142,7 +142,7 @@ impl Details {
         Ok(())
     }
 
-    /// Records the node's reorganizations and, if the nodes may diverge, its current branch.
+    /// Records the node's reorganizations and its current branch, unless the chain has instant finality.
     async fn follow_head(&mut self, view: NodeView) -> Result<(), Closed> {
         let (finalized, head) = match view.head {
             head if self.config.records_branches => (0, head.unwrap_or(view.height)),
@@ -164,7 +164,7 @@ impl Details {
                     })
                     .await?;
             }
-            let Some((height, hashes)) = self.branch.take_update().filter(|_| self.config.records_branches) else {
+            let Some((height, hashes)) = self.branch.take_update() else {
                 break;
             };
             output

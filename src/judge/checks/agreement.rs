@@ -13,13 +13,15 @@ use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
 use trialnet_model::verdict::Coverage;
 use trialnet_model::{Invariant, Ms};
 
-use crate::check::Check;
+use crate::check::{Check, CheckId};
 use crate::checks::agreement::audit::{Audit, first_height};
 use crate::checks::agreement::conflicts::Conflicts;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::Proof;
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::Obligations;
 use crate::view::View;
 use crate::view::change::Change;
+use crate::view::nodes::NodeId;
 
 /// The most blocks of one node that wait for finality. The audit reads those that are dropped.
 const MAX_PENDING: usize = 10_000;
@@ -29,13 +31,13 @@ pub(crate) struct Agreement {
     pub(crate) conflicts: Conflicts,
     audit: Audit,
     /// By node: the last reported header of each height that is not final yet.
-    pending_headers: BTreeMap<usize, BTreeMap<u64, Header>>,
+    pending_headers: BTreeMap<NodeId, BTreeMap<u64, Header>>,
     /// By node: the last reported application state hash of each height that is not final yet.
-    pending_states: BTreeMap<usize, BTreeMap<u64, String>>,
+    pending_states: BTreeMap<NodeId, BTreeMap<u64, String>>,
 }
 
 impl Check for Agreement {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         if *record == Record::Phase(Phase::Auditing) {
             self.audit.begin(view);
         }
@@ -43,34 +45,41 @@ impl Check for Agreement {
             (&view.change, record)
         {
             // An unknown key may belong to any node.
-            let suspects = view.nodes.indices_where(|i| node.is_none_or(|node| node == i));
-            if !suspects.iter().any(|i| view.symptoms().may_double_sign(*i)) {
+            let suspects = view.nodes.ids_where(|i| node.is_none_or(|node| node == i));
+            let exempt = suspects
+                .iter()
+                .find_map(|i| Some((*i, view.exemptions().of_double_sign(*i)?)));
+            let check = CheckId::Invariant(Invariant::DoubleSign);
+            if let Some((i, exemption)) = exempt {
+                ledger.record(view, check, Some(i), Evaluation::Exempt(exemption));
+            } else {
                 let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
-                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now, expected, evidence);
-                findings.add(view, draft.on_node(*node).at_height(*signed_height));
+                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now(), expected, evidence);
+                ledger.report(view, check, draft.on_node(*node).at_height(*signed_height));
             }
         }
         let Some(i) = view.nodes.observed_node(record) else {
             return;
         };
         // A node that syncs from a snapshot may report heights whose blocks it never stores.
-        if !view.symptoms().may_diverge(i)
+        let divergence = view.exemptions().of_divergence(i);
+        if divergence.is_none()
             && view
                 .new_sample()
-                .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan.invariants.max_lag)
+                .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan().invariants.max_lag)
         {
             self.audit.mark_tip(view, i);
         }
         match record {
             // Without instant finality, the tip's hash may still change.
             Record::Sample(sample)
-                if view.chain.finality_depth == 0
+                if view.chain.finality_depth() == 0
                     && sample.finalized.is_none()
                     && sample.height > 0
                     && !sample.hash.is_empty() =>
             {
                 self.conflicts
-                    .compare_hash(view, i, (sample.height, &sample.hash), None, findings);
+                    .compare_hash(view, i, (sample.height, &sample.hash), None, ledger);
             }
             Record::Headers { headers, .. } => {
                 let headers = headers.iter().filter(|header| header.height > 0);
@@ -90,26 +99,33 @@ impl Check for Agreement {
             _ => {}
         }
         // The nodes have had their time to converge when the audit begins.
-        let is_audited = || view.run.auditing.is_some() && view.faults.why_left_down(&view.nodes, i).is_none();
-        if view.symptoms().may_diverge(i) && !is_audited() {
+        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, i).is_none();
+        if let Some(exemption) = divergence.filter(|_| !is_audited()) {
+            // The other invariants only wait, but a block that is replaced meanwhile is never compared.
+            ledger.record(
+                view,
+                CheckId::Invariant(Invariant::HashChange),
+                Some(i),
+                Evaluation::Exempt(exemption),
+            );
             return;
         }
         while let Some((height, header)) = pop_final(view, i, &mut self.pending_headers) {
             self.conflicts
-                .compare_hash(view, i, (height, &header.hash), Some(&header), findings);
+                .compare_hash(view, i, (height, &header.hash), Some(&header), ledger);
             self.audit.mark_header_read(view, i, &header);
         }
         while let Some((height, hash)) = pop_final(view, i, &mut self.pending_states) {
-            self.conflicts.compare_state(view, i, height, &hash);
+            self.conflicts.compare_state(view, i, height, &hash, ledger);
             self.audit.mark_read(i, Query::AppState, height);
         }
     }
 
-    fn deadlines(&self, view: &View) -> Vec<Ms> {
+    fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
         Vec::from_iter(self.conflicts.deadline(view))
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let invariants = [
             Invariant::Fork,
             Invariant::ParentLink,
@@ -117,21 +133,26 @@ impl Check for Agreement {
             Invariant::AppState,
             Invariant::DoubleSign,
         ];
-        let network = &view.run.plan.network;
-        let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started).count() < 2;
-        let prove = |invariant| match invariant {
-            Invariant::DoubleSign if !network.commits_evidence => {
-                Proof::waived(invariant, "this chain has no evidence query")
-            }
-            Invariant::DoubleSign if network.has_external_validators() => {
-                Proof::waived(invariant, "the validators are external")
-            }
-            Invariant::Fork | Invariant::AppState if is_alone => {
-                Proof::waived(invariant, "the network has only one node")
-            }
-            _ => self.audit.prove(view, &self.conflicts, invariant),
+        let network = &view.run.plan().network;
+        let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started()).count() < 2;
+        let list = |invariant| {
+            let check = CheckId::Invariant(invariant);
+            let obligations = match invariant {
+                Invariant::DoubleSign if !network.commits_evidence => {
+                    Obligations::waived(check, "this chain has no evidence query")
+                }
+                Invariant::DoubleSign if network.has_external_validators() => {
+                    Obligations::waived(check, "the validators are external")
+                }
+                Invariant::Fork | Invariant::AppState if is_alone => {
+                    Obligations::waived(check, "the network has only one node")
+                }
+                _ => self.audit.obligations(view, &self.conflicts, invariant),
+            };
+            // Which node a conflict is blamed on can change with later reports, so the ledger does not store it.
+            obligations.with_findings(self.conflicts.findings_of(view, invariant).iter())
         };
-        invariants.map(prove).into()
+        invariants.map(list).into()
     }
 }
 
@@ -143,22 +164,22 @@ impl Agreement {
     /// Counts the heights that two nodes have reported, and those of the steps that they have not.
     pub(crate) fn coverage(&self, view: &View) -> Coverage {
         // Headers are fetched with a delay, so an aborted run does not miss those of its last two seconds.
-        let end = view.run.closed.unwrap_or(view.run.now).since(Ms::secs(2));
+        let end = view.run.closed().unwrap_or(view.run.now()).since(Ms::secs(2));
         let reached = view
             .settle
-            .goal
-            .or(view.run.ready.map(|_| view.chain.heights.quorum_at(end)))
+            .goal()
+            .or(view.run.ready().map(|_| view.chain.quorum_height_at(end)))
             .unwrap_or(0);
         let goal = reached.min(
             view.chain
-                .final_height(view.nodes.limit_to_finalized(view.chain.heights.quorum)),
+                .final_height(view.nodes.limit_to_finalized(view.chain.quorum_height())),
         );
         let blocks = &self.conflicts.blocks;
         let holes = match first_height(view) {
             first if first <= goal => goal - first + 1 - blocks.count_compared(first..=goal),
             _ => 0,
         };
-        let compared = blocks.count_compared(..=view.settle.goal.map_or(u64::MAX, |_| goal));
+        let compared = blocks.count_compared(..=view.settle.goal().map_or(u64::MAX, |_| goal));
         Coverage {
             compared,
             total: compared.saturating_add(holes),
@@ -168,7 +189,7 @@ impl Agreement {
 }
 
 /// Removes and returns the lowest of the pending reports of node `i`, if its block is final on that node.
-fn pop_final<T>(view: &View, i: usize, pending: &mut BTreeMap<usize, BTreeMap<u64, T>>) -> Option<(u64, T)> {
+fn pop_final<T>(view: &View, i: NodeId, pending: &mut BTreeMap<NodeId, BTreeMap<u64, T>>) -> Option<(u64, T)> {
     let reports = pending.get_mut(&i)?;
     if view.chain.is_final(&view.nodes, i, *reports.first_key_value()?.0) {
         return reports.pop_first();

@@ -6,28 +6,32 @@ use trialnet_model::assertions::{FAILED, INVALID, PREFIX};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::{Proof, State};
+use crate::check::{Check, CheckId};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
+use crate::view::nodes::NodeId;
+
+const ASSERTIONS: CheckId = CheckId::Mandatory("assertions");
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Assertions {
     /// The nodes and services that have reported an assertion.
-    reporters: BTreeSet<usize>,
+    reporters: BTreeSet<NodeId>,
     /// For each that has written something else, the last such line.
-    invalid: BTreeMap<usize, String>,
+    invalid: BTreeMap<NodeId, String>,
 }
 
 impl Check for Assertions {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Log {
             node, pattern, line, ..
         } = record
         else {
             return;
         };
-        let Some(i) = view.nodes.index_of(node).filter(|_| pattern.starts_with(PREFIX)) else {
+        let Some(i) = view.nodes.id_of(node).filter(|_| pattern.starts_with(PREFIX)) else {
             return;
         };
         self.reporters.insert(i);
@@ -35,13 +39,15 @@ impl Check for Assertions {
         if pattern == FAILED {
             let draft = DraftFinding::new(
                 FindingCode::SafetyAssertion,
-                view.run.now,
+                view.run.now(),
                 "every assertion holds",
                 text,
             );
-            findings.add(view, draft.on_node(i));
+            ledger.report(view, ASSERTIONS, draft.on_node(i));
         } else if pattern == INVALID {
             self.invalid.insert(i, format!("the assertions cannot be read: {text}"));
+        } else {
+            ledger.record(view, ASSERTIONS, Some(i), Evaluation::Fine);
         }
     }
 
@@ -49,17 +55,17 @@ impl Check for Assertions {
         true
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        if !view.run.plan.invariants.assertions {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        if !view.run.plan().invariants.assertions {
             return Vec::new();
         }
-        let unchecked = |node: Option<usize>, observed: &str| {
+        let unchecked = |node: Option<NodeId>, observed: &str| {
             let expected = "the assertions of the nodes and services";
-            State::unchecked(
-                DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now, expected, observed).on_node(node),
+            Obligation::unchecked(
+                DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node),
             )
         };
-        let obligations = match view.logs.reads.get(&None) {
+        let obligations = match view.logs.reads().get(&None) {
             None => vec![(None, unchecked(None, "the logs were not read to their end"))],
             Some(_) if self.reporters.is_empty() => {
                 vec![(
@@ -71,14 +77,17 @@ impl Check for Assertions {
                 )]
             }
             Some(gaps) => {
-                let state = |i: usize| match gaps.get(&view.nodes[i].name).or(self.invalid.get(&i)) {
+                let obligation = |i: NodeId| match gaps.get(view.nodes[i].name()).or(self.invalid.get(&i)) {
                     Some(reason) => unchecked(Some(i), reason),
-                    None if self.reporters.contains(&i) => State::Held,
-                    None => State::waived("none were reported"),
+                    None if self.reporters.contains(&i) => Obligation::Evaluated,
+                    None => Obligation::waived("none were reported"),
                 };
-                (0..view.nodes.len()).map(|i| (Some(i), state(i))).collect()
+                view.nodes
+                    .iter()
+                    .map(|node| (Some(node.id()), obligation(node.id())))
+                    .collect()
             }
         };
-        vec![Proof::new("assertions", &[FindingCode::SafetyAssertion], obligations)]
+        vec![Obligations::new(ASSERTIONS, obligations)]
     }
 }

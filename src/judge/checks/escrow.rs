@@ -7,17 +7,20 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::record::Record;
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::{Proof, State};
+use crate::check::{Check, CheckId};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
+
+const ESCROW: CheckId = CheckId::Invariant(Invariant::Escrow);
 
 /// The totals that the closing audit has read, by counterparty.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Escrow(BTreeMap<String, Result<Vec<ChannelEscrow>, String>>);
 
 impl Check for Escrow {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Escrow { counterparty, channels } = record else {
             return;
         };
@@ -31,13 +34,14 @@ impl Check for Escrow {
             {
                 let expected = format!("the escrow of {} equals its vouchers on {counterparty}", escrow.channel);
                 let observed = format!("{escrowed}{denom} escrowed, but {minted} minted");
-                findings.add(
+                ledger.report(
                     view,
-                    DraftFinding::new(FindingCode::SafetyEscrow, view.run.now, expected, observed),
+                    ESCROW,
+                    DraftFinding::new(FindingCode::SafetyEscrow, view.run.now(), expected, observed),
                 );
             }
             if !escrow.pending.is_empty() {
-                let timeout = view.run.plan.timeouts.settle;
+                let timeout = view.run.plan().timeouts.settle;
                 let expected =
                     format!("every packet is acknowledged or times out within {timeout} after the last step");
                 let observed = format!(
@@ -46,21 +50,23 @@ impl Check for Escrow {
                 );
                 let draft = DraftFinding::new(
                     FindingCode::LivenessPacket,
-                    view.run.now.since(timeout),
+                    view.run.now().since(timeout),
                     expected,
                     observed,
                 );
-                findings.add(view, draft.after_timeout(timeout));
+                ledger.report(view, ESCROW, draft.after_timeout(timeout));
+            } else if escrow.find_mismatch().is_none() {
+                ledger.record(view, ESCROW, None, Evaluation::Fine);
             }
         }
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        let counterparties = view.run.plan.counterparties();
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        let counterparties = view.run.plan().counterparties();
         if counterparties.is_empty() {
             return Vec::new();
         }
-        let obligations = counterparties.iter().map(|name| (None, self.state_of(view, name)));
+        let obligations = counterparties.iter().map(|name| (None, self.obligation_of(view, name)));
         let mut totals = Vec::new();
         for escrow in self.0.values().flatten().flatten() {
             let tokens = Vec::from_iter(
@@ -76,28 +82,28 @@ impl Check for Escrow {
             };
             totals.push(format!("{tokens} on {}", escrow.channel));
         }
-        vec![Proof::of(Invariant::Escrow, obligations.collect()).with_extent(totals.join("; "))]
+        vec![Obligations::new(ESCROW, obligations.collect()).with_extent(totals.join("; "))]
     }
 }
 
 impl Escrow {
-    fn state_of(&self, view: &View, counterparty: &str) -> State {
+    fn obligation_of(&self, view: &View, counterparty: &str) -> Obligation {
         let has_sent = view
             .run
-            .plan
+            .plan()
             .transfers()
             .any(|(_, transfer)| transfer.network == counterparty);
         let reason = match self.0.get(counterparty) {
-            None => return State::Unchecked(None),
-            Some(Ok(channels)) if !channels.is_empty() => return State::Held,
-            Some(Ok(_)) if !has_sent => return State::waived(format!("no channel to {counterparty} is open")),
+            None => return Obligation::Unchecked(None),
+            Some(Ok(channels)) if !channels.is_empty() => return Obligation::Evaluated,
+            Some(Ok(_)) if !has_sent => return Obligation::waived(format!("no channel to {counterparty} is open")),
             Some(Ok(_)) => "the channel of the transfers is no longer open",
             Some(Err(reason)) => reason,
         };
         let expected = format!("the escrowed amounts, and their vouchers on {counterparty}");
-        State::unchecked(DraftFinding::new(
+        Obligation::unchecked(DraftFinding::new(
             FindingCode::EvidenceNotEvaluated,
-            view.run.now,
+            view.run.now(),
             expected,
             reason,
         ))

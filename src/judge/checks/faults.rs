@@ -4,10 +4,11 @@ use trialnet_model::FaultDuration;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{FaultState, Record};
 
-use crate::check::Check;
+use crate::check::{Check, CheckId};
 use crate::checks::recovery::hung_at_start_draft;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::{Proof, held_unless};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligations, whole_network};
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 
@@ -17,7 +18,7 @@ const UNCONFIRMED: &str = "the run ended without the result of the probe";
 pub(super) struct Faults;
 
 impl Check for Faults {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Fault {
             id,
             state,
@@ -28,24 +29,27 @@ impl Check for Faults {
         else {
             return;
         };
-        let Some(tracked) = view.faults.index_of(id).map(|at| &view.faults[at]) else {
+        let Some(tracked) = view.faults.find(id) else {
             return;
         };
-        let fault = format!("{} \"{id}\"", tracked.fault.keyword());
-        let mut node = tracked.targets.first().copied().filter(|_| tracked.targets.len() == 1);
+        let fault = format!("{} \"{id}\"", tracked.fault().keyword());
+        let mut node = tracked
+            .targets()
+            .first()
+            .copied()
+            .filter(|_| tracked.targets().len() == 1);
         let (code, expected) = match state {
             FaultState::Verified => {
-                if let Some(draft) = check_targets_run(view, tracked) {
-                    findings.add(view, draft);
-                }
-                return;
+                let evaluation = check_targets_run(view, tracked).map_or(Evaluation::Fine, Evaluation::from);
+                return ledger.record(view, CheckId::FAULTS, None, evaluation);
             }
+            FaultState::RevertVerified => return ledger.record(view, CheckId::FAULTS, None, Evaluation::Fine),
             FaultState::NoEffect => (
                 FindingCode::Infra(InfraCode::FaultNoEffect),
                 format!("a probe confirms the effect of {fault} until its revert"),
             ),
             FaultState::ExceededScope => {
-                node = view.nodes.indices_of(targets).first().copied().or(node);
+                node = view.nodes.ids_of(targets).first().copied().or(node);
                 (
                     FindingCode::Infra(InfraCode::FaultExceededScope),
                     format!("{fault} has only its declared effect"),
@@ -54,16 +58,20 @@ impl Check for Faults {
             FaultState::RevertFailed => {
                 if let Some(i) = view
                     .nodes
-                    .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(view.run.now))
+                    .find_hung_at_start(tracked.targets(), tracked.planned().unwrap_or(view.run.now()))
                 {
-                    findings.add(view, hung_at_start_draft(view, i, tracked.restart_wait_began()));
+                    ledger.report(
+                        view,
+                        CheckId::RECOVERY,
+                        hung_at_start_draft(view, i, tracked.restart_wait_began()),
+                    );
                     return;
                 }
                 // A target that was restarted and then exited already has a finding.
                 if tracked
-                    .targets
+                    .targets()
                     .iter()
-                    .any(|i| view.nodes.has_crashed(&view.run, *i) && view.nodes[*i].exit.is_some())
+                    .any(|i| view.nodes.has_crashed(&view.run, *i) && view.nodes[*i].process().exit().is_some())
                 {
                     return;
                 }
@@ -74,60 +82,63 @@ impl Check for Faults {
             }
             _ => return,
         };
-        if tracked.step.is_some_and(|step| findings.has_for_step(code, step)) {
+        if tracked
+            .step()
+            .is_some_and(|step| ledger.findings().has_for_step(code, step))
+        {
             return;
         }
-        let height = node.map_or(view.chain.heights.quorum, |i| view.nodes[i].max_height);
-        let draft = DraftFinding::new(code, view.run.now, expected, detail).in_step(tracked.step);
-        findings.add(view, draft.on_node(node).at_height((height > 0).then_some(height)));
+        let height = node.map_or(view.chain.quorum_height(), |i| view.nodes[i].polls().max_height());
+        let draft = DraftFinding::new(code, view.run.now(), expected, detail).in_step(tracked.step());
+        ledger.report(
+            view,
+            CheckId::FAULTS,
+            draft.on_node(node).at_height((height > 0).then_some(height)),
+        );
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        if view.faults.is_empty() {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        let working = view.faults.iter().filter(|tracked| !tracked.has_failed());
+        let missing: Vec<DraftFinding> = working
+            .flat_map(|tracked| missing_probes(view, tracked))
+            .chain(missing_chaos_evidence(view))
+            .collect();
+        let has_begun = |tracked: &FaultTrack| tracked.planned().is_some();
+        if missing.is_empty() && !view.faults.iter().any(has_begun) {
             return Vec::new();
         }
-        let working = view.faults.iter().filter(|tracked| !tracked.has_failed());
-        let missing = working
-            .flat_map(|tracked| missing_probes(view, tracked))
-            .chain(missing_chaos_evidence(view));
-        let codes = &[
-            FindingCode::Infra(InfraCode::FaultNoEffect),
-            FindingCode::Infra(InfraCode::FaultExceededScope),
-            FindingCode::Infra(InfraCode::FaultFailed),
-            FindingCode::Infra(InfraCode::RevertFailed),
-        ];
-        vec![Proof::new("faults", codes, held_unless(missing.collect()))]
+        vec![Obligations::new(CheckId::FAULTS, whole_network(missing))]
     }
 }
 
 /// Returns a finding if a step's fault needs a running target, which the fault of an earlier step keeps down until its
 /// duration has elapsed. A probe may then mistake the earlier fault's effect for that of the new one.
 fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> {
-    let step = tracked.step?;
-    if !tracked.impact.needs_running_targets() || tracked.impact.upgrades || tracked.repeat_of.is_some() {
+    let step = tracked.step()?;
+    if !tracked.impact().needs_running_targets() || tracked.impact().upgrades || tracked.repeat_of().is_some() {
         return None;
     }
-    let mut certain = view.quorum.safety.set.iter().map(|at| &view.faults[*at]);
+    let mut certain = view.quorum.safety().set.iter().map(|at| &view.faults[*at]);
     certain.find_map(|other| {
-        let is_timed = other.step? < step && matches!(other.fault.duration, FaultDuration::For(_));
+        let is_timed = other.step()? < step && matches!(other.fault().duration, FaultDuration::For(_));
         // Pausing a paused node extends the pause.
-        let keeps_down = other.impact.stops_running && !(other.impact.pauses && tracked.impact.pauses);
+        let keeps_down = other.impact().stops_running && !(other.impact().pauses && tracked.impact().pauses);
         if !is_timed || !keeps_down {
             return None;
         }
-        let node = *tracked.targets.iter().find(|i| other.targets.contains(i))?;
-        let expected = format!("\"{}\" acts on a running node", tracked.fault.id);
-        let observed = format!("the node was still down because of \"{}\"", other.fault.id);
-        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now, expected, observed);
+        let node = *tracked.targets().iter().find(|i| other.targets().contains(i))?;
+        let expected = format!("\"{}\" acts on a running node", tracked.fault().id);
+        let observed = format!("the node was still down because of \"{}\"", other.fault().id);
+        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now(), expected, observed);
         Some(draft.on_node(node).in_step(step))
     })
 }
 
 fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
-    let id = &tracked.fault.id;
+    let id = &tracked.fault().id;
     let mut missing = Vec::new();
-    if let (Some(planned), None) = (tracked.planned, tracked.verified)
-        && tracked.fault.duration != FaultDuration::Immediate
+    if let (Some(planned), None) = (tracked.planned(), tracked.verified())
+        && tracked.fault().duration != FaultDuration::Immediate
     {
         let expected = format!("a probe confirms the effect of \"{id}\"");
         missing.push(DraftFinding::new(
@@ -137,18 +148,20 @@ fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
             UNCONFIRMED,
         ));
     }
-    let has_step_ended = tracked.step.is_some_and(|step| view.steps[step].ended.is_some());
-    if tracked.is_pending_repeat() && tracked.planned.is_none() && has_step_ended {
+    let has_step_ended = tracked.step().is_some_and(|step| view.steps[step].ended().is_some());
+    if tracked.is_pending_repeat() && tracked.planned().is_none() && has_step_ended {
         let expected = format!("\"{id}\" starts at its scheduled time");
         missing.push(DraftFinding::new(
             FindingCode::EvidenceNotEvaluated,
-            view.run.now,
+            view.run.now(),
             expected,
             "the fault was never injected",
         ));
     }
-    let ended = tracked.reverted.or(tracked.verified.filter(|_| !tracked.may_persist()));
-    if let (Some(reverted), None) = (ended, tracked.revert_verified) {
+    let ended = tracked
+        .reverted()
+        .or(tracked.verified().filter(|_| !tracked.may_persist()));
+    if let (Some(reverted), None) = (ended, tracked.revert_verified()) {
         let expected = format!("a probe confirms the revert of \"{id}\"");
         missing.push(DraftFinding::new(
             FindingCode::EvidenceRevertUnverified,
@@ -157,20 +170,20 @@ fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
             UNCONFIRMED,
         ));
     }
-    missing.into_iter().map(|draft| draft.in_step(tracked.step)).collect()
+    missing.into_iter().map(|draft| draft.in_step(tracked.step())).collect()
 }
 
 /// Returns a finding if the chaos schedule has faults but none was verified.
 fn missing_chaos_evidence(view: &View) -> Option<DraftFinding> {
-    let scheduled = || view.faults.iter().filter(|tracked| tracked.step.is_none());
+    let scheduled = || view.faults.iter().filter(|tracked| tracked.step().is_none());
     let all = scheduled().count();
-    if all == 0 || scheduled().any(|tracked| tracked.verified.is_some()) {
+    if all == 0 || scheduled().any(|tracked| tracked.verified().is_some()) {
         return None;
     }
-    let skipped = scheduled().filter(|tracked| tracked.skipped.is_some()).count();
+    let skipped = scheduled().filter(|tracked| tracked.skipped().is_some()).count();
     let (expected, since) = (
         "at least one verified chaos fault",
-        view.run.ready.unwrap_or(view.run.now),
+        view.run.ready().unwrap_or(view.run.now()),
     );
     let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
     let draft = DraftFinding::new(FindingCode::EvidenceNoFaultsInjected, since, expected, observed);

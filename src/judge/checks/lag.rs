@@ -1,71 +1,120 @@
-//! `max-lag`: no node without a fault stays more than `max_lag` blocks behind the quorum.
+//! `max-lag`: no node stays more than `max_lag` blocks behind the quorum, unless a fault can cause that.
 
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::Record;
+use trialnet_model::record::{Record, Sample};
 use trialnet_model::{Invariant, Ms};
 
-use crate::check::Check;
-use crate::checks::responses::polled_throughout;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::Proof;
+use crate::check::{Check, CheckId};
+use crate::checks::responses::each_polled_node;
+use crate::effects::block_time_under_delay;
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::Obligations;
 use crate::view::View;
+use crate::view::exemptions::Exemption;
+use crate::view::nodes::NodeId;
 
+const MAX_LAG: CheckId = CheckId::Invariant(Invariant::MaxLag);
 /// A node is reported as lagging once it exceeds `max_lag` in this many consecutive polls.
 const LAG_SAMPLES: u32 = 3;
+/// By how many blocks a delayed node may fall short of the pace that the delay allows, because blocks arrive in bursts.
+const PACE_TOLERANCE: u64 = 2;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lag {
-    /// For each node that exceeds `max_lag`: in how many consecutive polls, and when the first of them was sent.
-    behind: BTreeMap<usize, (u32, Ms)>,
-    /// For each node that is far behind the highest one: when it last responded, and the assumed quorum height then.
-    assumed_heights: BTreeMap<usize, (Ms, u64)>,
+pub(super) struct Lag(BTreeMap<NodeId, NodeLag>);
+
+#[derive(Clone, Debug, Default)]
+struct NodeLag {
+    /// In how many consecutive polls the node has exceeded the limit, and when the first of them was sent.
+    streak: Option<(u32, Ms)>,
+    /// If the node is far behind the highest one: when it last responded, and the assumed quorum height then.
+    assumed_height: Option<(Ms, u64)>,
+    /// The time and the height of the last poll in which the node was within `max_lag`, or exempt from any limit.
+    last_in_range: (Ms, u64),
 }
 
 impl Check for Lag {
-    fn observe(&mut self, view: &View, _: &Record, findings: &mut Findings) {
-        let Some((i, sample)) = view.new_sample() else { return };
-        let max = view.run.plan.invariants.max_lag;
-        let distance_to = |height| view.chain.blocks_behind(&view.run, height, sample.height);
-        // Blocks that were committed after the request do not count, so that a slow response is not lag.
-        let assumed = self.assumed_heights.remove(&i).filter(|(at, _)| *at <= sample.sent);
-        let behind_assumed = assumed.map_or(0, |(_, height)| distance_to(height));
-        let behind = view.chain.lag(&view.run, sample).max(behind_assumed);
-        if distance_to(view.chain.heights.max) > max {
-            let assumed = view.chain.assumed_quorum_height(&view.nodes, &view.quorum);
-            self.assumed_heights.insert(i, (view.run.now, assumed));
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        ledger.evaluate_poll(view, MAX_LAG, record, |i, sample, ledger| {
+            self.0.entry(i).or_default().evaluate(view, i, sample, ledger)
+        });
+    }
+
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        vec![Obligations::continuous(MAX_LAG, each_polled_node(view))]
+    }
+}
+
+impl NodeLag {
+    fn evaluate(&mut self, view: &View, i: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
+        let max = view.run.plan().invariants.max_lag;
+        let behind = self.measure(view, sample);
+        let streak = self.streak.take();
+        let is_starting = behind > max && view.run.ready().is_none_or(|ready| sample.sent < ready);
+        let exemption = view
+            .exemptions()
+            .of_lag(i)
+            .or(is_starting.then_some(Exemption::LateStart));
+        if behind <= max || exemption.is_some() {
+            self.last_in_range = (sample.sent, sample.height);
+            return exemption.map_or(Evaluation::Fine, Evaluation::Exempt);
         }
-        let is_judged = view.run.ready.is_some_and(|ready| sample.sent >= ready);
-        if !is_judged || behind <= max || view.symptoms().is_lag_excused(i) {
-            self.behind.remove(&i);
-            return;
+        if let Some((exemption, delay)) = view.exemptions().find_delay(i)
+            && self.may_follow_from_delay(view, sample, behind - max, delay)
+        {
+            return Evaluation::Exempt(exemption);
         }
-        let streak = self.behind.entry(i).or_insert((0, sample.sent));
-        if view.nodes[i].gap > Some(streak.1) {
-            *streak = (0, sample.sent);
+
+        let streak = streak.filter(|(_, since)| view.nodes[i].polls().gap() <= Some(*since));
+        let (polls, since) = streak.map_or((1, sample.sent), |(polls, since)| (polls + 1, since));
+        self.streak = Some((polls, since));
+        if polls < LAG_SAMPLES {
+            return Evaluation::Fine;
         }
-        streak.0 += 1;
-        let (LAG_SAMPLES, since) = *streak else { return };
+        if polls > LAG_SAMPLES {
+            // The lag may outlast an excuse.
+            if ledger.timeout_start(MAX_LAG, Some(i), since).is_some() {
+                self.streak = Some((1, sample.sent));
+            }
+            return Evaluation::StillViolated;
+        }
         let expected = format!("at most {max} blocks behind the quorum");
         let observed = format!(
             "{behind} blocks behind in {LAG_SAMPLES} consecutive polls; {}",
             view.nodes.describe_heights()
         );
         // The node began to fall behind before that was observed.
-        let timeout = view.run.plan.invariants.max_stall;
+        let timeout = view.run.plan().invariants.max_stall;
         let symptom = Symptom::MissedDeadline {
             since: since.since(timeout),
             timeout,
         };
         let draft = DraftFinding::new(FindingCode::LivenessLag, since, expected, observed).with_symptom(symptom);
-        if findings.add(view, draft.on_node(i).at_height(sample.height)).is_some() {
-            // The lag may outlast its excuse.
-            self.behind.remove(&i);
-        }
+        draft.on_node(i).at_height(sample.height).into()
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        vec![Proof::of(Invariant::MaxLag, polled_throughout(view))]
+    /// Returns how many blocks the node is behind. Blocks that were committed after the request do not count, so that a
+    /// slow response is not lag.
+    fn measure(&mut self, view: &View, sample: &Sample) -> u64 {
+        let distance_to = |height| view.chain.blocks_behind(&view.run, height, sample.height);
+        let assumed = self.assumed_height.take().filter(|(at, _)| *at <= sample.sent);
+        if distance_to(view.chain.max_height()) > view.run.plan().invariants.max_lag {
+            let height = view.chain.assumed_quorum_height(&view.nodes, &view.quorum);
+            self.assumed_height = Some((view.run.now(), height));
+        }
+        let behind_assumed = assumed.map_or(0, |(_, height)| distance_to(height));
+        view.chain.lag(&view.run, sample).max(behind_assumed)
+    }
+
+    /// Whether a `delay` on its links can make a node exceed `max_lag` by `excess` blocks. A delay holds each block back
+    /// for a limited time, and may limit the node's pace. It cannot stop the node.
+    fn may_follow_from_delay(&self, view: &View, sample: &Sample, excess: u64, delay: Ms) -> bool {
+        let time_per_block = block_time_under_delay(delay).0;
+        let held_back = time_per_block.div_ceil(view.run.plan().network.block_time.0.max(1));
+        let (since, height) = self.last_in_range;
+        let due = height.saturating_add(sample.sent.since(since).0 / time_per_block);
+        excess <= held_back || sample.height.saturating_add(PACE_TOLERANCE) >= due
     }
 }

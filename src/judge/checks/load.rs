@@ -5,75 +5,81 @@ use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Load, Step};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::{Proof, State, Subject};
+use crate::check::{Check, CheckId};
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger, Subject};
+use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::load::LoadOutcome;
 use crate::view::load::rates::LoadView;
 
+const LOAD: CheckId = CheckId::Mandatory("load");
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loads {
     /// The state of each load's commits at the end of the run.
-    results: Vec<(Subject, State)>,
+    results: Vec<(Subject, Obligation)>,
 }
 
 impl Check for Loads {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         match record {
             Record::Step {
                 step,
                 state: StepState::Ended,
             } => {
                 if let Some(draft) = check_sending(view, *step) {
-                    findings.add(view, draft);
+                    ledger.report(view, LOAD, draft);
                 }
             }
             // A run that has failed gives its last transactions no time to be committed.
             Record::Phase(Phase::TearingDown)
-                if view.run.settling.is_some()
-                    && !view.run.interrupted
-                    && findings
+                if view.run.settling().is_some()
+                    && !view.run.interrupted()
+                    && ledger
+                        .findings()
                         .entries()
                         .iter()
                         .all(|entry| entry.class() >= Class::Inconclusive) =>
             {
-                for step in &view.run.plan.steps {
-                    self.check_commits(view, step, findings);
+                for step in &view.run.plan().steps {
+                    self.check_commits(view, step, ledger);
                 }
             }
             _ => {}
         }
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let has_load = view
             .run
-            .plan
+            .plan()
             .steps
             .iter()
             .any(|step| matches!(&step.action, Action::Load(load) if !load.checked));
-        let codes = &[FindingCode::ExpectLoad, FindingCode::EvidenceLoadShort];
-        Vec::from_iter(has_load.then(|| Proof::new("load", codes, self.results.clone())))
+        Vec::from_iter(has_load.then(|| Obligations::new(LOAD, self.results.clone())))
     }
 }
 
 impl Loads {
-    fn check_commits(&mut self, view: &View, step: &Step, findings: &mut Findings) {
+    fn check_commits(&mut self, view: &View, step: &Step, ledger: &mut Ledger) {
         let Action::Load(Load { id, .. }) = &step.action else {
             return;
         };
         let Some(load) = LoadView::find(view, id) else { return };
-        let failure = view.txs.by_id.get(id).and_then(|tx| tx.failure.as_ref());
+        let failure = view.txs.by_id().get(id).and_then(|tx| tx.failure());
         let outcome = load.check_commits(failure.is_some());
         let state = match outcome_draft(view, step.index, outcome) {
             Some(mut draft) => {
                 draft.observed.extend(failure.map(|failure| format!("; {failure}")));
-                findings.add(view, draft.clone());
-                State::unchecked(draft)
+                ledger.report(view, LOAD, draft.clone());
+                Obligation::unchecked(draft)
             }
-            None if outcome == LoadOutcome::Waived => State::waived("the chain has no query that shows commits"),
-            None => State::Held,
+            None if outcome == LoadOutcome::Waived => Obligation::waived("the chain has no query that shows commits"),
+            None => {
+                ledger.record(view, LOAD, None, Evaluation::Fine);
+                Obligation::Evaluated
+            }
         };
         self.results.push((None, state));
     }
@@ -81,22 +87,22 @@ impl Loads {
 
 /// Returns the finding for a finished load if none of its transactions was accepted, or too few were sent.
 fn check_sending(view: &View, step: usize) -> Option<DraftFinding> {
-    let Action::Load(load) = &view.run.plan.steps.get(step)?.action else {
+    let Action::Load(load) = &view.run.plan().steps.get(step)?.action else {
         return None;
     };
     let track = &view.steps[step];
     let (_, counts) = track
-        .load
-        .counts
+        .load()
+        .counts()
         .last()
-        .filter(|_| track.began.is_some() && !view.run.infra_lost)?;
+        .filter(|_| track.began().is_some() && !view.run.infra_lost())?;
     let sent = counts.sent.saturating_sub(counts.undelivered);
-    outcome_draft(view, step, track.load.check_acceptance()).or_else(|| check_load_rate(view, step, load, sent))
+    outcome_draft(view, step, track.load().check_acceptance()).or_else(|| check_load_rate(view, step, load, sent))
 }
 
 fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<DraftFinding> {
     let since = view.steps.began(&view.run, step);
-    let observed = view.steps[step].load.describe();
+    let observed = view.steps[step].load().describe();
     let draft = match outcome {
         LoadOutcome::Held | LoadOutcome::Waived => return None,
         LoadOutcome::Failed(expected) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed),
@@ -119,18 +125,18 @@ fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<D
     // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
     // responses.
     let others = view.steps.iter().enumerate().filter(|(other, _)| *other != step);
-    let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified);
-    let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
-    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.run.now).since(began));
+    let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified());
+    let last_end = others.filter_map(|(_, track)| track.ended()).chain(faults).max();
+    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.run.now()).since(began));
     #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
     let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
-    let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.index_of(name));
+    let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.id_of(name));
     let blocked = nodes.any(|i| view.faults.was_rpc_blocked(i, began));
     if blocked || sent >= requested / 2.0 {
         return None;
     }
     let rate = load.rate;
     let expected = format!("about {requested:.0} transactions are sent: {rate} per second for {lasted}");
-    let observed = view.steps[step].load.describe();
+    let observed = view.steps[step].load().describe();
     Some(DraftFinding::new(FindingCode::EvidenceLoadShort, began, expected, observed).in_step(step))
 }

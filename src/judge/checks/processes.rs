@@ -1,70 +1,92 @@
 //! `restarts`: a step or a fault accounts for every exit and restart of a process.
 
-use trialnet_model::Invariant;
-use trialnet_model::NodeName;
 use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::record::NodeEvent;
-use trialnet_model::record::Record;
+use trialnet_model::record::{NodeEvent, Record, Sample};
+use trialnet_model::{Invariant, NodeName};
 
-use crate::check::Check;
-use crate::checks::responses::polled_throughout;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::Proof;
+use crate::check::{Check, CheckId};
+use crate::checks::responses::each_polled_node;
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::Obligations;
 use crate::view::View;
 use crate::view::change::Change;
-use crate::view::nodes::MAX_GAP;
+use crate::view::exemptions::Exemption;
+use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
+
+const RESTARTS: CheckId = CheckId::Invariant(Invariant::Restarts);
 
 #[derive(Clone, Debug)]
 pub(super) struct Restarts;
 
 impl Check for Restarts {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        let (i, draft) = match view.change {
-            _ if view.run.infra_lost => return,
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        // Process events arrive as long as the node is polled, so each poll shows that there was no unreported exit.
+        if let Record::Sample(Sample { node, .. }) | Record::RpcFailure { node, .. } = record
+            && let Some(i) = view.nodes.id_of(node)
+        {
+            let is_absent = !view.nodes[i].started();
+            let exemption = view
+                .exemptions()
+                .of_exit(i, None)
+                .or(is_absent.then_some(Exemption::LateStart));
+            ledger.record(
+                view,
+                RESTARTS,
+                Some(i),
+                exemption.map_or(Evaluation::Fine, Evaluation::Exempt),
+            );
+        }
+        let (check, i, draft) = match view.change {
+            _ if view.run.infra_lost() => return,
             Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
-            Some(Change::UnexpectedExit(i)) => (i, exit_draft(view, i)),
-            Some(Change::UnexpectedRestart(i, generation)) => {
-                let code = if view.nodes.is_service(i) {
-                    FindingCode::Infra(InfraCode::ServiceExited)
-                } else {
-                    FindingCode::LivenessRestart
-                };
-                let observed = format!("a process of the node was restarted ({generation} starts in total)");
-                (
-                    i,
-                    DraftFinding::new(code, view.run.now, "no unexpected restart", observed),
-                )
+            Some(Change::UnexpectedExit(i)) if view.nodes[i].is_twin() => {
+                (CheckId::FAULTS, i, twin_exit_draft(view, i))
             }
+            Some(Change::UnexpectedExit(i)) => (RESTARTS, i, exit_draft(view, i)),
+            Some(Change::UnexpectedRestart(i, generation)) => (RESTARTS, i, restart_draft(view, i, generation)),
             Some(Change::UntargetedStop(i)) => {
+                let code = FindingCode::Infra(InfraCode::FaultExceededScope);
                 let expected = "faults affect only their targets";
                 let observed = "the process was terminated, but no step targets this node";
                 (
+                    CheckId::FAULTS,
                     i,
-                    DraftFinding::new(
-                        FindingCode::Infra(InfraCode::FaultExceededScope),
-                        view.run.now,
-                        expected,
-                        observed,
-                    ),
+                    DraftFinding::new(code, view.run.now(), expected, observed),
                 )
             }
             _ => return,
         };
-        let height = (!view.nodes.is_service(i)).then_some(view.nodes[i].max_height);
-        findings.add(view, draft.on_node(i).at_height(height).with_symptom(Symptom::Error));
+        let height = (!view.nodes.is_service(i)).then_some(view.nodes[i].polls().max_height());
+        ledger.report(
+            view,
+            check,
+            draft.on_node(i).at_height(height).with_symptom(Symptom::Error),
+        );
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        vec![Proof::of(Invariant::Restarts, polled_throughout(view))]
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        vec![Obligations::continuous(RESTARTS, each_polled_node(view))]
     }
+}
+
+fn restart_draft(view: &View, i: NodeId, generation: u32) -> DraftFinding {
+    let code = if view.nodes.is_service(i) {
+        FindingCode::Infra(InfraCode::ServiceExited)
+    } else {
+        FindingCode::LivenessRestart
+    };
+    let observed = format!("a process of the node was restarted ({generation} starts in total)");
+    DraftFinding::new(code, view.run.now(), "no unexpected restart", observed)
 }
 
 /// Returns the error with which the twin with this name must exit now, if any.
 fn find_twin_refusal<'a>(view: &'a View, twin: &NodeName) -> Option<&'a str> {
     let mut active = view.faults.iter().filter(|tracked| tracked.is_declared());
     active
-        .find(|tracked| tracked.fault.twins().contains(twin))?
-        .fault
+        .find(|tracked| tracked.fault().twins().contains(twin))?
+        .fault()
         .twin_refusal()
 }
 
@@ -82,52 +104,56 @@ fn is_expected_refusal(view: &View, record: &Record) -> bool {
         .is_some_and(|(error, text)| error.contains(text))
 }
 
-fn exit_draft(view: &View, i: usize) -> DraftFinding {
-    let exit = view.nodes[i].exit.clone().unwrap_or_default();
-    if let Some(text) = find_twin_refusal(view, &view.nodes[i].name) {
-        let expected = format!("the twin exits with \"{text}\"");
-        return DraftFinding::new(FindingCode::ExpectTwinExit, view.run.now, expected, exit);
-    }
-    if view.run.plan.is_twin(i) {
-        return DraftFinding::new(
+fn twin_exit_draft(view: &View, i: NodeId) -> DraftFinding {
+    let (code, expected) = match find_twin_refusal(view, view.nodes[i].name()) {
+        Some(text) => (FindingCode::ExpectTwinExit, format!("the twin exits with \"{text}\"")),
+        None => (
             FindingCode::Infra(InfraCode::FaultNoEffect),
-            view.run.now,
-            "the twin runs until its fault is reverted",
-            exit,
-        );
-    }
+            "the twin runs until its fault is reverted".to_owned(),
+        ),
+    };
+    DraftFinding::new(
+        code,
+        view.run.now(),
+        expected,
+        view.nodes[i].process().exit().unwrap_or_default(),
+    )
+}
+
+fn exit_draft(view: &View, i: NodeId) -> DraftFinding {
+    let exit = view.nodes[i].process().exit().unwrap_or_default();
     let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
         _ if view.nodes.is_service(i) => FindingCode::Infra(InfraCode::ServiceExited),
         true => FindingCode::LivenessExit,
         false => FindingCode::Infra(InfraCode::ExitAtStart),
     };
     // The dynamic loader exits with 127 if it cannot find a library.
-    let expected = match view.nodes[i].exit_code {
+    let expected = match view.nodes[i].process().exit_code() {
         Some(127) if !view.chain.is_past_startup(&view.run, &view.nodes) => {
             "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
         }
         _ => "no unexpected exit",
     };
-    let mut hints = view.run.plan.network.exit_hints.iter();
+    let mut hints = view.run.plan().network.exit_hints.iter();
     let expected = match hints.find(|(text, _)| exit.contains(text.as_str())) {
         Some((_, hint)) => format!("{expected} ({hint})"),
         None => expected.to_owned(),
     };
-    DraftFinding::new(code, view.run.now, expected, exit)
+    DraftFinding::new(code, view.run.now(), expected, exit)
 }
 
 /// Whether a halt of the chain may have caused the `exit` of a service. The run then continues until the chain has
 /// either committed a block or missed a deadline.
 pub(crate) fn may_follow_from_halt(view: &View, exit: &DraftFinding) -> bool {
-    let must_progress = view.run.ready.is_some() && view.quorum.liveness.live_since.is_some();
-    let service = exit.node.and_then(|i| view.run.plan.service_at(i));
-    let last_block = view.chain.heights.quorum_grew;
+    let must_progress = view.run.ready().is_some() && view.quorum.liveness().live_since.is_some();
+    let service = exit.node.and_then(|i| view.run.plan().service_at(i.index()));
+    let last_block = view.chain.quorum_grew();
     // The exit of a signer causes a halt, unless the halt came first.
     let is_cause = service.is_some_and(|service| !service.required_by.is_empty())
         && exit.since.since(last_block)
             <= view
                 .quorum
                 .stall_limit(&view.run)
-                .min(MAX_GAP + view.run.plan.network.block_time);
-    must_progress && !is_cause && last_block <= exit.since + view.run.plan.poll_interval()
+                .min(MAX_GAP + view.run.plan().network.block_time);
+    must_progress && !is_cause && last_block <= exit.since + view.run.plan().poll_interval()
 }

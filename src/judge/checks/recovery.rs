@@ -6,68 +6,86 @@ use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Phase, Record};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::{Proof, State, each_node};
+use crate::check::{Check, CheckId};
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::text::format_duration;
 use crate::view::View;
+use crate::view::faults::FaultId;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::NodeId;
 use crate::view::settle::Settling;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recovery {
-    /// The indices of the chaos faults whose deadline has been checked.
-    judged_faults: BTreeSet<usize>,
+    /// The chaos faults whose deadline has been checked.
+    judged_faults: BTreeSet<FaultId>,
     /// Whether a deadline of the final recovery has expired.
     expired: bool,
     /// After the last step: the final height of each node, and when it last grew.
-    finalized: BTreeMap<usize, (u64, Ms)>,
+    finalized: BTreeMap<NodeId, (u64, Ms)>,
     /// The progress of each node when the final recovery ended.
-    result: Option<Vec<Settling>>,
+    result: Option<BTreeMap<NodeId, Settling>>,
 }
 
 impl Check for Recovery {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        if view.run.interrupted || self.result.is_some() {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        if view.run.interrupted() || self.result.is_some() {
             return;
         }
-        for at in 0..view.faults.len() {
-            if self.chaos_deadline(view, at).is_some_and(|due| view.run.now > due) {
+        for at in view.faults.iter().map(FaultTrack::id) {
+            if self.chaos_deadline(view, at).is_some_and(|due| view.run.now() > due) {
                 self.judged_faults.insert(at);
-                report_chaos_targets(view, at, findings);
+                report_chaos_targets(view, at, ledger);
             }
         }
-        let Some((_, since)) = view.settle.mark else { return };
+        let Some(since) = view.settle.catch_up().map(|catch_up| catch_up.since()) else {
+            return;
+        };
         if let Some((i, _)) = view.new_sample() {
             let height = view.chain.final_height_of(&view.nodes, i);
             let last = self.finalized.entry(i).or_insert((height, since));
             if height > last.0 {
-                *last = (height, view.run.now);
+                *last = (height, view.run.now());
             }
         }
-        if !self.expired && view.run.now > since + view.run.plan.timeouts.settle {
-            self.check_final_recovery(view, since, findings);
+        if !self.expired && view.run.now() > since + view.run.plan().timeouts.settle {
+            self.check_final_recovery(view, since, ledger);
         }
         if matches!(record, Record::Phase(Phase::Auditing | Phase::TearingDown)) {
             self.result = view.recovery().settling();
+            for (i, _) in self
+                .result
+                .iter()
+                .flatten()
+                .filter(|(_, state)| **state == Settling::Done)
+            {
+                ledger.record(view, CheckId::RECOVERY, Some(*i), Evaluation::Fine);
+            }
         }
     }
 
-    fn deadlines(&self, view: &View) -> Vec<Ms> {
-        let settle = view.settle.mark.map(|(_, since)| since + view.run.plan.timeouts.settle);
-        (0..view.faults.len())
-            .filter_map(|at| self.chaos_deadline(view, at))
+    fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
+        let settle = view
+            .settle
+            .catch_up()
+            .map(|catch_up| catch_up.since() + view.run.plan().timeouts.settle);
+        view.faults
+            .iter()
+            .filter_map(|tracked| self.chaos_deadline(view, tracked.id()))
             .chain(settle)
             .collect()
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        let state = |i: usize| match self.result.as_ref().map(|nodes| nodes[i]) {
-            None => State::Unchecked(None),
-            Some(Settling::Done) => State::Held,
-            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, i) || view.nodes[i].has_infra_error => {
-                State::Unchecked(None)
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        let obligation = |i: NodeId| match self.result.as_ref().map(|nodes| nodes[&i]) {
+            None => Obligation::Unchecked(None),
+            Some(Settling::Done) => Obligation::Evaluated,
+            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, i) || view.nodes[i].has_infra_error() => {
+                Obligation::Unchecked(None)
             }
-            Some(Settling::Exempt) => State::Waived(
+            Some(Settling::Exempt) => Obligation::Waived(
                 view.faults
                     .why_left_down(&view.nodes, i)
                     .unwrap_or("the scenario leaves it without a quorum".to_owned()),
@@ -78,19 +96,15 @@ impl Check for Recovery {
                     "still waiting for {}",
                     view.recovery().describe_settling(i, pending).unwrap_or_default()
                 );
-                State::unchecked(DraftFinding::new(
+                Obligation::unchecked(DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    view.run.now,
+                    view.run.now(),
                     expected,
                     observed,
                 ))
             }
         };
-        vec![Proof::new(
-            "recovery",
-            &[FindingCode::LivenessNotRecovered],
-            each_node(view, state),
-        )]
+        vec![Obligations::new(CheckId::RECOVERY, each_node(view, obligation))]
     }
 }
 
@@ -101,32 +115,32 @@ impl Recovery {
 
     /// Returns the deadline by which the targets of the chaos fault at index `at` must catch up. `None` if the fault
     /// has failed or is not reverted yet, if its recovery is already judged, or if the chain is allowed to halt.
-    fn chaos_deadline(&self, view: &View, at: usize) -> Option<Ms> {
+    fn chaos_deadline(&self, view: &View, at: FaultId) -> Option<Ms> {
         let tracked = &view.faults[at];
         let from = tracked
-            .revert_verified
-            .filter(|_| tracked.step.is_none() && tracked.recovered.is_none())?;
+            .revert_verified()
+            .filter(|_| tracked.step().is_none() && tracked.recovered().is_none())?;
         if tracked.has_failed() || self.judged_faults.contains(&at) {
             return None;
         }
-        Some(from.max(view.quorum.liveness.live_since?) + tracked.recovery_timeout)
+        Some(from.max(view.quorum.liveness().live_since?) + tracked.recovery_timeout())
     }
 
     /// Reports the nodes that have not recovered within `timeouts.settle` after `since`. The wait for finality lasts
     /// longer while it makes progress, because its length depends on the chain.
-    fn check_final_recovery(&mut self, view: &View, since: Ms, findings: &mut Findings) {
-        let timeout = view.run.plan.timeouts.settle;
+    fn check_final_recovery(&mut self, view: &View, since: Ms, ledger: &mut Ledger) {
+        let timeout = view.run.plan().timeouts.settle;
         let mut is_finalizing = false;
-        for (i, state) in view.recovery().settling().into_iter().flatten().enumerate() {
+        for (i, state) in view.recovery().settling().into_iter().flatten() {
             let node = &view.nodes[i];
             let Some(awaited) = view.recovery().describe_settling(i, state) else {
                 continue;
             };
-            let progressed = match node.finalized {
+            let progressed = match node.polls().finalized() {
                 Some(_) => self.finalized.get(&i).map_or(since, |(_, at)| *at),
-                None => node.grew,
+                None => node.polls().grew(),
             };
-            if matches!(state, Settling::Finalizing(_)) && view.run.now <= progressed + timeout {
+            if matches!(state, Settling::Finalizing(_)) && view.run.now() <= progressed + timeout {
                 is_finalizing = true;
                 continue;
             }
@@ -137,9 +151,9 @@ impl Recovery {
                 FindingCode::LivenessNotRecovered
             };
             let expected = format!("recovery within {timeout} after the last step");
-            let observed = format!("waiting for {awaited}; quorum height is {}", view.chain.heights.quorum);
+            let observed = format!("waiting for {awaited}; quorum height is {}", view.chain.quorum_height());
             let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
-            findings.add(view, draft.on_node(i).at_height(node.height()));
+            ledger.report(view, CheckId::RECOVERY, draft.on_node(i).at_height(node.height()));
         }
         self.expired |= !is_finalizing;
     }
@@ -147,23 +161,23 @@ impl Recovery {
 
 /// Reports the targets of the chaos fault at index `at` that have not recovered. Targets that another fault holds down
 /// are checked after that fault.
-fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
+fn report_chaos_targets(view: &View, at: FaultId, ledger: &mut Ledger) {
     let tracked = &view.faults[at];
-    let timeout = tracked.recovery_timeout;
+    let timeout = tracked.recovery_timeout();
     for i in view.recovery().unrecovered_nodes(at) {
         let node = &view.nodes[i];
-        if !node.started || node.has_infra_error || view.nodes.has_crashed(&view.run, i) {
+        if !node.started() || node.has_infra_error() || view.nodes.has_crashed(&view.run, i) {
             continue;
         }
         let expected = format!(
             "the node catches up within {timeout} after {} {}",
-            tracked.fault.keyword(),
-            tracked.fault.id
+            tracked.fault().keyword(),
+            tracked.fault().id
         );
         let observed = format!(
             "{}; quorum height is {}{}",
             node.describe(),
-            view.chain.heights.quorum,
+            view.chain.quorum_height(),
             view.recovery().describe_awaited_votes(at)
         );
         let draft = DraftFinding::new(
@@ -172,7 +186,11 @@ fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
             expected,
             observed,
         );
-        findings.add(view, draft.on_node(i).at_height(node.height()).after_timeout(timeout));
+        ledger.report(
+            view,
+            CheckId::RECOVERY,
+            draft.on_node(i).at_height(node.height()).after_timeout(timeout),
+        );
     }
 }
 
@@ -180,9 +198,9 @@ fn report_chaos_targets(view: &View, at: usize, findings: &mut Findings) {
 ///
 /// If the node had to wait for Kubernetes, the timeout began at `restart_wait_began`, and excuses are measured from
 /// then.
-pub(super) fn hung_at_start_draft(view: &View, i: usize, restart_wait_began: Option<Ms>) -> DraftFinding {
+pub(super) fn hung_at_start_draft(view: &View, i: NodeId, restart_wait_began: Option<Ms>) -> DraftFinding {
     let node = &view.nodes[i];
-    let waited = view.run.now.since(node.process_started);
+    let waited = view.run.now().since(node.process().started_at());
     let observed = format!(
         "the process has been running for {} without a response; {}",
         format_duration(waited),
@@ -190,12 +208,12 @@ pub(super) fn hung_at_start_draft(view: &View, i: usize, restart_wait_began: Opt
     );
     let draft = DraftFinding::new(
         FindingCode::LivenessNotRecovered,
-        node.process_started,
+        node.process().started_at(),
         "the node responds after it is started",
         observed,
     );
-    let since = restart_wait_began.unwrap_or(node.process_started);
-    let timeout = view.run.now.since(since);
+    let since = restart_wait_began.unwrap_or(node.process().started_at());
+    let timeout = view.run.now().since(since);
     let symptom = Symptom::MissedDeadline { since, timeout };
     draft.on_node(i).at_height(node.height()).with_symptom(symptom)
 }

@@ -7,39 +7,25 @@ use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, RpcFailure, Sample};
 
-use crate::check::Check;
-use crate::checks::responses::polled_throughout;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::Proof;
+use crate::check::{Check, CheckId};
+use crate::checks::responses::each_polled_node;
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::Obligations;
 use crate::view::View;
+use crate::view::nodes::NodeId;
+
+const HEIGHT_REGRESSION: CheckId = CheckId::Invariant(Invariant::HeightRegression);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeightRegression {
     /// The highest finalized height of each node since it may last have restarted. A node need not store this height.
-    finalized: BTreeMap<usize, u64>,
-}
-
-impl HeightRegression {
-    fn check_finalized(&mut self, view: &View, i: usize, sample: &Sample, findings: &mut Findings) {
-        // The client also reports 0 if the response has no finalized block.
-        let Some(finalized @ 1..) = sample.finalized else {
-            return;
-        };
-        let highest = self.finalized.entry(i).or_default();
-        if finalized >= *highest || view.symptoms().is_restart_excused(i) {
-            *highest = finalized;
-            return;
-        }
-        let expected = format!("a finalized height of {highest} or more, as this node reported before");
-        let observed = format!("finalized height {finalized}");
-        let draft = DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed);
-        findings.add(view, draft.on_node(i).at_height(finalized));
-    }
+    finalized: BTreeMap<NodeId, u64>,
 }
 
 impl Check for HeightRegression {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        if view.chain.net.consensus.builds_without_quorum() {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        if view.chain.net().consensus.builds_without_quorum() {
             return;
         }
         let may_have_restarted = match record {
@@ -48,36 +34,68 @@ impl Check for HeightRegression {
             Record::RpcFailure { cause, .. } => *cause != RpcFailure::InvalidResponse,
             _ => false,
         };
-        if let Some(i) = view.nodes.observed_node(record).filter(|_| may_have_restarted) {
+        if may_have_restarted && let Some(i) = view.nodes.observed_node(record) {
             self.finalized.remove(&i);
         }
-        let Some((i, sample)) = view.new_sample() else { return };
-        let node = &view.nodes[i];
-        let floor = node.floor;
-        let least = floor.saturating_sub(view.chain.net.consensus.max_height_decrease(view.chain.finality_depth));
-        let least = least.min(node.finalized.unwrap_or(u64::MAX));
-        if sample.height >= least || sample.sent < node.wiped {
-            return self.check_finalized(view, i, sample, findings);
-        }
-        let before = if least == floor {
-            "as this node reported before".to_owned()
-        } else {
-            format!("because this node reported {floor} before and only non-final blocks may be dropped")
-        };
-        let expected = format!("a height of {least} or more, {before}");
-        let observed = format!("height {}", sample.height);
-        let draft = DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed);
-        findings.add(view, draft.on_node(i).at_height(sample.height));
+        ledger.evaluate_poll(view, HEIGHT_REGRESSION, record, |i, sample, _| {
+            match find_regression(view, i, sample).or_else(|| self.find_finality_regression(view, i, sample)) {
+                Some(draft) => draft.on_node(i).into(),
+                // The node may drop the blocks that it has gained since the separation.
+                None => (view.exemptions().of_separation()).map_or(Evaluation::Fine, Evaluation::Exempt),
+            }
+        });
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         // The node must then get the same blocks again, which `hash-change` checks.
-        if view.chain.net.consensus.builds_without_quorum() {
-            return vec![Proof::waived(
-                Invariant::HeightRegression,
-                "a proof-of-stake node may lose blocks in a crash",
-            )];
+        if view.chain.net().consensus.builds_without_quorum() {
+            let reason = "a proof-of-stake node may lose blocks in a crash";
+            return vec![Obligations::waived(HEIGHT_REGRESSION, reason)];
         }
-        vec![Proof::of(Invariant::HeightRegression, polled_throughout(view))]
+        vec![Obligations::continuous(HEIGHT_REGRESSION, each_polled_node(view))]
     }
+}
+
+impl HeightRegression {
+    fn find_finality_regression(&mut self, view: &View, i: NodeId, sample: &Sample) -> Option<DraftFinding> {
+        // The client also reports 0 if the response has no finalized block.
+        let finalized = sample.finalized.filter(|finalized| *finalized > 0)?;
+        let highest = self.finalized.entry(i).or_default();
+        if finalized >= *highest || view.exemptions().of_restart(i).is_some() {
+            *highest = finalized;
+            return None;
+        }
+        let expected = format!("a finalized height of {highest} or more, as this node reported before");
+        let observed = format!("finalized height {finalized}");
+        Some(
+            DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed)
+                .at_height(finalized),
+        )
+    }
+}
+
+fn find_regression(view: &View, i: NodeId, sample: &Sample) -> Option<DraftFinding> {
+    let node = &view.nodes[i];
+    let floor = node.data().floor();
+    let least = floor.saturating_sub(
+        view.chain
+            .net()
+            .consensus
+            .max_height_decrease(view.chain.finality_depth()),
+    );
+    let least = least.min(node.polls().finalized().unwrap_or(u64::MAX));
+    if sample.height >= least || sample.sent < node.data().wiped() {
+        return None;
+    }
+    let before = if least == floor {
+        "as this node reported before".to_owned()
+    } else {
+        format!("because this node reported {floor} before and only non-final blocks may be dropped")
+    };
+    let expected = format!("a height of {least} or more, {before}");
+    let observed = format!("height {}", sample.height);
+    Some(
+        DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed)
+            .at_height(sample.height),
+    )
 }

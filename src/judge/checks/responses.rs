@@ -1,4 +1,5 @@
-//! `rpc`: every node is polled throughout the run, is on the same chain, and responds unless a fault prevents that.
+//! `rpc`: every node is polled throughout the run, is on the same chain, and gives valid responses unless a fault
+//! prevents that.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +7,18 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, FailureTimer, Findings};
-use crate::obligations::{Proof, State, Subject, each_node};
+use crate::check::{Check, CheckId};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger, Subject};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::text::format_duration;
 use crate::view::View;
-use crate::view::nodes::{MAX_GAP, describe_cause};
+use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::{MAX_GAP, describe_cause};
 
 /// How long a node that no fault targets may fail RPC requests before it is reported. It exceeds the timeout of one
 /// request (two seconds).
-pub(super) const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
+const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
 
 /// How long a broken port-forward may stay down before the judge reports it. The limit is longer than the time needed
 /// to detect an unreachable API server, so that `infra/cluster-unreachable` is reported first.
@@ -26,145 +29,179 @@ const SUPERVISOR_TIMEOUT: Ms = Ms::secs(60);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Responses {
-    timers: BTreeMap<usize, FailureTimer>,
     /// The first chain ID that any node reported.
     chain_id: Option<String>,
+    /// Since when each node has reported a validator set without voting power.
+    zero_power_since: BTreeMap<NodeId, Ms>,
 }
 
 impl Check for Responses {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        let (Record::Sample(Sample { sent, .. }) | Record::RpcFailure { sent, .. }) = record else {
-            return;
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        let (node, sent) = match record {
+            Record::Sample(Sample { node, sent, .. })
+            | Record::RpcFailure { node, sent, .. }
+            | Record::Validators { node, sent, .. } => (node, *sent),
+            _ => return,
         };
-        let Some(i) = view.nodes.observed_node(record) else {
-            return;
+        let Some(i) = view.nodes.id_of(node) else { return };
+        let evaluation = match record {
+            Record::Sample(sample) => self.evaluate_response(view, i, sample, ledger),
+            Record::RpcFailure { .. } => evaluate_failure(view, i, ledger),
+            _ => return self.track_zero_power(view, i, sent),
         };
-        if let Some((from, to)) = view.nodes[i].long_gap.filter(|(_, to)| to == sent) {
+        if let Some((from, to)) = view.nodes[i].polls().long_gap().filter(|(_, to)| *to == sent) {
             let mut draft = gap_draft(view, i, from, to);
-            let late = findings.starvation().longest_poll_delay(from);
+            let late = ledger.findings().starvation().longest_poll_delay(from);
             draft
                 .observed
                 .extend(late.map(|by| format!("; polls were up to {} late", format_duration(by))));
-            findings.add(view, draft);
+            ledger.report_on_run(view, draft);
         }
-        match record {
-            Record::Sample(sample) => self.check_chain_id(view, i, &sample.chain, findings),
-            _ => self.check_failures(view, i, findings),
-        }
+        ledger.record(view, CheckId::RPC, Some(i), evaluation);
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        let codes = &[
-            FindingCode::LivenessHang,
-            FindingCode::LivenessUnreachable,
-            FindingCode::LivenessInvalidResponse,
-            FindingCode::Infra(InfraCode::PortForward),
-            FindingCode::Infra(InfraCode::OtherChain),
-        ];
-        vec![Proof::new("rpc", codes, polled_throughout(view))]
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        vec![Obligations::continuous(CheckId::RPC, each_polled_node(view))]
     }
 }
 
 impl Responses {
-    fn check_chain_id(&mut self, view: &View, i: usize, chain: &str, findings: &mut Findings) {
-        if chain.is_empty() {
-            return;
-        }
-        let known = self.chain_id.get_or_insert_with(|| chain.to_owned());
-        if known != chain {
-            let expected = format!("chain ID {known}, as on the other nodes");
-            let draft = DraftFinding::new(
-                FindingCode::Infra(InfraCode::OtherChain),
-                view.run.now,
-                expected,
-                format!("chain ID {chain}"),
-            );
-            findings.add(view, draft.on_node(i));
+    fn track_zero_power(&mut self, view: &View, i: NodeId, sent: Ms) {
+        if view.nodes[i].answers().zero_power() {
+            self.zero_power_since.entry(i).or_insert(sent);
+        } else {
+            self.zero_power_since.remove(&i);
         }
     }
 
-    /// Reports node `i` if its status polls have been failing for too long.
-    fn check_failures(&mut self, view: &View, i: usize, findings: &mut Findings) {
-        let node = &view.nodes[i];
-        let (Some(streak), Some(ready)) = (&node.rpc_failure, view.run.ready) else {
-            return;
-        };
-        let (code, timeout) = match streak.cause {
-            RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
-            RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
-            _ if node.is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),
-            // The port-forward ends in the supervisor, so a silent supervisor explains this too.
-            RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
-            RpcFailure::Timeout => (FindingCode::LivenessHang, RPC_FAILURE_TIMEOUT),
-            RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
-                (FindingCode::LivenessUnreachable, RPC_FAILURE_TIMEOUT)
-            }
-        };
-        let timer = self.timers.entry(i).or_default();
-        // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
-        let began = match streak.cause {
-            RpcFailure::Opening => streak.unanswered_since,
-            _ => streak.since,
-        };
-        let Some(since) = timer.start(began.max(ready)) else {
-            return;
-        };
-        let duration = streak.last.since(since);
-        if duration <= timeout {
-            return;
+    fn evaluate_response(&mut self, view: &View, i: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
+        if let Some(draft) = self.find_other_chain(view, &sample.chain) {
+            return draft.on_node(i).into();
         }
-        let process = match node.alive {
-            _ if node.is_unsupervised() => ", and its supervisor does not answer",
-            Some(true) => " while its process is running",
-            Some(false) => ", and its process has exited",
-            None => "",
-        };
-        let detail = match streak.detail.as_str() {
-            "" => String::new(),
-            detail => format!(" ({detail})"),
-        };
-        let observed = format!(
-            "{} for {}{process}{detail}",
-            describe_cause(streak.cause),
-            format_duration(duration)
-        );
-        let expected = match node.is_disconnected() {
-            true => "a connection from trialnet to the node",
-            false => "an RPC response",
-        };
-        let expected = format!("{expected} at least every {timeout}, as no fault targets this node");
-        let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
-        timer.report(view, findings, draft.on_node(i).at_height(node.max_height));
+        let exemption = view.exemptions().of_rpc(i);
+        if let Some(since) = self.zero_power_since.get_mut(&i) {
+            if exemption.is_some() || view.run.ready().is_none() {
+                *since = sample.sent;
+            }
+            let Some(since) = ledger.timeout_start(CheckId::RPC, Some(i), *since) else {
+                return Evaluation::StillViolated;
+            };
+            if sample.sent.since(since) > RPC_FAILURE_TIMEOUT {
+                return zero_power_draft(view, i, since, sample.sent).into();
+            }
+        }
+        exemption.map_or(Evaluation::Fine, Evaluation::Exempt)
+    }
+
+    fn find_other_chain(&mut self, view: &View, chain: &str) -> Option<DraftFinding> {
+        if chain.is_empty() {
+            return None;
+        }
+        let known = self.chain_id.get_or_insert_with(|| chain.to_owned());
+        (known != chain).then(|| {
+            DraftFinding::new(
+                FindingCode::Infra(InfraCode::OtherChain),
+                view.run.now(),
+                format!("chain ID {known}, as on the other nodes"),
+                format!("chain ID {chain}"),
+            )
+        })
     }
 }
 
-/// Returns the obligations of a check that reads the status polls. It holds on a node that has responded, and was
-/// polled without a break that could hide a violation.
-pub(crate) fn polled_throughout(view: &View) -> Vec<(Subject, State)> {
-    let Some(ready) = view.run.ready else {
-        return vec![(None, State::Unchecked(None))];
+fn zero_power_draft(view: &View, i: NodeId, since: Ms, until: Ms) -> DraftFinding {
+    let expected = "a validator set with voting power, as no fault targets this node";
+    let observed = format!(
+        "the node reported a validator set without any voting power for {}",
+        format_duration(until.since(since))
+    );
+    let draft = DraftFinding::new(FindingCode::LivenessInvalidResponse, since, expected, observed);
+    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
+}
+
+/// Evaluates a failed status poll of node `i`. Polls may fail for a short time.
+fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
+    if let Some(exemption) = view.exemptions().of_rpc(i) {
+        return Evaluation::Exempt(exemption);
+    }
+    let node = &view.nodes[i];
+    let (Some(streak), Some(ready)) = (node.polls().rpc_failure(), view.run.ready()) else {
+        return Evaluation::Fine;
     };
-    if view.nodes.iter().all(|node| node.last.is_none()) {
+    let (code, timeout) = match streak.cause {
+        RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
+        RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
+        _ if node.process().is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),
+        // The port-forward ends in the supervisor, so a silent supervisor explains this too.
+        RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
+        RpcFailure::Timeout => (FindingCode::LivenessHang, RPC_FAILURE_TIMEOUT),
+        RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
+            (FindingCode::LivenessUnreachable, RPC_FAILURE_TIMEOUT)
+        }
+    };
+    // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
+    let began = match streak.cause {
+        RpcFailure::Opening => streak.unanswered_since,
+        _ => streak.since,
+    };
+    let Some(since) = ledger.timeout_start(CheckId::RPC, Some(i), began.max(ready)) else {
+        return Evaluation::StillViolated;
+    };
+    let duration = streak.last.since(since);
+    if duration <= timeout {
+        return Evaluation::Fine;
+    }
+    let process = match node.process().alive() {
+        _ if node.process().is_unsupervised() => ", and its supervisor does not answer",
+        Some(true) => " while its process is running",
+        Some(false) => ", and its process has exited",
+        None => "",
+    };
+    let detail = match streak.detail.as_str() {
+        "" => String::new(),
+        detail => format!(" ({detail})"),
+    };
+    let observed = format!(
+        "{} for {}{process}{detail}",
+        describe_cause(streak.cause),
+        format_duration(duration)
+    );
+    let expected = match node.is_disconnected() {
+        true => "a connection from trialnet to the node",
+        false => "an RPC response",
+    };
+    let expected = format!("{expected} at least every {timeout}, as no fault targets this node");
+    let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
+    draft.on_node(i).at_height(node.polls().max_height()).into()
+}
+
+/// Returns the obligations of a check that reads the status polls. The evaluations decide on a node that has responded,
+/// and was polled without a break that could hide a violation.
+pub(crate) fn each_polled_node(view: &View) -> Vec<(Subject, Obligation)> {
+    let Some(ready) = view.run.ready() else {
+        return vec![(None, Obligation::Unchecked(None))];
+    };
+    if view.nodes.iter().all(|node| node.polls().last().is_none()) {
         let draft = DraftFinding::new(
             FindingCode::EvidenceNoSamples,
             ready,
             "responses to the status polls",
             "no node responded to any poll",
         );
-        return vec![(None, State::unchecked(draft))];
+        return vec![(None, Obligation::unchecked(draft))];
     }
-    let end = view.run.closed.unwrap_or(view.run.now);
+    let end = view.run.closed().unwrap_or(view.run.now());
     each_node(view, |i| {
         let node = &view.nodes[i];
         let left_down = view.faults.why_left_down(&view.nodes, i);
-        let last_polled = node.last_polled.unwrap_or(ready);
+        let last_polled = node.polls().last_polled().unwrap_or(ready);
         let is_abandoned =
-            left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan.invariants.max_stall);
-        match (&node.last, left_down, node.long_gap) {
-            (None, Some(reason), _) => State::Waived(reason),
+            left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan().invariants.max_stall);
+        match (node.polls().last(), left_down, node.polls().long_gap()) {
+            (None, Some(reason), _) => Obligation::Waived(reason),
             (None, None, _) => {
                 let expected = "a response from each started node that no fault targets";
-                State::unchecked(
+                Obligation::unchecked(
                     DraftFinding::new(
                         FindingCode::EvidenceUnreachable,
                         ready,
@@ -174,16 +211,16 @@ pub(crate) fn polled_throughout(view: &View) -> Vec<(Subject, State)> {
                     .on_node(i),
                 )
             }
-            (_, _, Some((from, to))) => State::unchecked(gap_draft(view, i, from, to)),
-            _ if is_abandoned => State::unchecked(gap_draft(view, i, last_polled, end)),
-            _ => State::Held,
+            (_, _, Some((from, to))) => Obligation::unchecked(gap_draft(view, i, from, to)),
+            _ if is_abandoned => Obligation::unchecked(gap_draft(view, i, last_polled, end)),
+            _ => Obligation::Evaluated,
         }
     })
 }
 
-fn gap_draft(view: &View, i: usize, from: Ms, to: Ms) -> DraftFinding {
+fn gap_draft(view: &View, i: NodeId, from: Ms, to: Ms) -> DraftFinding {
     let expected = format!("an observation at least every {MAX_GAP}");
     let observed = format!("no observation for {}", format_duration(to.since(from)));
     let draft = DraftFinding::new(FindingCode::EvidenceGap, from, expected, observed);
-    draft.on_node(i).at_height(view.nodes[i].max_height)
+    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
 }

@@ -1,17 +1,24 @@
 //! `clean-shutdown`: after SIGTERM, from a step or at the end of the run, no process of a node reports an error.
+//! After a step's SIGTERM, each must also exit within the grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{Invariant, Ms, crash};
+use trialnet_model::{Invariant, Ms, STOP_GRACE, crash};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::{Proof, State, each_node};
+use crate::check::{Check, CheckId};
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
-use crate::view::nodes::describe_exit;
+use crate::view::exemptions::Exemption;
+use crate::view::faults::FaultId;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::NodeId;
+use crate::view::nodes::process::describe_exit;
 
+const CLEAN_SHUTDOWN: CheckId = CheckId::Invariant(Invariant::CleanShutdown);
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 /// A shell, and some programs, exit with this code plus the number of the signal that terminated them.
@@ -20,24 +27,24 @@ const SIGNAL_BASE: i32 = 128;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shutdown {
     /// The processes that run, as (node, component).
-    running: BTreeSet<(usize, String)>,
+    running: BTreeSet<(NodeId, String)>,
     /// The nodes that were killed at the end of the run, and when.
-    killed: BTreeMap<usize, Ms>,
+    killed: BTreeMap<NodeId, Ms>,
 }
 
 impl Check for Shutdown {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Node { node, event } = record else { return };
         let Some(i) = view
             .nodes
-            .index_of(node)
-            .filter(|i| !view.nodes.is_service(*i) && !view.run.plan.is_twin(*i))
+            .id_of(node)
+            .filter(|i| !view.nodes.is_service(*i) && !view.nodes[*i].is_twin())
         else {
             return;
         };
-        let is_teardown = view.run.closed.is_some();
+        let is_teardown = view.run.closed().is_some();
         // An aborted run removes its network in no particular order, and with faults in place.
-        if view.run.plan.is_attached(node) || is_teardown && view.run.auditing.is_none() {
+        if view.run.plan().is_attached(node) || is_teardown && view.run.auditing().is_none() {
             return;
         }
         match event {
@@ -54,33 +61,28 @@ impl Check for Shutdown {
                 ..
             } => {
                 let was_running = self.running.remove(&(i, component.clone()));
-                if !was_running || !(*requested || is_teardown) || may_fail_to_stop(view, i) {
+                if !was_running || !(*requested || is_teardown) {
                     return;
                 }
-                match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
+                let evaluation = match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
+                    _ if let Some(fault) = find_hindrance(view, i) => Evaluation::Exempt(Exemption::Fault(fault)),
                     Some(SIGKILL) if is_teardown => {
-                        self.killed.insert(i, view.run.now);
+                        self.killed.insert(i, view.run.now());
+                        return;
                     }
-                    Some(SIGKILL | SIGTERM) | None => {}
-                    _ if code.is_some_and(|code| is_clean(view, code)) => {}
+                    Some(SIGKILL) if let Some(evaluation) = evaluate_kill(view, i, component) => evaluation,
+                    // The process was killed without a SIGTERM, or its exit status is unknown.
+                    Some(SIGKILL) | None => return,
+                    Some(SIGTERM) => Evaluation::Fine,
+                    _ if code.is_some_and(|code| is_clean(view, code)) => Evaluation::Fine,
                     _ => {
                         let observed =
                             describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                        let draft = DraftFinding::new(
-                            FindingCode::LivenessShutdown,
-                            view.run.now,
-                            "a clean exit after SIGTERM",
-                            observed,
-                        );
-                        findings.add(
-                            view,
-                            draft
-                                .on_node(i)
-                                .at_height(view.nodes[i].max_height)
-                                .with_symptom(Symptom::Error),
-                        );
+                        let draft = shutdown_draft(view, i, view.run.now(), "a clean exit after SIGTERM", observed);
+                        draft.with_symptom(Symptom::Error).into()
                     }
-                }
+                };
+                ledger.record(view, CLEAN_SHUTDOWN, Some(i), evaluation);
             }
             _ => {}
         }
@@ -90,38 +92,38 @@ impl Check for Shutdown {
         true
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let running = self.running_nodes(view);
-        let grace_ended = view.run.closed.unwrap_or(view.run.now) + trialnet_model::STOP_GRACE;
-        let state = |i: usize| {
-            if view.run.plan.is_attached(&view.nodes[i].name) {
-                State::waived("trialnet does not supervise these pods")
+        let grace_ended = view.run.closed().unwrap_or(view.run.now()) + STOP_GRACE;
+        let obligation = |i: NodeId| {
+            if view.run.plan().is_attached(view.nodes[i].name()) {
+                Obligation::waived("trialnet does not supervise these pods")
             } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
-                State::Waived(reason)
-            } else if view.run.auditing.is_none() {
-                State::Unchecked(None)
+                Obligation::Waived(reason)
+            } else if view.run.auditing().is_none() {
+                Obligation::Unchecked(None)
             } else if running.contains(&i) || self.killed.get(&i).is_some_and(|at| *at < grace_ended) {
                 let expected = "the node's exit code after SIGTERM";
                 let draft = DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
-                    view.run.now,
+                    view.run.now(),
                     expected,
                     "the node was removed before its exit was observed",
                 );
-                State::unchecked(draft.on_node(i))
+                Obligation::unchecked(draft.on_node(i))
             } else if self.killed.contains_key(&i) {
-                State::waived("killed after the grace period, so there is no exit code")
+                Obligation::waived("killed after the grace period, so there is no exit code")
             } else {
-                State::Held
+                Obligation::Evaluated
             }
         };
-        vec![Proof::of(Invariant::CleanShutdown, each_node(view, state))]
+        vec![Obligations::new(CLEAN_SHUTDOWN, each_node(view, obligation))]
     }
 }
 
 impl Shutdown {
     /// Returns the nodes with a supervised process that runs, unless the scenario leaves them down.
-    pub(crate) fn running_nodes(&self, view: &View) -> BTreeSet<usize> {
+    pub(crate) fn running_nodes(&self, view: &View) -> BTreeSet<NodeId> {
         let nodes = self.running.iter().map(|(i, _)| *i);
         nodes
             .filter(|i| view.faults.why_left_down(&view.nodes, *i).is_none())
@@ -132,7 +134,7 @@ impl Shutdown {
 fn is_clean(view: &View, code: i32) -> bool {
     let mut declared = view
         .run
-        .plan
+        .plan()
         .network
         .stored_definition()
         .into_iter()
@@ -140,14 +142,53 @@ fn is_clean(view: &View, code: i32) -> bool {
     code == 0 || declared.any(|clean| i32::try_from(*clean) == Ok(code))
 }
 
-/// Whether a fault has taken away something that node `i` needs to shut down: its disk, its pod or a service.
-fn may_fail_to_stop(view: &View, i: usize) -> bool {
+fn shutdown_draft(view: &View, i: NodeId, since: Ms, expected: &str, observed: String) -> DraftFinding {
+    let draft = DraftFinding::new(FindingCode::LivenessShutdown, since, expected, observed);
+    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
+}
+
+/// Evaluates a SIGKILL that a component of node `i` got during the steps; `None` if it did not follow a SIGTERM.
+fn evaluate_kill(view: &View, i: NodeId, component: &str) -> Option<Evaluation> {
+    let active = || {
+        view.faults
+            .iter()
+            .filter(|tracked| tracked.is_declared() && tracked.applies_to(i))
+    };
+    let since = view.run.now().since(STOP_GRACE);
+    let stop = active().rfind(|tracked| tracked.impact().stops_gracefully && tracked.planned() <= Some(since))?;
+    // A node that is paused, starved or waits for its disk may be unable to exit in time. A failed upgrade has its own
+    // finding.
+    let may_block = |other: &&FaultTrack| {
+        let impact = other.impact();
+        other.has_failed() || other.id() != stop.id() && impact.explains_rpc_failure && !impact.stops_gracefully
+    };
+    if let Some(other) = active().find(may_block) {
+        return Some(Evaluation::Exempt(Exemption::Fault(other.id())));
+    }
+    let expected = format!("an exit within {STOP_GRACE} after SIGTERM");
+    let observed = format!(
+        "{component} kept running after the SIGTERM of \"{}\", and was killed",
+        stop.fault().id
+    );
+    Some(
+        shutdown_draft(view, i, since, &expected, observed)
+            .after_timeout(STOP_GRACE)
+            .into(),
+    )
+}
+
+/// Returns a fault that has taken away something that node `i` needs to shut down: its disk, its pod or a service.
+fn find_hindrance(view: &View, i: NodeId) -> Option<FaultId> {
     let mut active = view
         .faults
         .iter()
         .filter(|tracked| tracked.is_declared() && tracked.applies_to(i));
-    active.any(|tracked| {
-        let impact = tracked.impact;
-        impact.blocks_writes || impact.on_kube_nodes || tracked.auto_restarts || !tracked.targets.contains(&i)
-    })
+    let found = active.find(|tracked| {
+        let impact = tracked.impact();
+        impact.blocks_writes
+            || impact.on_kube_nodes && impact.offline
+            || tracked.auto_restarts()
+            || !tracked.targets().contains(&i)
+    });
+    found.map(FaultTrack::id)
 }

@@ -1,55 +1,78 @@
-//! `steps`: the network becomes ready, and every step completes. Also reports the
-//! failures that the engine and the backend have recorded.
+//! `steps`: the network becomes ready, and every step completes as the scenario assumes. Also reports the failures that
+//! the engine and the backend have recorded.
 
-use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::record::{Record, StepState, UpgradeState};
+use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
+use trialnet_model::record::{Record, RpcFailure, StepState, UpgradeState};
 use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Ms, Snapshot, Step};
 
-use crate::check::Check;
+use crate::check::{Check, CheckId};
 use crate::checks::recovery::hung_at_start_draft;
 use crate::expect::conditions::describe_condition;
 use crate::explain::fatal_error_draft;
-use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::{Proof, State, held_unless};
-use crate::text::join_list;
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations, whole_network};
+use crate::text::{format_duration, join_list};
 use crate::view::View;
-use crate::view::steps::has_expectation;
+use crate::view::assumptions::{ExcessOutage, MIN_OVERLAP, PowerMismatch};
+use crate::view::change::Change;
+use crate::view::steps::{StepTrack, has_expectation};
 
 #[derive(Clone, Debug)]
 pub(super) struct Steps;
 
 impl Check for Steps {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
-        let is_open = view.run.closed.is_none();
-        let draft = match record {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        let is_open = view.run.closed().is_none();
+        match &view.change {
+            Some(Change::ExcessOutage(outage)) => drop(ledger.report(view, CheckId::STEPS, outage_draft(view, outage))),
+            Some(Change::PowerMismatch(mismatch)) => ledger.report_on_run(view, mismatch_draft(view, mismatch)),
+            _ => {}
+        }
+        match record {
             // After an interruption, pending requests fail because the network is being torn down.
-            Record::InfraError(error) if !view.run.tolerates(error.code()) && !view.run.interrupted => {
+            Record::InfraError(error) if !view.run.tolerates(error.code()) && !view.run.interrupted() => {
                 if let Some(cause) = find_failure_of_first_block(view, error.code()) {
-                    findings.add(view, cause);
+                    ledger.report_on_run(view, cause);
                 }
-                let draft = DraftFinding::new(error.code().into(), view.run.now, "", error.to_string());
-                Some(draft.on_node(error.node().and_then(|name| view.nodes.index_of(name))))
+                let draft = DraftFinding::new(error.code().into(), view.run.now(), "", error.to_string());
+                ledger.report_on_run(
+                    view,
+                    draft.on_node(error.node().and_then(|name| view.nodes.id_of(name))),
+                );
             }
-            Record::Interrupted { signal } if is_open => Some(DraftFinding::new(
-                FindingCode::RunInterrupted,
-                view.run.now,
-                "the run completes",
-                format!("interrupted by {signal}"),
-            )),
-            Record::Step { step, state } => step_failure(view, *step, state, findings),
+            Record::Interrupted { signal } if is_open => {
+                let observed = format!("interrupted by {signal}");
+                let draft = DraftFinding::new(
+                    FindingCode::RunInterrupted,
+                    view.run.now(),
+                    "the run completes",
+                    observed,
+                );
+                ledger.report_on_run(view, draft);
+            }
+            Record::Ready
+            | Record::Step {
+                state: StepState::Ended,
+                ..
+            } => ledger.record(view, CheckId::STEPS, None, Evaluation::Fine),
+            Record::Step { step, state } => {
+                if let Some((check, draft)) = step_failure(view, *step, state, ledger) {
+                    ledger.report(view, check, draft);
+                }
+            }
             Record::Upgrade {
                 id,
                 node,
                 rollback,
                 state,
                 ..
-            } if is_open => upgrade_failure(view, id, node, *rollback, state),
-            _ => None,
-        };
-        if let Some(draft) = draft {
-            findings.add(view, draft);
+            } if is_open && let Some(draft) = upgrade_failure(view, id, node, *rollback, state) => {
+                ledger.report_on_run(view, draft);
+            }
+            _ => {}
         }
     }
 
@@ -57,40 +80,82 @@ impl Check for Steps {
         true
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let mut missing = Vec::new();
-        if view.run.ready.is_none() {
+        if view.run.ready().is_none() {
             let awaited = view.waiting_for_ready().unwrap_or("all nodes to catch up".into());
             missing.push(DraftFinding::new(
                 FindingCode::EvidenceNotReady,
-                view.run.now,
+                view.run.now(),
                 "the network becomes ready",
                 format!("waiting for {awaited}"),
             ));
         }
-        for (step, track) in view.run.plan.steps.iter().zip(view.steps.iter()) {
+        for (step, track) in view.run.plan().steps.iter().zip(view.steps.iter()) {
             // An expectation that has begun has obligations of its own.
             let is_accounted_for =
-                track.ended.is_some() || step.remote().is_some() || has_expectation(step) && track.began.is_some();
+                track.ended().is_some() || step.remote().is_some() || has_expectation(step) && track.began().is_some();
             if !is_accounted_for {
                 missing.push(unfinished_step_draft(view, step));
             }
         }
 
-        let mut obligations = held_unless(missing);
-        if let Some(code) = view.steps.iter().find_map(|track| track.failure_code) {
-            let is_of_chain = code.class() < Class::Infrastructure;
-            obligations = vec![(
-                None,
-                if is_of_chain {
-                    State::Failed(code)
-                } else {
-                    State::Unchecked(None)
-                },
-            )];
-        }
-        vec![Proof::new("steps", &[FindingCode::ExpectMaxUnavailable], obligations)]
+        let obligations = match view.steps.iter().find_map(StepTrack::failure_code) {
+            Some(code) if code.class() < Class::Infrastructure => vec![(None, Obligation::Failed(code))],
+            Some(_) => vec![(None, Obligation::Unchecked(None))],
+            None => whole_network(missing),
+        };
+        vec![Obligations::new(CheckId::STEPS, obligations)]
     }
+}
+
+fn outage_draft(view: &View, outage: &ExcessOutage) -> DraftFinding {
+    let ExcessOutage {
+        limit, nodes, since, ..
+    } = outage;
+    let expected = format!("at most {limit} of the rollout's nodes are unavailable at the same time");
+    let observed = format!(
+        "{} did not respond for {}",
+        join_list(view.nodes.names(nodes)),
+        format_duration(outage.until.since(*since))
+    );
+    let draft = DraftFinding::new(FindingCode::ExpectMaxUnavailable, *since, expected, observed).in_step(outage.step);
+    // On an overloaded host, the polls of a healthy node time out too.
+    let streaks = nodes.iter().filter_map(|i| view.nodes[*i].polls().rpc_failure());
+    if streaks.filter(|streak| streak.cause != RpcFailure::Timeout).count() <= *limit {
+        return draft.after_timeout(MIN_OVERLAP);
+    }
+    draft
+}
+
+/// Returns the finding for voting powers under which the scenario's quorum analysis is not valid.
+fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFinding {
+    let (code, expected, observed) = match mismatch {
+        PowerMismatch::Jailed(nodes) => {
+            let mut observed = format!(
+                "the chain removed the voting power of {}",
+                join_list(view.nodes.names(nodes))
+            );
+            if mismatch
+                .node()
+                .is_some_and(|i| view.exemptions().of_double_sign(i).is_some())
+            {
+                observed.push_str("; if it double-signed, declare that with `expect.evidence`");
+            }
+            let expected = "validators keep their power unless a step changes it";
+            (InfraCode::Jailed, expected.to_owned(), observed)
+        }
+        PowerMismatch::Attached { declared, observed, .. } => {
+            let list = |powers: &[u64]| join_list(powers.iter().map(u64::to_string));
+            let expected = format!("validators with the scenario's voting powers: {}", list(declared));
+            (
+                InfraCode::AttachPowers,
+                expected,
+                format!("voting powers {}", list(observed)),
+            )
+        }
+    };
+    DraftFinding::new(code.into(), view.run.now(), expected, observed).on_node(mismatch.node())
 }
 
 /// Returns the fatal error that has caused a start timeout, if all nodes respond. They have then accepted their
@@ -98,7 +163,7 @@ impl Check for Steps {
 fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFinding> {
     let all_respond = view.list_unresponsive_initial_nodes().is_empty();
     let mut draft = fatal_error_draft(view, None).filter(|_| code == InfraCode::StartTimeout && all_respond)?;
-    let timeout = view.run.plan.timeouts.start;
+    let timeout = view.run.plan().timeouts.start;
     draft.expected = format!("blocks within timeouts.start = {timeout}, and {}", draft.expected);
     Some(draft)
 }
@@ -106,15 +171,15 @@ fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFind
 /// Returns the finding for a step that has not begun or not ended.
 pub(crate) fn unfinished_step_draft(view: &View, step: &Step) -> DraftFinding {
     let expected = format!("step {} ({}) completes", step.index + 1, step_title(step));
-    let (since, observed) = match view.steps[step.index].began {
+    let (since, observed) = match view.steps[step.index].began() {
         Some(at) => (at, "the step did not finish"),
-        None => (view.run.now, "the step never started"),
+        None => (view.run.now(), "the step never started"),
     };
     DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed).in_step(step.index)
 }
 
-/// Returns the finding for a failed step, unless another finding reports its cause.
-fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings) -> Option<DraftFinding> {
+/// Returns the finding for a failed step and the check that it belongs to, unless another finding reports its cause.
+fn step_failure(view: &View, step: usize, state: &StepState, ledger: &Ledger) -> Option<(CheckId, DraftFinding)> {
     let StepState::Failed {
         code,
         class,
@@ -126,24 +191,23 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
         return None;
     };
     let track = view.steps.get(step)?;
-    if findings.has_for_step(*code, step) || view.faults.explains_step_failure(&view.run, &view.nodes, *code, step) {
+    if ledger.findings().has_for_step(*code, step)
+        || view.faults.explains_step_failure(&view.run, &view.nodes, *code, step)
+    {
         return None;
     }
-    match (&view.run.plan.steps[step].action, code) {
+    match (&view.run.plan().steps[step].action, code) {
         (Action::Tx(tx), FindingCode::Infra(InfraCode::Rpc))
-            if view
-                .nodes
-                .index_of(&tx.node)
-                .is_some_and(|i| findings.reports_down(view, i)) =>
+            if view.nodes.id_of(&tx.node).is_some_and(|i| ledger.reports_down(view, i)) =>
         {
             return None;
         }
         (Action::Start { nodes }, FindingCode::Infra(InfraCode::StartFailed)) => {
             if let Some(i) = view
                 .nodes
-                .find_hung_at_start(&view.nodes.indices_of(nodes), view.steps.began(&view.run, step))
+                .find_hung_at_start(&view.nodes.ids_of(nodes), view.steps.began(&view.run, step))
             {
-                return Some(hung_at_start_draft(view, i, None));
+                return Some((CheckId::RECOVERY, hung_at_start_draft(view, i, None)));
             }
         }
         _ => {}
@@ -151,11 +215,15 @@ fn step_failure(view: &View, step: usize, state: &StepState, findings: &Findings
     // `timeouts.run` begins before the step.
     let elapsed = view
         .run
-        .now
-        .since(track.began.or(track.waiting).unwrap_or(view.run.now));
+        .now()
+        .since(track.began().or(track.waiting()).unwrap_or(view.run.now()));
     let symptom = symptom_of(view, *code, timeout.map(|timeout| timeout.min(elapsed)));
     let draft = DraftFinding::new(*code, view.steps.began(&view.run, step), expected, observed);
-    Some(draft.with_class(*class).with_symptom(symptom).in_step(step))
+    let check = match view.run.plan().steps[step].action {
+        Action::Fault(_) | Action::Heal { .. } if *class == Class::Infrastructure => CheckId::FAULTS,
+        _ => CheckId::STEPS,
+    };
+    Some((check, draft.with_class(*class).with_symptom(symptom).in_step(step)))
 }
 
 fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &UpgradeState) -> Option<DraftFinding> {
@@ -168,10 +236,10 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
     else {
         return None;
     };
-    let i = view.nodes.index_of(node)?;
+    let i = view.nodes.id_of(node)?;
     let (step, begun) = view.upgrades.begun(&view.run, id, i, rollback)?;
     let node = &view.nodes[i];
-    let observed = match node.exit.as_ref().filter(|_| node.alive == Some(false)) {
+    let observed = match node.process().exit().filter(|_| node.process().alive() == Some(false)) {
         Some(exit) => format!("{observed}: {exit}"),
         None => observed.clone(),
     };
@@ -182,16 +250,13 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
 
 /// Returns how an action has failed, given its code and the timeout that has just expired, if any.
 fn symptom_of(view: &View, code: FindingCode, timeout: Option<Ms>) -> Symptom {
-    match code {
-        _ if let Some(timeout) = timeout => Symptom::MissedDeadline {
-            since: view.run.now.since(timeout),
+    match timeout {
+        Some(timeout) => Symptom::MissedDeadline {
+            since: view.run.now().since(timeout),
             timeout,
         },
-        FindingCode::UpgradeVersion
-        | FindingCode::UpgradeGenesis
-        | FindingCode::ExpectNotBlocked
-        | FindingCode::ExpectTwinExit => Symptom::WrongValue,
-        _ => Symptom::Error,
+        None if code.dependency() == Dependency::Nothing => Symptom::WrongValue,
+        None => Symptom::Error,
     }
 }
 

@@ -6,17 +6,23 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::{Action, Condition, Step};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::{Proof, State, each_node};
+use crate::check::{Check, CheckId};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
 use crate::view::change::Change;
+use crate::view::nodes::NodeId;
 use crate::view::txs::TxTrack;
+
+const TRANSACTIONS: CheckId = CheckId::Mandatory("transactions");
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transactions {
     /// The transactions of `tx` steps that a node has confirmed in the closing audit, as (step ID, node).
-    audited: BTreeSet<(String, usize)>,
+    audited: BTreeSet<(String, NodeId)>,
+    /// The nodes that have confirmed any commit in the audit.
+    confirming: BTreeSet<NodeId>,
     /// The number of commits that were looked up again and found.
     confirmed: u64,
     /// The lookups of the audit that were not answered.
@@ -24,21 +30,21 @@ pub(super) struct Transactions {
 }
 
 impl Check for Transactions {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         match record {
             Record::Tx { id, .. } => {
                 if let Some(Change::TxLost(i, height)) = view.change {
                     let expected = format!("transaction \"{id}\" stays committed at height {height}");
                     let draft = DraftFinding::new(
                         FindingCode::SafetyTxLost,
-                        view.run.now,
+                        view.run.now(),
                         expected,
                         "the node no longer has the transaction",
                     );
-                    findings.add(view, draft.on_node(i).at_height(height));
+                    ledger.report(view, TRANSACTIONS, draft.on_node(i).at_height(height));
                 }
-                if let Some(draft) = find_wrong_result(view, id).filter(|draft| !findings.has_same(draft)) {
-                    findings.add(view, draft);
+                if let Some(draft) = find_wrong_result(view, id).filter(|draft| !ledger.findings().has_same(draft)) {
+                    ledger.report_on_run(view, draft);
                 }
             }
             Record::CommitsRechecked {
@@ -48,10 +54,10 @@ impl Check for Transactions {
                 lost,
                 unanswered,
             } => {
-                let Some(i) = view.nodes.index_of(node) else { return };
+                let Some(i) = view.nodes.id_of(node) else { return };
                 self.audited.insert((id.clone(), i));
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
-                let wiped_height = view.nodes[i].wiped_height;
+                let wiped_height = view.nodes[i].data().wiped_height();
                 let lost = Vec::from_iter(lost.iter().filter(|(_, height)| *height > wiped_height));
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
@@ -59,59 +65,71 @@ impl Check for Transactions {
                         "the transaction is no longer in that block; the node lost {} in total",
                         lost.len()
                     );
-                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now, expected, observed);
-                    findings.add(view, draft.on_node(i).at_height(*height));
+                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
+                    ledger.report(view, TRANSACTIONS, draft.on_node(i).at_height(*height));
                 } else if *unanswered > 0 && wiped_height == 0 {
                     self.unanswered.push(unanswered_draft(view, id, i, *unanswered));
+                } else if *confirmed > 0 {
+                    ledger.record(view, TRANSACTIONS, Some(i), Evaluation::Fine);
+                    self.confirming.insert(i);
                 }
             }
             _ => {}
         }
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
-        if self.audited.is_empty() && view.txs.by_id.values().all(|tx| tx.committed.is_empty()) {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        if self.audited.is_empty() && view.txs.by_id().values().all(|tx| tx.committed().is_empty()) {
             return Vec::new();
         }
-        let state = |i: usize| {
+        let obligation = |i: NodeId| {
             let is_unaudited = |(id, tx): &(&String, &TxTrack)| {
-                tx.committed.contains_key(&i) && !self.audited.contains(&((*id).clone(), i))
+                tx.committed().contains_key(&i) && !self.audited.contains(&((*id).clone(), i))
             };
             if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
-                State::Waived(reason)
-            } else if view.run.auditing.is_none() {
-                State::Unchecked(None)
+                Obligation::Waived(reason)
+            } else if view.run.auditing().is_none() {
+                Obligation::Unchecked(None)
             } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(i)) {
-                State::unchecked(draft.clone())
-            } else if let Some((id, _)) = view.txs.by_id.iter().find(is_unaudited) {
-                State::unchecked(unanswered_draft(view, id, i, 1))
+                Obligation::unchecked(draft.clone())
+            } else if let Some((id, _)) = view.txs.by_id().iter().find(is_unaudited) {
+                Obligation::unchecked(unanswered_draft(view, id, i, 1))
+            } else if !self.confirming.contains(&i) && view.nodes[i].data().wiped_height() > 0 {
+                Obligation::waived("a step has removed its data")
             } else {
-                State::Held
+                Obligation::Evaluated
             }
         };
         let extent = format!("{} looked up again", trialnet_model::count(self.confirmed, "commit"));
-        vec![Proof::new("transactions", &[FindingCode::SafetyTxLost], each_node(view, state)).with_extent(extent)]
+        // The transactions of a load are looked up only on the nodes that they were sent to.
+        let has_commits = |i: NodeId| {
+            self.audited.iter().any(|(_, node)| *node == i)
+                || view.txs.by_id().values().any(|tx| tx.committed().contains_key(&i))
+        };
+        let mut obligations = each_node(view, obligation);
+        obligations.retain(|(node, _)| node.is_some_and(has_commits));
+        vec![Obligations::new(TRANSACTIONS, obligations).with_extent(extent)]
     }
 }
 
-fn unanswered_draft(view: &View, id: &str, i: usize, count: u64) -> DraftFinding {
+fn unanswered_draft(view: &View, id: &str, i: NodeId, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
     let observed = format!("the node did not answer {count} of the lookups");
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now, expected, observed).on_node(i)
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(i)
 }
 
 /// Returns the finding for the `tx` step `id` if its transaction failed in its block or has two results, unless an
 /// `expect.tx` step will report that.
 fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
-    let tx = view.txs.by_id.get(id)?;
-    let observed = tx.failure.as_ref().or(tx.conflict.as_ref())?;
+    let tx = view.txs.by_id().get(id)?;
+    let observed = tx.failure().or(tx.conflict())?;
     let condition = Condition::Tx { of: id.to_owned() };
     let will_report = |step: &Step| {
         matches!(&step.action, Action::Expect(expect) if expect.condition == condition)
-            && view.steps[step.index].ended.is_none()
+            && view.steps[step.index].ended().is_none()
     };
     let sends = |step: &Step| matches!(&step.action, Action::Tx(tx) if tx.id == id);
-    let steps = &view.run.plan.steps;
+    let steps = &view.run.plan().steps;
     let step = steps
         .iter()
         .position(sends)
@@ -119,7 +137,7 @@ fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
     Some(
         DraftFinding::new(
             FindingCode::ExpectTx,
-            view.run.now,
+            view.run.now(),
             format!("transaction \"{id}\" succeeds"),
             observed,
         )

@@ -7,17 +7,14 @@ use trialnet_model::record::Record;
 use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, WorkloadEvent};
 use trialnet_model::{NodeName, count};
 
-use crate::check::Check;
-use crate::findings::{DraftFinding, Findings};
-use crate::obligations::{Proof, State, each_node};
+use crate::check::{Check, CheckId};
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
+use crate::view::nodes::NodeId;
 
-const VIOLATIONS: &[FindingCode] = &[
-    FindingCode::SafetyTxLost,
-    FindingCode::SafetyDoubleSpend,
-    FindingCode::SafetyBalance,
-    FindingCode::ExpectLoad,
-];
+const WORKLOAD: CheckId = CheckId::Mandatory("workload");
 
 /// The history of each checked load, by ID.
 #[derive(Clone, Debug, Default)]
@@ -38,24 +35,30 @@ struct History {
 }
 
 impl Check for Workloads {
-    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Workload { id, events } = record else {
             return;
         };
         let history = self.0.entry(id.clone()).or_default();
-        for draft in events.iter().filter_map(|event| history.apply(view, event)) {
-            findings.add(view, draft);
+        for event in events {
+            match (history.apply(view, event), event) {
+                (Some(draft), _) => drop(ledger.report(view, WORKLOAD, draft)),
+                (None, WorkloadEvent::ReadBack { node, .. } | WorkloadEvent::Balances(node, _)) => {
+                    ledger.record(view, WORKLOAD, view.nodes.id_of(node), Evaluation::Fine);
+                }
+                (None, _) => {}
+            }
         }
     }
 
-    fn proofs(&self, view: &View) -> Vec<Proof> {
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
         let empty = History::default();
         let histories = view
             .run
-            .plan
+            .plan()
             .checked_loads()
             .map(|(_, load)| self.0.get(&load.id).unwrap_or(&empty));
-        histories.map(|history| history.prove(view)).collect()
+        histories.map(|history| history.obligations(view)).collect()
     }
 }
 
@@ -67,11 +70,16 @@ impl History {
             WorkloadEvent::Acknowledged(operation, node) => drop(self.acknowledged.insert(*operation, node.clone())),
             WorkloadEvent::Unread(node, reason) => drop(self.unread.insert(node.clone(), reason.clone())),
             WorkloadEvent::NothingCommitted(rejection) => {
-                let timeout = view.run.plan.timeouts.settle;
+                let timeout = view.run.plan().timeouts.settle;
                 let mut observed = self.describe();
                 observed.extend(rejection.iter().map(|reason| format!("; {reason}")));
                 let expected = "the chain commits an operation of the checked load after the last step";
-                let draft = DraftFinding::new(FindingCode::ExpectLoad, view.run.now.since(timeout), expected, observed);
+                let draft = DraftFinding::new(
+                    FindingCode::ExpectLoad,
+                    view.run.now().since(timeout),
+                    expected,
+                    observed,
+                );
                 return Some(draft.after_timeout(timeout));
             }
             WorkloadEvent::ReadBack { node, lost } => {
@@ -83,8 +91,8 @@ impl History {
                     lost.first()?
                 );
                 let expected = "the node returns every acknowledged write";
-                let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now, expected, observed);
-                return Some(draft.on_node(view.nodes.index_of(node)));
+                let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
+                return Some(draft.on_node(view.nodes.id_of(node)));
             }
             WorkloadEvent::Ledger { height, executions } => {
                 self.ledger = Some((*height, executions.clone()));
@@ -113,7 +121,7 @@ impl History {
                 "{subject} succeeded at heights {} and {}",
                 first.height, execution.height
             );
-            let draft = DraftFinding::new(FindingCode::SafetyDoubleSpend, view.run.now, expected, observed);
+            let draft = DraftFinding::new(FindingCode::SafetyDoubleSpend, view.run.now(), expected, observed);
             return Some(draft.at_height(execution.height));
         }
         self.acknowledged.iter().find_map(|(operation, node)| {
@@ -130,7 +138,7 @@ impl History {
                 ),
             };
             let expected = format!("transfer {number} of client {client} stays committed, as {node} reported");
-            Some(DraftFinding::new(code, view.run.now, expected, observed).on_node(view.nodes.index_of(node)))
+            Some(DraftFinding::new(code, view.run.now(), expected, observed).on_node(view.nodes.id_of(node)))
         })
     }
 
@@ -150,31 +158,31 @@ impl History {
                 ))
             })?;
         let observed = format!("{} spent and {} received", change.spent.0, change.received.0);
-        let draft = DraftFinding::new(FindingCode::SafetyBalance, view.run.now, expected, observed);
-        Some(draft.on_node(view.nodes.index_of(node)).at_height(*height))
+        let draft = DraftFinding::new(FindingCode::SafetyBalance, view.run.now(), expected, observed);
+        Some(draft.on_node(view.nodes.id_of(node)).at_height(*height))
     }
 
-    fn prove(&self, view: &View) -> Proof {
-        let state = |i: usize| {
-            let node = &view.nodes[i].name;
+    fn obligations(&self, view: &View) -> Obligations {
+        let obligation = |i: NodeId| {
+            let node = view.nodes[i].name();
             if self.audited.contains(node) && !self.acknowledged.is_empty() && !self.unread.contains_key(&None) {
-                State::Held
+                Obligation::Evaluated
             } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
-                State::Waived(reason)
-            } else if view.run.auditing.is_none() {
-                State::Unchecked(None)
-            } else if !self.audited.is_empty() && view.quorum.liveness.disconnected.contains(&i) {
-                State::waived("the node cannot follow the chain")
+                Obligation::Waived(reason)
+            } else if view.run.auditing().is_none() {
+                Obligation::Unchecked(None)
+            } else if !self.audited.is_empty() && view.quorum.liveness().disconnected.contains(&i) {
+                Obligation::waived("the node cannot follow the chain")
             } else {
                 let reason = self.unread.get(&Some(node.clone())).or(self.unread.get(&None));
                 let observed = reason.map_or("the audit did not read this node", String::as_str);
                 let expected = "the node's state after the checked load";
-                State::unchecked(
-                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now, expected, observed).on_node(i),
+                Obligation::unchecked(
+                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(i),
                 )
             }
         };
-        Proof::new("workload", VIOLATIONS, each_node(view, state)).with_extent(self.describe())
+        Obligations::new(WORKLOAD, each_node(view, obligation)).with_extent(self.describe())
     }
 
     fn describe(&self) -> String {

@@ -4,12 +4,14 @@
 //! an earlier deadline.
 
 use trialnet_model::Ms;
+use trialnet_model::codes::Dependency;
 
 use crate::excuses::{Cause, Excuse};
 use crate::findings::{DraftFinding, Symptom};
 use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::NodeId;
 
 /// Returns an excuse if a missed deadline depends on a node that was down for the whole timeout and still waits for
 /// Kubernetes to restart it, or that waited for more than half of the timeout.
@@ -17,15 +19,15 @@ pub(super) fn find_late_restart(view: &View, draft: &DraftFinding) -> Option<Exc
     let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
         return None;
     };
-    let excuse_of = |tracked: &FaultTrack, target: usize| {
+    let excuse_of = |tracked: &FaultTrack, target: NodeId| {
         let from = tracked.restart_wait_began()?.max(since);
-        let until = tracked.restarted.get(&target).copied().or(tracked.revert_verified);
-        let waited = until.unwrap_or(view.run.now).since(from);
-        let was_down_throughout = until.is_none() && tracked.verified? <= since;
+        let until = tracked.restarted().get(&target).copied().or(tracked.revert_verified());
+        let waited = until.unwrap_or(view.run.now()).since(from);
+        let was_down_throughout = until.is_none() && tracked.verified()? <= since;
         // Half, not a fifth as for starvation: a normal restart takes seconds, and must not excuse a failure.
         let is_late = was_down_throughout || waited * 2 > timeout;
 
-        let (name, id, waited) = (&view.nodes[target].name, &tracked.fault.id, format_duration(waited));
+        let (name, id, waited) = (view.nodes[target].name(), &tracked.fault().id, format_duration(waited));
         (is_late && depends_on_target(view, draft, tracked, target, from)).then(|| Excuse {
             cause: Cause::LateRestart,
             description: format!("{name} waited {waited} for Kubernetes to restart it after \"{id}\""),
@@ -36,17 +38,19 @@ pub(super) fn find_late_restart(view: &View, draft: &DraftFinding) -> Option<Exc
     };
     view.faults
         .iter()
-        .find_map(|tracked| tracked.targets.iter().find_map(|target| excuse_of(tracked, *target)))
+        .find_map(|tracked| tracked.targets().iter().find_map(|target| excuse_of(tracked, *target)))
 }
 
 /// Whether the absence of `target` from the time `from` on can have caused the finding.
-fn depends_on_target(view: &View, draft: &DraftFinding, tracked: &FaultTrack, target: usize, from: Ms) -> bool {
-    let mut affected = tracked.dependents.iter().copied().chain([target]);
-    let had_quorum = view.quorum.liveness.live_since.is_some_and(|live| live <= from);
-    let lost_quorum = !had_quorum && affected.clone().any(|i| view.chain.net.powers[i] > 0);
+fn depends_on_target(view: &View, draft: &DraftFinding, tracked: &FaultTrack, target: NodeId, from: Ms) -> bool {
+    let mut affected = tracked.dependents().iter().copied().chain([target]);
+    let had_quorum = view.quorum.liveness().live_since.is_some_and(|live| live <= from);
+    let lost_quorum = !had_quorum && affected.clone().any(|i| view.chain.power(&view.nodes, i) > 0);
+    // A node needs no quorum to respond or to exit.
+    let needs_quorum =
+        |node: NodeId| draft.code.dependency() != Dependency::Node && view.nodes[node].polls().rpc_failure().is_none();
     match draft.node {
         None => lost_quorum,
-        // A node needs no quorum to respond.
-        Some(node) => affected.any(|i| i == node) || lost_quorum && view.nodes[node].rpc_failure.is_none(),
+        Some(node) => affected.any(|i| i == node) || lost_quorum && needs_quorum(node),
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rangemap::RangeSet;
 use trialnet_model::Ms;
-use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::Dependency;
 use trialnet_model::record::{CpuWait, NodeEvent, Record};
 
 use crate::excuses::{Cause, Excuse};
@@ -15,6 +15,7 @@ use crate::findings::{DraftFinding, Symptom};
 use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::NodeId;
 
 /// How many late polls, and how many waits of each node, the judge remembers.
 const CAPACITY: usize = 1024;
@@ -30,7 +31,7 @@ const WARM_UP_BLOCKS: u64 = 50;
 pub(crate) struct Starvation {
     /// The observer's late polls, as (when it was recorded, how late the poll was).
     poll_delays: VecDeque<(Ms, Ms)>,
-    nodes: BTreeMap<usize, NodeWaits>,
+    nodes: BTreeMap<NodeId, NodeWaits>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,7 +57,7 @@ struct Wait {
 impl Starvation {
     pub(super) fn observe(&mut self, view: &View, record: &Record) {
         match record {
-            Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.run.now, *by)),
+            Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.run.now(), *by)),
             Record::CpuWait { component, wait, .. } if let Some(i) = view.nodes.observed_node(record) => {
                 self.add_wait(view, i, component, *wait)
             }
@@ -65,7 +66,7 @@ impl Starvation {
                 ..
             } if let Some(i) = view.nodes.observed_node(record) => {
                 let node = self.nodes.entry(i).or_default();
-                node.start_height = view.chain.heights.quorum.max(view.nodes[i].max_height);
+                node.start_height = view.chain.quorum_height().max(view.nodes[i].polls().max_height());
                 node.block_costs.clear();
             }
             _ => {}
@@ -73,17 +74,17 @@ impl Starvation {
     }
 
     /// Notes that node `i` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
-    fn add_wait(&mut self, view: &View, i: usize, component: &str, wait: CpuWait) {
-        let from = view.run.now.since(wait.waited);
+    fn add_wait(&mut self, view: &View, i: NodeId, component: &str, wait: CpuWait) {
+        let from = view.run.now().since(wait.waited);
         let stresses = |tracked: &FaultTrack| {
-            let was_active = tracked.is_declared() || tracked.revert_verified > Some(from);
-            tracked.impact.consumes_cpu && was_active && tracked.targets.contains(&i)
+            let was_active = tracked.is_declared() || tracked.revert_verified() > Some(from);
+            tracked.impact().consumes_cpu && was_active && tracked.targets().contains(&i)
         };
         if view.nodes.is_service(i) || view.faults.iter().any(stresses) {
             return;
         }
         let node = self.nodes.entry(i).or_default();
-        let height = view.nodes[i].max_height;
+        let height = view.nodes[i].polls().max_height();
         let blocks = node.blocks_since_start(view, i);
         // Before its first block, a node may have used almost no CPU time.
         if let Some(cost) = wait.used_before.0.checked_div(blocks) {
@@ -95,7 +96,7 @@ impl Starvation {
             &mut node.waits,
             Wait {
                 from,
-                to: view.run.now,
+                to: view.run.now(),
                 used: wait.used,
                 height,
             },
@@ -114,7 +115,7 @@ impl Starvation {
     }
 
     /// Returns for how long between two times at least one of `nodes` waited.
-    fn sum_waits(&self, nodes: &[usize], from: Ms, to: Ms) -> Ms {
+    fn sum_waits(&self, nodes: &[NodeId], from: Ms, to: Ms) -> Ms {
         let waits = nodes.iter().flat_map(|i| &self.nodes[i].waits);
         let periods = waits.map(|wait| wait.from.max(from).0..wait.to.min(to).0);
         let union: RangeSet<u64> = periods.filter(|period| !period.is_empty()).collect();
@@ -125,23 +126,21 @@ impl Starvation {
     pub(super) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         let (since, timeout) = match draft.symptom {
             Symptom::MissedDeadline { since, timeout } => (since, timeout),
-            Symptom::SlowLoad { since } => (since, view.run.now.since(since)),
+            Symptom::SlowLoad { since } => (since, view.run.now().since(since)),
             Symptom::WrongValue | Symptom::Error => return None,
         };
         // A starved validator slows the chain down, but does not keep another node from responding or following.
-        let is_local = match draft.code {
-            FindingCode::LivenessHang
-            | FindingCode::LivenessUnreachable
-            | FindingCode::LivenessLag
-            | FindingCode::UpgradeUnreachable => true,
-            // These name a node even if the whole chain is slow.
-            FindingCode::UpgradeGate | FindingCode::UpgradeHalt | FindingCode::UpgradeRollbackFailed => {
-                draft.node.is_some_and(|i| !view.recovery().follows_quorum(i))
-            }
-            _ => false,
+        let is_local = match draft.code.dependency() {
+            Dependency::Node => true,
+            Dependency::Upgrade => draft.node.is_some_and(|i| !view.recovery().follows_quorum(i)),
+            Dependency::Nothing
+            | Dependency::Network
+            | Dependency::Blocks
+            | Dependency::Recovery
+            | Dependency::Services => false,
         };
-        let is_involved = |i: usize| draft.node == Some(i) || !is_local && view.chain.net.powers[i] > 0;
-        let is_starved = |i: &usize| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
+        let is_involved = |i: NodeId| draft.node == Some(i) || !is_local && view.chain.power(&view.nodes, i) > 0;
+        let is_starved = |i: &NodeId| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
         let nodes = Vec::from_iter(
             self.nodes
                 .keys()
@@ -149,8 +148,8 @@ impl Starvation {
                 .filter(|i| !view.nodes.is_service(*i))
                 .filter(is_starved),
         );
-        let period = view.run.now.since(since);
-        let waited = self.sum_waits(&nodes, since, view.run.now);
+        let period = view.run.now().since(since);
+        let waited = self.sum_waits(&nodes, since, view.run.now());
         let (description, nodes) = if waited > tolerable_delay(period) {
             (
                 format!(
@@ -174,47 +173,48 @@ impl Starvation {
             description,
             nodes,
             from: since,
-            until: Some(view.run.now),
+            until: Some(view.run.now()),
         })
     }
 }
 
 impl NodeWaits {
-    fn blocks_since_start(&self, view: &View, i: usize) -> u64 {
+    fn blocks_since_start(&self, view: &View, i: NodeId) -> u64 {
         view.nodes[i]
-            .max_height
-            .saturating_sub(self.start_height.max(view.chain.heights.first_quorum))
+            .polls()
+            .max_height()
+            .saturating_sub(self.start_height.max(view.chain.first_quorum_height()))
     }
 
     /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
-    fn is_starved(&self, view: &View, i: usize, since: Ms, symptom: Symptom) -> bool {
+    fn is_starved(&self, view: &View, i: NodeId, since: Ms, symptom: Symptom) -> bool {
         let waits = Vec::from_iter(self.waits.iter().filter(|wait| wait.to > since));
         let Some(first) = waits.first() else { return false };
         let node = &view.nodes[i];
-        let blocks = node.max_height.saturating_sub(first.height);
+        let blocks = node.polls().max_height().saturating_sub(first.height);
         // Under load, a block takes more CPU time than before, and fewer transactions do not slow the blocks down.
-        if matches!(symptom, Symptom::SlowLoad { .. }) && node.grew > since {
+        if matches!(symptom, Symptom::SlowLoad { .. }) && node.polls().grew() > since {
             return true;
         }
         let used: u64 = waits.iter().map(|wait| wait.used.0).sum();
         let cost = self.block_costs.values().copied().reduce(|sum, cost| sum + cost);
         let spins = cost.is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
-        let is_caught_up = node.rpc_failure.is_none()
-            && view.chain.heights.quorum.saturating_sub(node.max_height) <= view.run.plan.invariants.max_lag;
-        let period = view.run.now.since(since);
+        let is_caught_up = node.polls().rpc_failure().is_none()
+            && view.chain.quorum_height().saturating_sub(node.polls().max_height())
+                <= view.run.plan().invariants.max_lag;
+        let period = view.run.now().since(since);
         let gained = view
             .chain
-            .heights
-            .quorum
-            .saturating_sub(view.chain.heights.quorum_at(since));
-        let productive = Ms(view.run.plan.network.block_time.0.saturating_mul(gained));
+            .quorum_height()
+            .saturating_sub(view.chain.quorum_height_at(since));
+        let productive = Ms(view.run.plan().network.block_time.0.saturating_mul(gained));
         // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
         let misses_votes = view
             .run
-            .plan
+            .plan()
             .network
             .epoch()
-            .is_some_and(|epoch| view.run.now.since(view.chain.finality.grew) > epoch);
+            .is_some_and(|epoch| view.run.now().since(view.chain.finalized_grew()) > epoch);
         let keeps_pace = is_caught_up && !misses_votes && period.since(productive) <= tolerable_delay(period);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
         let is_early = self.blocks_since_start(view, i) < WARM_UP_BLOCKS;

@@ -13,10 +13,10 @@ use trialnet_model::{Expect, Window};
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source};
 use crate::findings::Symptom;
-use crate::obligations::Subject;
+use crate::ledger::Subject;
 use crate::truth::Truth;
 use crate::view::View;
-use crate::view::nodes::MAX_GAP;
+use crate::view::nodes::polls::MAX_GAP;
 
 /// How long the API server may take to return an object.
 const FIELD_TIMEOUT: Ms = Ms::secs(30);
@@ -101,8 +101,8 @@ impl Source for Attempts {
                     .zip(reading.value())
                     .and_then(|(predicate, value)| predicate.test(value));
                 let observation = Observation {
-                    sent: view.run.now.since(*took),
-                    received: view.run.now,
+                    sent: view.run.now().since(*took),
+                    received: view.run.now(),
                     truth: holds.map_or(Truth::NoValue, Truth::from),
                 };
                 self.last = Some((observation, observed.clone()));

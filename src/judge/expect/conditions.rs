@@ -14,13 +14,14 @@ use crate::expect::readings::Readings;
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::findings::{DraftFinding, Symptom};
-use crate::obligations::Subject;
+use crate::ledger::Subject;
 use crate::text::{format_duration, join_list};
 use crate::truth::Truth;
 use crate::view::View;
 use crate::view::fault_scope::FaultScope;
+use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::NodeTrack;
+use crate::view::nodes::{NodeId, NodeTrack};
 
 /// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
 const POLL_TOLERANCE: Ms = Ms(600);
@@ -77,7 +78,7 @@ pub(super) struct NodeCondition {
     expect: Expect,
     readings: Readings,
     /// For an `expect.balances`, by node: the height that was read, and the sum of balances and total supply.
-    balances: BTreeMap<usize, (u64, BalancesResult)>,
+    balances: BTreeMap<NodeId, (u64, BalancesResult)>,
 }
 
 impl Source for NodeCondition {
@@ -90,13 +91,13 @@ impl Source for NodeCondition {
                 reading,
                 took,
             } if *step == self.step => {
-                if let Some(i) = view.nodes.index_of(node) {
+                if let Some(i) = view.nodes.id_of(node) {
                     self.readings.add(
                         i,
                         &self.expect.condition,
                         reading,
-                        view.run.now.since(*took),
-                        view.run.now,
+                        view.run.now().since(*took),
+                        view.run.now(),
                     );
                 }
             }
@@ -107,7 +108,7 @@ impl Source for NodeCondition {
                 result,
             } if *step == self.step => {
                 self.balances
-                    .extend(view.nodes.index_of(node).map(|i| (i, (*height, result.clone()))));
+                    .extend(view.nodes.id_of(node).map(|i| (i, (*height, result.clone()))));
             }
             _ => {}
         }
@@ -116,7 +117,7 @@ impl Source for NodeCondition {
     fn subjects(&self, view: &View) -> Vec<Subject> {
         let nodes = match (self.expect.scope(), self.expect.window) {
             // A condition of the network holds over time only if every node that must respond was observed.
-            (ExpectScope::Network, Window::For(_)) => view.nodes.indices_where(|i| !view.symptoms().is_rpc_excused(i)),
+            (ExpectScope::Network, Window::For(_)) => view.nodes.ids_where(|i| view.exemptions().of_rpc(i).is_none()),
             (ExpectScope::Network, _) => return vec![None],
             _ if self.expect.any_node => return vec![None],
             _ => checked_nodes(view, &self.expect),
@@ -146,11 +147,11 @@ impl Source for NodeCondition {
     }
 
     fn explain_missing(&self, view: &View, subject: Subject) -> Missing {
-        let nodes = subject.map_or_else(|| view.nodes.indices_where(|i| view.nodes[i].started), |i| vec![i]);
+        let nodes = subject.map_or_else(|| view.nodes.ids_where(|i| view.nodes[i].started()), |i| vec![i]);
         if self.is_history() {
             let gap = self
                 .log_gaps(view)
-                .and_then(|gaps| nodes.iter().find_map(|i| gaps.get_key_value(&view.nodes[*i].name)));
+                .and_then(|gaps| nodes.iter().find_map(|i| gaps.get_key_value(view.nodes[*i].name())));
             let reason = match gap {
                 Some((node, reason)) => format!("the log of {node} is incomplete: {reason}"),
                 None => "the logs were not read to their end".to_owned(),
@@ -176,7 +177,9 @@ impl Source for NodeCondition {
             }
             // Missing reports do not show that funds were lost.
             _ if self.expect.condition == Condition::Balances => Missing::Unexplained,
-            _ if view.nodes[i].rpc_failure.is_some() && view.nodes[i].was_polled_since(began) => Missing::OwnFailure,
+            _ if view.nodes[i].polls().rpc_failure().is_some() && view.nodes[i].was_polled_since(began) => {
+                Missing::OwnFailure
+            }
             _ => Missing::Unexplained,
         }
     }
@@ -189,7 +192,7 @@ impl Source for NodeCondition {
         let expect = &self.expect;
         let step = self.step;
         let nodes = checked_nodes(view, expect);
-        let each = |text: &dyn Fn(&NodeTrack, usize) -> String| {
+        let each = |text: &dyn Fn(&NodeTrack, NodeId) -> String| {
             if nodes.is_empty() {
                 return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
             }
@@ -199,21 +202,21 @@ impl Source for NodeCondition {
             Condition::Height(_) if expect.nodes.is_none() => {
                 format!(
                     "quorum height is {}; {}",
-                    view.chain.heights.quorum,
+                    view.chain.quorum_height(),
                     view.nodes.describe_heights()
                 )
             }
             Condition::Height(_) => each(&|node, _| node.describe()),
             Condition::Finality(_) => describe_finality(view, step, &nodes),
             Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, i| {
-                let start = view.steps[step].start_heights.get(i).unwrap_or(&node.max_height);
+                let start = view.steps[step].start_height_of(i).unwrap_or(node.polls().max_height());
                 format!("{} (from {start})", node.describe())
             }),
             Condition::Progress { .. } => {
-                let (track, quorum) = (&view.steps[step], view.chain.heights.quorum);
+                let (track, quorum) = (&view.steps[step], view.chain.quorum_height());
                 let growth = match view.scopes.get(step) {
                     Some(scope) => describe_scoped_progress(view, scope),
-                    None => format!("quorum height went from {} to {quorum}", track.start_height),
+                    None => format!("quorum height went from {} to {quorum}", track.start_height()),
                 };
                 format!("{growth}; {}", view.nodes.describe_heights())
             }
@@ -238,7 +241,7 @@ impl Source for NodeCondition {
                     }
                     None => "not reported yet".to_owned(),
                 };
-                format!("{}: {balance}", node.name)
+                format!("{}: {balance}", node.name())
             }),
             other => each(&|_, i| Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(view, i))),
         }
@@ -251,8 +254,12 @@ impl Source for NodeCondition {
     fn may_pause(&self, view: &View, subject: Subject) -> bool {
         // The nodes that a `for` step names must respond throughout, even under a fault.
         let must_respond = self.is_history() || self.expect.nodes.is_some() && self.expect.window != Window::Never;
-        let all_are_down = || (0..view.nodes.chain_nodes().len()).all(|i| view.symptoms().is_rpc_excused(i));
-        !must_respond && subject.map_or_else(all_are_down, |i| view.symptoms().is_rpc_excused(i))
+        let all_are_down = || {
+            view.nodes
+                .ids_where(|i| view.exemptions().of_rpc(i).is_none())
+                .is_empty()
+        };
+        !must_respond && subject.map_or_else(all_are_down, |i| view.exemptions().of_rpc(i).is_some())
     }
 
     fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
@@ -264,14 +271,14 @@ impl Source for NodeCondition {
             let is_proven = view
                 .stall_confirmed_until()
                 .is_some_and(|until| until + POLL_TOLERANCE >= since + timeout);
-            if !is_proven && let Some(i) = view.nodes.iter().position(NodeTrack::is_disconnected) {
-                return Decision::Disconnected(i);
+            if !is_proven && let Some(node) = view.nodes.iter().find(|node| node.is_disconnected()) {
+                return Decision::Disconnected(node.id());
             }
             let track = &view.steps[self.step];
             if let Condition::Progress { blocks } = self.expect.condition
                 && view.scopes.get(self.step).is_some()
                 && find_stall_in_scope(view, self.step).is_none()
-                && view.chain.heights.quorum >= track.start_height.saturating_add(blocks)
+                && view.chain.quorum_height() >= track.start_height().saturating_add(blocks)
             {
                 return met_after_fault(&when);
             }
@@ -284,7 +291,7 @@ impl Source for NodeCondition {
             Condition::Value(_, predicate) => predicate.same,
             other => *other == Condition::Balances,
         };
-        let is_wrong = |i: usize| {
+        let is_wrong = |i: NodeId| {
             self.read_node(view, i)
                 .is_some_and(|observation| observation.truth != Truth::Holds)
         };
@@ -311,39 +318,42 @@ impl NodeCondition {
     fn read_network(&self, view: &View, witness: Subject) -> Option<Observation> {
         let track = &view.steps[self.step];
         let holds = match &self.expect.condition {
-            Condition::Height(bounds) => in_bounds(*bounds, view.chain.heights.quorum),
+            Condition::Height(bounds) => in_bounds(*bounds, view.chain.quorum_height()),
             Condition::Progress { blocks } => match view.scopes.get(self.step) {
-                Some(scope) => scope.blocks >= *blocks,
-                None => view.chain.heights.quorum >= track.start_height.saturating_add(*blocks),
+                Some(scope) => scope.blocks() >= *blocks,
+                None => view.chain.quorum_height() >= track.start_height().saturating_add(*blocks),
             },
-            Condition::Finality(finality) => {
-                view.steps
-                    .meets_finality(&view.run, &view.nodes, *finality, self.step, view.chain.finality.height)
-            }
+            Condition::Finality(finality) => view.steps.meets_finality(
+                &view.run,
+                &view.nodes,
+                *finality,
+                self.step,
+                view.chain.finalized_height(),
+            ),
             Condition::Evidence { against } => against
                 .iter()
                 .all(|name| view.double_signs.has_evidence_against(&view.run, name)),
             _ => return None,
         };
-        let nodes = witness.map_or(view.nodes.chain_nodes(), |i| &view.nodes[i..=i]);
+        let nodes = witness.map_or(view.nodes.chain_nodes(), |i| std::slice::from_ref(&view.nodes[i]));
         let samples = nodes
             .iter()
             .filter_map(|node| node.sample_since(view.steps.began(&view.run, self.step)));
         Some(Observation::of_sample(samples.max_by_key(|sample| sample.sent)?, holds))
     }
 
-    fn read_node(&self, view: &View, i: usize) -> Option<Observation> {
+    fn read_node(&self, view: &View, i: NodeId) -> Option<Observation> {
         let began = view.steps.began(&view.run, self.step);
         let sample = view.nodes[i].sample_since(began);
         // The engine records each change of a commit, and the balances of one fixed height.
         let current = |truth| Observation {
-            sent: view.run.now,
-            received: view.run.now,
+            sent: view.run.now(),
+            received: view.run.now(),
             truth,
         };
         match &self.expect.condition {
             Condition::Progress { blocks } => {
-                let start = view.steps[self.step].start_heights.get(i).copied().unwrap_or(0);
+                let start = view.steps[self.step].start_height_of(i).unwrap_or(0);
                 sample.map(|last| Observation::of_sample(last, last.height.saturating_sub(start) >= *blocks))
             }
             Condition::Finality(finality) => sample.map(|last| {
@@ -355,7 +365,7 @@ impl NodeCondition {
             }),
             Condition::Value(_, predicate) if predicate.same => {
                 self.readings
-                    .read_same(view.run.now, i, &checked_nodes(view, &self.expect))
+                    .read_same(view.run.now(), i, &checked_nodes(view, &self.expect))
             }
             Condition::Value(..) => self.readings.read(i),
             Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, i).is_some() => {
@@ -365,7 +375,7 @@ impl NodeCondition {
                 })
             }
             Condition::Log(_) => {
-                (!self.log_gaps(view)?.contains_key(&view.nodes[i].name)).then(|| current(Truth::Fails))
+                (!self.log_gaps(view)?.contains_key(view.nodes[i].name())).then(|| current(Truth::Fails))
             }
             Condition::Tx { of } => view.txs.check(of, i).map(|truth| self.backdate(view, current(truth))),
             Condition::Balances => self
@@ -386,14 +396,14 @@ impl NodeCondition {
     /// Returns the logs that could not be searched to the end of the window; `None` until the search has ended.
     fn log_gaps<'a>(&self, view: &'a View) -> Option<&'a BTreeMap<NodeName, String>> {
         view.logs
-            .reads
+            .reads()
             .get(&Some(self.step).filter(|_| self.expect.window != Window::Never))
     }
 
     /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
     /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
-    fn check_balances(&self, view: &View, i: usize) -> Option<Truth> {
-        let known = |i: &usize| match self.balances.get(i)? {
+    fn check_balances(&self, view: &View, i: NodeId) -> Option<Truth> {
+        let known = |i: &NodeId| match self.balances.get(i)? {
             (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
             (_, BalancesResult::Unknown { .. }) => None,
         };
@@ -413,24 +423,29 @@ impl NodeCondition {
 }
 
 /// Returns the nodes that an expectation checks; empty if it is about the network as a whole.
-fn checked_nodes(view: &View, expect: &Expect) -> Vec<usize> {
+fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
     match expect.scope() {
         ExpectScope::Network => Vec::new(),
-        ExpectScope::Nodes(names) => view.nodes.indices_of(names),
+        ExpectScope::Nodes(names) => view.nodes.ids_of(names),
         ExpectScope::Unaffected => {
             // A node that state-synced does not have earlier transactions.
-            let knows = |i: &usize| match &expect.condition {
-                Condition::Tx { of } if view.run.plan.network.nodes[*i].sync == SyncMode::State => {
-                    view.txs.by_id.get(of).is_none_or(|tx| !tx.late_nodes.contains(i))
+            let knows = |i: &NodeId| match &expect.condition {
+                Condition::Tx { of } if view.run.plan().network.nodes[i.index()].sync == SyncMode::State => {
+                    view.txs.by_id().get(of).is_none_or(|tx| !tx.late_nodes().contains(i))
                 }
                 _ => true,
             };
-            let started = || (0..view.nodes.len()).filter(|i| view.nodes[*i].started).filter(knows);
+            let started = || {
+                view.nodes
+                    .ids_where(|i| view.nodes[i].started())
+                    .into_iter()
+                    .filter(knows)
+            };
             // A forbidden line may be read only after its node has been stopped permanently.
             if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
                 return started().collect();
             }
-            let free: Vec<usize> = started()
+            let free: Vec<NodeId> = started()
                 .filter(|i| !view.faults.is_under_fault(&view.quorum, *i))
                 .collect();
             // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
@@ -445,47 +460,50 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<usize> {
 }
 
 /// Describes the finalized height of `nodes`, or of all started nodes if there are none, for an `expect.finality`.
-pub(crate) fn describe_finality(view: &View, step: usize, nodes: &[usize]) -> String {
-    let describe = |node: &NodeTrack| match node.last.as_ref().and_then(|last| last.finalized) {
-        Some(finalized) if node.rpc_failure.is_none() => format!("{} {finalized}", node.name),
+pub(crate) fn describe_finality(view: &View, step: usize, nodes: &[NodeId]) -> String {
+    let describe = |node: &NodeTrack| match node.polls().last().and_then(|last| last.finalized) {
+        Some(finalized) if node.polls().rpc_failure().is_none() => format!("{} {finalized}", node.name()),
         _ => node.describe(),
     };
     let listed = view
         .nodes
-        .indices_where(|i| view.nodes[i].started && (nodes.is_empty() || nodes.contains(&i)));
+        .ids_where(|i| view.nodes[i].started() && (nodes.is_empty() || nodes.contains(&i)));
     let heights = join_list(listed.into_iter().map(|i| describe(&view.nodes[i])));
     let (start, head) = (
         view.steps.start_head(&view.run, &view.nodes, step),
-        view.chain.heights.max,
+        view.chain.max_height(),
     );
     format!("head went from {start} to {head}; finalized: {heights}")
 }
 
 /// Describes the progress under a step's faults, for example `5 blocks were committed during "victim"`.
 fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
-    let names = join_list(scope.ids.iter().map(|id| format!("\"{id}\"")));
-    match scope.blocks {
+    let names = join_list(scope.ids().iter().map(|id| format!("\"{id}\"")));
+    match scope.blocks() {
         0 => {}
         1 => return format!("1 block was committed during {names}"),
         blocks => return format!("{blocks} blocks were committed during {names}"),
     }
     // Of each fault, the last repetition that was injected.
-    let latest =
-        |id: &String| (view.faults.iter()).rposition(|tracked| tracked.matches_id(id) && tracked.verified.is_some());
-    let set: Vec<usize> = scope.ids.iter().filter_map(latest).collect();
+    let latest = |id: &String| {
+        view.faults
+            .ids_where(|tracked| tracked.matches_id(id) && tracked.verified().is_some())
+            .pop()
+    };
+    let set: Vec<FaultId> = scope.ids().iter().filter_map(latest).collect();
     let repetitions = || set.iter().map(|at| &view.faults[*at]);
-    let from = repetitions().filter_map(|tracked| tracked.verified).max();
+    let from = repetitions().filter_map(|tracked| tracked.verified()).max();
     let until = repetitions()
         .filter_map(FaultTrack::active_until)
-        .fold(view.run.now, Ms::min);
-    let duration = format_duration(until.since(from.unwrap_or(view.run.now)));
+        .fold(view.run.now(), Ms::min);
+    let duration = format_duration(until.since(from.unwrap_or(view.run.now())));
     let mut text = format!("no block was committed during {names} ({duration})");
-    if repetitions().all(|tracked| tracked.commits.is_some_and(|commits| commits.blocks() > 0)) {
+    if repetitions().all(|tracked| tracked.commits().is_some_and(|commits| commits.blocks() > 0)) {
         text += ", except blocks that preceded this step or were already in progress";
     }
     let analysis = quorum::evaluate(
-        &view.chain.net,
-        &view.faults.effects(&view.run, &set, &view.nodes.absent(&view.run)),
+        view.chain.net(),
+        &view.faults.effects(&view.run, &set, &view.nodes.absent()),
     );
     if analysis.liveness == ExpectedLiveness::MustProgress {
         text = format!("{text}, although a quorum was online: {}", analysis.explanation);

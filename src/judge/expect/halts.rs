@@ -10,8 +10,10 @@ use crate::expect::rule::{Decision, Rule};
 use crate::findings::{Findings, Symptom};
 use crate::text::{format_duration, join_list};
 use crate::view::View;
+use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::MAX_GAP;
+use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
 use crate::view::quorum::CutBaseline;
 
 /// No node may gain a block for the required time. The first block time after the fault was verified is a grace period.
@@ -27,7 +29,7 @@ impl HaltRule {
         Self {
             of: of.to_owned(),
             began,
-            time: window_length(window).unwrap_or(view.run.plan.invariants.max_stall),
+            time: window_length(window).unwrap_or(view.run.plan().invariants.max_stall),
         }
     }
 }
@@ -38,7 +40,7 @@ impl Rule for HaltRule {
         let (cut, until) = view.memberships.cut_of(&view.run, &view.faults, of)?;
         if let Some((node, height, sent)) = cut.growth {
             // Growth is a safety violation if no group of connected nodes had a quorum.
-            return Some(match view.quorum.safety.halted {
+            return Some(match view.quorum.safety().halted {
                 true => Decision::Other(Box::new(growth_draft(view, node, height, cut.base, sent))),
                 false => Decision::Failed {
                     node: Some(node),
@@ -47,30 +49,30 @@ impl Rule for HaltRule {
                 },
             });
         }
-        let halted_since = cut.from.max(*began).max(view.chain.heights.max_grew);
+        let halted_since = cut.from.max(*began).max(view.chain.max_grew());
         let end = halted_since + *time;
-        if until.is_some_and(|until| until < end && view.run.now >= until) {
+        if until.is_some_and(|until| until < end && view.run.now() >= until) {
             return Some(Decision::Unobserved(
                 None,
                 format!("\"{of}\" ended before the chain was observed to halt for {time}"),
             ));
         }
-        if view.run.now < end {
+        if view.run.now() < end {
             return None;
         }
         // If no node responds, it suffices that every process is known to be down or paused.
-        let started = view.nodes.indices_where(|i| view.nodes[i].started);
+        let started = view.nodes.ids_where(|i| view.nodes[i].started());
         let all_are_stopped = started
             .iter()
             .all(|i| view.faults.is_stopped_since(&view.quorum, *i, halted_since));
         // Heights never decrease, so a node with no new block at the end had none in between.
-        let responsive = view.nodes.indices_where(|i| !view.symptoms().is_rpc_excused(i));
-        let is_observed = |i: &usize| view.nodes[*i].sample_since(end).is_some();
+        let responsive = view.nodes.ids_where(|i| view.exemptions().of_rpc(i).is_none());
+        let is_observed = |i: &NodeId| view.nodes[*i].sample_since(end).is_some();
         if all_are_stopped || !responsive.is_empty() && responsive.iter().all(is_observed) {
             return Some(Decision::Met);
         }
         let reason = "not every node responded at the end of the expected halt";
-        (view.run.now > end + MAX_GAP).then(|| Decision::Unobserved(None, reason.to_owned()))
+        (view.run.now() > end + MAX_GAP).then(|| Decision::Unobserved(None, reason.to_owned()))
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
@@ -78,7 +80,7 @@ impl Rule for HaltRule {
             .memberships
             .cut_of(&view.run, &view.faults, &self.of)
             .map_or((self.began, None), |(cut, until)| (cut.from, until));
-        let end = self.began.max(from).max(view.chain.heights.max_grew) + self.time;
+        let end = self.began.max(from).max(view.chain.max_grew()) + self.time;
         [end, end + MAX_GAP].into_iter().chain(until).collect()
     }
 
@@ -91,8 +93,8 @@ impl Rule for HaltRule {
         let Some((CutBaseline { from, base, .. }, _)) = view.memberships.cut_of(&view.run, &view.faults, of) else {
             return format!("the effect of \"{of}\" is not verified yet");
         };
-        let unchanged = format_duration(view.run.now.since(view.chain.heights.max_grew.max(*from)));
-        let (max, heights) = (view.chain.heights.max, view.nodes.describe_heights());
+        let unchanged = format_duration(view.run.now().since(view.chain.max_grew().max(*from)));
+        let (max, heights) = (view.chain.max_height(), view.nodes.describe_heights());
         format!("highest height is {max}, unchanged for {unchanged}; expected a halt at height {base}; {heights}")
     }
 }
@@ -121,22 +123,22 @@ impl Rule for RecoveryRule {
         let last = *series.last()?;
         let tracked = &view.faults[last];
         let is_reverting =
-            tracked.revert_verified.is_none() && tracked.failed.is_none() && is_revert_expected(view, tracked);
+            tracked.revert_verified().is_none() && tracked.failed().is_none() && is_revert_expected(view, tracked);
         // A failed revert has its own finding, and invalidates this step.
-        if tracked.is_pending_repeat() || is_reverting || tracked.revert_failed.is_some() {
+        if tracked.is_pending_repeat() || is_reverting || tracked.revert_failed().is_some() {
             return None;
         }
         // The window starts when recovery can begin, or at the start of the step if nothing reverts the fault.
         let since = self.began.max(tracked.recovery_start());
         let timeout = self.timeout;
-        let recovered: Option<Vec<Ms>> = series.iter().map(|at| view.faults[*at].recovered).collect();
+        let recovered: Option<Vec<Ms>> = series.iter().map(|at| view.faults[*at].recovered()).collect();
         let recovered = recovered.and_then(|times| times.into_iter().max());
         match recovered {
             Some(recovered) if recovered <= since + timeout => return Some(Decision::Met),
-            None if view.run.now <= since + timeout => return None,
+            None if view.run.now() <= since + timeout => return None,
             _ => {}
         }
-        let late = series.iter().copied().find(|at| view.faults[*at].recovered.is_none());
+        let late = series.iter().copied().find(|at| view.faults[*at].recovered().is_none());
         let returning = view.recovery().unrecovered_nodes(late.unwrap_or(last));
         if late.is_some() {
             if let Some(i) = returning.iter().find(|i| view.nodes[**i].is_disconnected()) {
@@ -172,27 +174,28 @@ impl Rule for RecoveryRule {
     fn describe(&self, view: &View) -> String {
         let of = &self.of;
         let series = view.faults.series(of);
-        let late = |at: &&usize| view.faults[**at].recovered.is_none();
+        let late = |at: &&FaultId| view.faults[**at].recovered().is_none();
         let Some(&at) = series.iter().find(late).or(series.last()) else {
             return format!("\"{of}\" is unknown");
         };
         let tracked = &view.faults[at];
-        let of = &tracked.fault.id;
-        match (tracked.revert_verified, tracked.recovered, &tracked.recovery) {
+        let of = &tracked.fault().id;
+        match (tracked.revert_verified(), tracked.recovered(), tracked.catch_up()) {
             (Some(since), Some(recovered), _) => {
                 format!("recovered {} after the revert", format_duration(recovered.since(since)))
             }
             (Some(_), None, Some(_)) if view.recovery().unrecovered_nodes(at).is_empty() => {
                 format!("other faults still affect every node that must recover from \"{of}\"")
             }
-            (Some(_), None, Some((mark, _))) => {
+            (Some(_), None, Some(catch_up)) => {
+                let mark = catch_up.mark();
                 let returning = join_list(
                     view.recovery()
                         .unrecovered_nodes(at)
                         .into_iter()
                         .map(|i| view.nodes[i].describe()),
                 );
-                let quorum = view.chain.heights.quorum;
+                let quorum = view.chain.quorum_height();
                 format!("waiting for {returning} to pass height {mark} and stay caught up; quorum height is {quorum}")
                     + &view.recovery().describe_awaited_votes(at)
             }
@@ -211,17 +214,17 @@ const fn window_length(window: Window) -> Option<Ms> {
 /// Whether the fault is being reverted or will be without further steps: when it expires, when Kubernetes restarts
 /// the target, or by a step that is running. If so, a wait for the result of the revert will end.
 fn is_revert_expected(view: &View, tracked: &FaultTrack) -> bool {
-    let is_automatic = match tracked.fault.duration {
-        FaultDuration::For(_) => tracked.verified.is_some(),
-        FaultDuration::UntilKubeletRestart => tracked.verified.is_some() && tracked.auto_restarts,
+    let is_automatic = match tracked.fault().duration {
+        FaultDuration::For(_) => tracked.verified().is_some(),
+        FaultDuration::UntilKubeletRestart => tracked.verified().is_some() && tracked.auto_restarts(),
         // The fault controller runs a chaos restart from start to finish.
-        FaultDuration::Immediate => tracked.step.is_none_or(|step| view.steps[step].is_running()),
+        FaultDuration::Immediate => tracked.step().is_none_or(|step| view.steps[step].is_running()),
         FaultDuration::UntilHealed => false,
     };
     let being_ended = || {
         view.steps
             .running_actions(&view.run)
-            .any(|action| tracked.is_ended_by(action, &view.run.plan))
+            .any(|action| tracked.is_ended_by(action, view.run.plan()))
     };
-    tracked.reverted.is_some() || view.settle.mark.is_some() || is_automatic || being_ended()
+    tracked.reverted().is_some() || view.run.settling().is_some() || is_automatic || being_ended()
 }

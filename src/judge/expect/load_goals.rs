@@ -38,7 +38,7 @@ impl LoadRule {
 impl Rule for LoadRule {
     fn evaluate(&mut self, view: &View, _: &Record, findings: &Findings) -> Option<Decision> {
         let Self { goal, from, to, .. } = *self;
-        if view.run.now < to {
+        if view.run.now() < to {
             return None;
         }
         let Some(load) = LoadView::find(view, &self.of).filter(|load| load.may_cover(from, to)) else {
@@ -50,7 +50,7 @@ impl Rule for LoadRule {
         self.observed = describe_goal(&load, findings.starvation(), goal, from, to);
         let is_met = match load.check_goal(goal, from, to) {
             Ok(is_met) => is_met,
-            Err(reason) if reason.is_pending() && view.run.now <= to + read_timeout(&view.run.plan) => return None,
+            Err(reason) if reason.is_pending() && view.run.now() <= to + read_timeout(view.run.plan()) => return None,
             Err(reason) => return Some(Decision::Unobserved(None, reason.describe())),
         };
         let limit = load.find_limit(findings.starvation(), from, to);
@@ -58,7 +58,7 @@ impl Rule for LoadRule {
             // A low latency under less load than requested proves nothing.
             _ if is_met => matches!(goal, LoadGoal::Latency(..)) && !load.is_accepted(from, to),
             Some(Limit::Trialnet) => true,
-            Some(Limit::SlowResponses) => view.run.plan.backend == BackendKind::Kubernetes,
+            Some(Limit::SlowResponses) => view.run.plan().backend == BackendKind::Kubernetes,
             _ => false,
         };
         Some(if is_short {
@@ -84,7 +84,7 @@ impl Rule for LoadRule {
             .nodes
             .chain_nodes()
             .iter()
-            .any(|node| node.is_disconnected() || node.gap > Some(from))
+            .any(|node| node.is_disconnected() || node.polls().gap() > Some(from))
         {
             Decision::Unobserved(None, "the nodes were not observed continuously".to_owned())
         } else {
@@ -101,7 +101,7 @@ impl Rule for LoadRule {
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
-        vec![self.to, self.to + read_timeout(&view.run.plan)]
+        vec![self.to, self.to + read_timeout(view.run.plan())]
     }
 
     fn define(&self) -> (FindingCode, String) {
@@ -121,12 +121,12 @@ fn find_fault_ending_within(view: &View, from: Ms, to: Ms) -> Option<&str> {
     let mut of_steps = view
         .faults
         .iter()
-        .filter(|tracked| tracked.step.is_some() && !tracked.impact.upgrades);
+        .filter(|tracked| tracked.step().is_some() && !tracked.impact().upgrades);
     let ended = of_steps.find(|tracked| {
-        let span = tracked.verified.zip(tracked.reverted);
-        span.is_some_and(|(start, end)| start <= from && from < end && end + view.run.plan.poll_interval() < to)
+        let span = tracked.verified().zip(tracked.reverted());
+        span.is_some_and(|(start, end)| start <= from && from < end && end + view.run.plan().poll_interval() < to)
     });
-    ended.map(|tracked| tracked.fault.id.as_str())
+    ended.map(|tracked| tracked.fault().id.as_str())
 }
 
 /// Describes the load's performance between two times.

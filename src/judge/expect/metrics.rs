@@ -9,7 +9,9 @@ use trialnet_model::{Bounds, Condition, Ms};
 use crate::expect::window::Observation;
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::{MAX_GAP, NodeTrack, ReportedValidators};
+use crate::view::nodes::answers::ReportedValidators;
+use crate::view::nodes::polls::MAX_GAP;
+use crate::view::nodes::{NodeId, NodeTrack};
 
 /// A per-node value that an expectation can test, such as the height or the peer count.
 pub(crate) struct Metric {
@@ -31,12 +33,16 @@ pub(crate) enum Origin {
     Status,
     /// An RPC query that the observer sends once a second.
     Query(Query),
+    /// The node's newest blocks, which the observer reads after each status poll.
+    Branch,
     /// The starts and exits of the node's process, as reported by the backend.
     Process,
 }
 
 enum Value<'a> {
     Number(u64),
+    /// A number that was not observed exactly, with its least and greatest possible value.
+    Between(u64, u64),
     Text(&'a str),
     Validators(&'a ReportedValidators),
 }
@@ -63,7 +69,7 @@ const LAG: Metric = Metric {
     expected: "{} blocks behind",
     observed: "{} behind",
     origin: Origin::Status,
-    read: |view, node| Some(Value::Number(view.chain.lag(&view.run, node.last.as_ref()?))),
+    read: |view, node| Some(Value::Number(view.chain.lag(&view.run, node.polls().last()?))),
 };
 
 const VERSION: Metric = Metric {
@@ -72,7 +78,7 @@ const VERSION: Metric = Metric {
     observed: "{}",
     origin: Origin::Status,
     read: |_, node| {
-        let version = &node.last.as_ref()?.version;
+        let version = &node.polls().last()?.version;
         (!version.is_empty()).then_some(Value::Text(version))
     },
 };
@@ -82,7 +88,7 @@ const PEERS: Metric = Metric {
     expected: "{} peers",
     observed: "{} peers",
     origin: Origin::Query(Query::Peers),
-    read: |_, node| node.peers.map(Value::Number),
+    read: |_, node| node.answers().peers().map(Value::Number),
 };
 
 const VALIDATORS: Metric = Metric {
@@ -90,15 +96,21 @@ const VALIDATORS: Metric = Metric {
     expected: "{}",
     observed: "{}",
     origin: Origin::Query(Query::Validators),
-    read: |_, node| node.validators.as_ref().map(Value::Validators),
+    read: |_, node| node.answers().validators().map(Value::Validators),
 };
 
 const REORG: Metric = Metric {
     code: FindingCode::ExpectReorg,
     expected: "a deepest reorg of {} blocks",
     observed: "depth {}",
-    origin: Origin::Status,
-    read: |_, node| Some(Value::Number(node.deepest_reorg)),
+    origin: Origin::Branch,
+    read: |view, node| {
+        let seen = view.branches.deepest_reorg(node.id());
+        Some(match view.branches.unseen_depth(&view.run, node.id()) {
+            unseen if unseen > seen => Value::Between(seen, unseen),
+            _ => Value::Number(seen),
+        })
+    },
 };
 
 const RESTARTS: Metric = Metric {
@@ -106,7 +118,7 @@ const RESTARTS: Metric = Metric {
     expected: "{} restarts",
     observed: "{}",
     origin: Origin::Process,
-    read: |_, node| Some(Value::Number(node.restarts)),
+    read: |_, node| Some(Value::Number(node.process().restarts())),
 };
 
 /// An expectation's condition, split into the value to read from each node and the test to apply to it.
@@ -142,26 +154,37 @@ impl<'a> Comparison<'a> {
     }
 
     /// Tests the node's value against the test. `None` if the node has not reported the value after the time
-    /// `since`.
+    /// `since`, or not exactly enough.
     pub(crate) fn read(&self, view: &View, node: &NodeTrack, since: Ms) -> Option<Observation> {
         let (sent, received) = match self.metric.origin {
-            Origin::Status => node
+            Origin::Branch if let Some(followed) = view.branches.unread_since(node.id()) => (followed, followed),
+            Origin::Status | Origin::Branch => node
                 .sample_since(since)
                 .map(|sample| (sample.sent, sample.sent + sample.took))?,
             // A validator set without voting power is not stored, so the stored one is out of date.
-            Origin::Query(Query::Validators) if node.zero_power => return None,
-            Origin::Query(query) if node.rpc_failure.is_some() || node.invalid_responses.contains_key(&query) => {
+            Origin::Query(Query::Validators) if node.answers().zero_power() => return None,
+            Origin::Query(query)
+                if node.polls().rpc_failure().is_some() || node.answers().invalid_responses().contains_key(&query) =>
+            {
                 return None;
             }
-            Origin::Query(query) => *node.answered.get(&query)?,
+            Origin::Query(query) => *node.answers().answered().get(&query)?,
             // Process events arrive as long as the node is polled. A poll that times out is recorded late.
-            Origin::Process => node.last_polled.map(|sent| (sent, view.run.now.min(sent + MAX_GAP)))?,
+            Origin::Process => node
+                .polls()
+                .last_polled()
+                .map(|sent| (sent, view.run.now().min(sent + MAX_GAP)))?,
         };
         let value = (self.metric.read)(view, node).filter(|_| sent > since)?;
         let holds = match (&self.test, value) {
             (Test::InRange(bounds), Value::Number(number)) => in_bounds(*bounds, number),
+            (Test::InRange(bounds), Value::Between(least, most)) => {
+                let is_certain = in_bounds(*bounds, least) && in_bounds(*bounds, most);
+                let is_possible = bounds.at_least.unwrap_or(0) <= most && least <= bounds.at_most.unwrap_or(u64::MAX);
+                (is_certain == is_possible).then_some(is_certain)?
+            }
             (Test::IsVersion(name), Value::Text(reported)) => {
-                let version = view.run.plan.versions.get(*name);
+                let version = view.run.plan().versions.get(*name);
                 let alias = version.and_then(|version| version.reported_version.as_deref());
                 (alias.into_iter().chain([*name])).any(|expected| trialnet_model::Version::matches(reported, expected))
             }
@@ -195,22 +218,23 @@ impl<'a> Comparison<'a> {
 
 impl Metric {
     /// Describes a node's latest value, for example `validator-0: 3 peers`.
-    pub(crate) fn describe(&self, view: &View, i: usize) -> String {
+    pub(crate) fn describe(&self, view: &View, i: NodeId) -> String {
         let node = &view.nodes[i];
         if let Origin::Query(query) = self.origin
-            && let Some(detail) = node.invalid_responses.get(&query)
+            && let Some(detail) = node.answers().invalid_responses().get(&query)
         {
-            return format!("invalid response from {}: {detail}", node.name);
+            return format!("invalid response from {}: {detail}", node.name());
         }
         let value = match (self.read)(view, node) {
             Some(Value::Validators(ReportedValidators { height, powers, .. })) => {
-                return format!("{} at {height}: {}", node.name, join_list(describe_powers(powers)));
+                return format!("{} at {height}: {}", node.name(), join_list(describe_powers(powers)));
             }
             Some(Value::Number(number)) => number.to_string(),
+            Some(Value::Between(least, most)) => format!("{least} to {most}"),
             Some(Value::Text(text)) => text.to_owned(),
             None => "unknown".to_owned(),
         };
-        format!("{}: {}", node.name, self.observed.replace("{}", &value))
+        format!("{}: {}", node.name(), self.observed.replace("{}", &value))
     }
 }
 

@@ -10,19 +10,20 @@ use crate::expect::window::Observation;
 use crate::text::join_list;
 use crate::truth::Truth;
 use crate::view::View;
-use crate::view::nodes::MAX_GAP;
+use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
 
-/// The latest reading of each node, by index.
+/// The latest reading of each node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Readings {
     /// For an increase, the reading holds the increase as its value. A failed request has no observation.
-    last: BTreeMap<usize, (Reading, Option<Observation>)>,
-    increases: BTreeMap<usize, Increase>,
+    last: BTreeMap<NodeId, (Reading, Option<Observation>)>,
+    increases: BTreeMap<NodeId, Increase>,
 }
 
 impl Readings {
     /// Tests and stores a reading of node `i`, which was requested at `sent` and has just been `received`.
-    pub(super) fn add(&mut self, i: usize, condition: &Condition, reading: &Reading, sent: Ms, received: Ms) {
+    pub(super) fn add(&mut self, i: NodeId, condition: &Condition, reading: &Reading, sent: Ms, received: Ms) {
         let Condition::Value(source, predicate) = condition else {
             return;
         };
@@ -42,18 +43,18 @@ impl Readings {
         self.last.insert(i, (reading, observation));
     }
 
-    pub(super) fn read(&self, i: usize) -> Option<Observation> {
+    pub(super) fn read(&self, i: NodeId) -> Option<Observation> {
         self.last.get(&i)?.1
     }
 
     /// Like [`Self::read`], but the value must also be that of most of `nodes`.
-    pub(super) fn read_same(&self, now: Ms, i: usize, nodes: &[usize]) -> Option<Observation> {
+    pub(super) fn read_same(&self, now: Ms, i: NodeId, nodes: &[NodeId]) -> Option<Observation> {
         let observation = self.read(i)?;
         if observation.truth != Truth::Holds {
             return Some(observation);
         }
-        let current = |i: &usize| self.last[i].0.value();
-        let is_fresh = |i: &&usize| self.read(**i).is_some_and(|other| now.since(other.received) <= MAX_GAP);
+        let current = |i: &NodeId| self.last[i].0.value();
+        let is_fresh = |i: &&NodeId| self.read(**i).is_some_and(|other| now.since(other.received) <= MAX_GAP);
         let values = Vec::from_iter(nodes.iter().filter(is_fresh).filter_map(current));
         let equal = values.iter().filter(|value| Some(**value) == current(&i)).count();
         let truth = (2 * equal > values.len()).into();
@@ -61,7 +62,7 @@ impl Readings {
     }
 
     /// Returns how the last request to node `i` has failed, if it has.
-    pub(super) fn failure(&self, i: usize) -> Option<(RpcFailure, &str)> {
+    pub(super) fn failure(&self, i: NodeId) -> Option<(RpcFailure, &str)> {
         match &self.last.get(&i)?.0 {
             Reading::Failed(cause, detail) => Some((*cause, detail)),
             _ => None,
@@ -69,7 +70,7 @@ impl Readings {
     }
 
     /// Describes the latest readings. Nodes with the same reading are listed together.
-    pub(super) fn describe(&self, view: &View, nodes: &[usize]) -> String {
+    pub(super) fn describe(&self, view: &View, nodes: &[NodeId]) -> String {
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for i in nodes {
             let text = match self.last.get(i) {
@@ -77,7 +78,7 @@ impl Readings {
                 Some((Reading::Missing(reason) | Reading::Failed(_, reason), _)) => reason.clone(),
                 Some((reading, _)) => format!("{:.200}", reading.value().map(text_of).unwrap_or_default()),
             };
-            groups.entry(text).or_default().push(view.nodes[*i].name.clone());
+            groups.entry(text).or_default().push(view.nodes[*i].name().clone());
         }
         join_list(
             groups

@@ -5,8 +5,9 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 
 use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::Subject;
+use crate::ledger::Subject;
 use crate::view::View;
+use crate::view::nodes::NodeId;
 
 /// The result of an expectation, before any excuse is applied.
 #[derive(Clone, Debug)]
@@ -21,7 +22,7 @@ pub(crate) enum Decision {
     /// Observations of this node are missing, for this reason.
     Unobserved(Subject, String),
     /// Trialnet cannot reach this node.
-    Disconnected(usize),
+    Disconnected(NodeId),
     /// The expectation is not met, and the finding has another code.
     Other(Box<DraftFinding>),
 }

@@ -11,18 +11,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::{Dependency, FindingCode};
 use trialnet_model::record::{Record, Sample};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Invariant, Ms, Window};
 
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::{DraftFinding, Findings, Symptom};
-use crate::obligations::Subject;
+use crate::ledger::Subject;
 use crate::truth::Truth;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::MAX_GAP;
+use crate::view::nodes::polls::MAX_GAP;
 
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
@@ -50,7 +50,7 @@ impl Observation {
 pub(crate) enum Missing {
     /// The node is down, or the command has not ended. Either misses a deadline.
     OwnFailure,
-    /// The cause is outside the chain, and this is the result of the expectation.
+    /// Trialnet could not take the reading. Holds the decision, which names the cause.
     Explained(Decision),
     Unexplained,
 }
@@ -134,7 +134,7 @@ impl<S: Source> Rule for Evaluator<S> {
                 }
                 self.track_gaps(view, &all);
                 let end = self.began + time;
-                (view.run.now >= end && !self.awaits_reading(view, &all, end))
+                (view.run.now() >= end && !self.awaits_reading(view, &all, end))
                     .then(|| self.decide_by_coverage(view, &all, end))
             }
             Window::Never => {
@@ -147,11 +147,11 @@ impl<S: Source> Rule for Evaluator<S> {
                 self.track_gaps(view, &all);
                 // A log is complete only once its node has shut down.
                 let over = if self.source.is_history() {
-                    view.run.ended
+                    view.run.ended()
                 } else {
-                    view.run.closed
+                    view.run.closed()
                 };
-                over.map(|_| self.decide_by_coverage(view, &all, view.run.settling.unwrap_or(self.began)))
+                over.map(|_| self.decide_by_coverage(view, &all, view.run.settling().unwrap_or(self.began)))
             }
         }
     }
@@ -162,7 +162,7 @@ impl<S: Source> Rule for Evaluator<S> {
             Window::Now => vec![self.began + timeout.max(NOW_TIMEOUT)],
             Window::Within(time) => vec![self.began + time],
             Window::For(time) => vec![self.began + time, self.began + time + timeout],
-            Window::Never => Vec::from_iter(view.run.settling.map(|end| end + timeout)),
+            Window::Never => Vec::from_iter(view.run.settling().map(|end| end + timeout)),
         }
     }
 
@@ -179,7 +179,7 @@ impl<S: Source> Rule for Evaluator<S> {
     }
 
     fn awaits_final_reading(&self, view: &View) -> bool {
-        let end = view.run.settling.filter(|_| !self.source.is_history());
+        let end = view.run.settling().filter(|_| !self.source.is_history());
         end.is_some_and(|end| self.awaits_reading(view, &self.read_all(view), end))
     }
 }
@@ -198,7 +198,7 @@ impl<S: Source> Evaluator<S> {
     }
 
     fn read_all(&self, view: &View) -> Observations {
-        let is_fresh = |observation: &Observation| view.run.now.since(observation.received) <= self.source.timeout();
+        let is_fresh = |observation: &Observation| view.run.now().since(observation.received) <= self.source.timeout();
         let read = |subject| (subject, self.source.read(view, subject).filter(is_fresh));
         self.source.subjects(view).into_iter().map(read).collect()
     }
@@ -206,7 +206,7 @@ impl<S: Source> Evaluator<S> {
     fn evaluate_now(&self, view: &View, all: &Observations) -> Option<Decision> {
         let missing = find_subject(all, None).or(all.is_empty().then_some(None));
         let timeout = self.source.timeout().max(NOW_TIMEOUT);
-        if missing.is_some() && view.run.now <= self.began + timeout {
+        if missing.is_some() && view.run.now() <= self.began + timeout {
             return None;
         }
         Some(match (find_violator(all), missing) {
@@ -236,8 +236,8 @@ impl<S: Source> Evaluator<S> {
             return Some(self.decide_after_fault(view, id));
         }
         // A line that was written in time may be read after the deadline.
-        let is_being_read = self.source.is_history() && !view.logs.reads.contains_key(&Some(self.step));
-        if view.run.now <= deadline || is_being_read {
+        let is_being_read = self.source.is_history() && !view.logs.reads().contains_key(&Some(self.step));
+        if view.run.now() <= deadline || is_being_read {
             return None;
         }
         let is_own_failure = |(subject, observation): &&(Subject, Option<Observation>)| match observation {
@@ -262,11 +262,9 @@ impl<S: Source> Evaluator<S> {
     fn decide_after_fault(&self, view: &View, id: &str) -> Decision {
         let (code, condition) = self.source.define();
         let when = format!("while \"{id}\" is active");
-        let needs_blocks = matches!(
-            code,
-            FindingCode::ExpectProgress | FindingCode::ExpectHeight | FindingCode::ExpectTx
-        );
-        if needs_blocks && let Some(since) = find_stall_in_scope(view, self.step) {
+        if code.dependency() == Dependency::Blocks
+            && let Some(since) = find_stall_in_scope(view, self.step)
+        {
             let symptom = Symptom::MissedDeadline {
                 since,
                 timeout: view.quorum.stall_limit(&view.run),
@@ -281,14 +279,14 @@ impl<S: Source> Evaluator<S> {
             "\"{id}\" ended before the expectation was met; {}",
             self.source.describe(view)
         );
-        let help = match view.faults.repetitions(id).any(|tracked| tracked.auto_restarts) {
+        let help = match view.faults.repetitions(id).any(|tracked| tracked.auto_restarts()) {
             true => "Kubernetes decides when this fault ends, so expect less, or remove `during`",
             false => "keep the fault active until a `heal` step, or wait for its `expect.recovery` first",
         };
         let expected = format!("{condition} {when}; {help}");
         Decision::Other(Box::new(DraftFinding::new(
             FindingCode::EvidenceFaultEnded,
-            view.run.now,
+            view.run.now(),
             expected,
             observed,
         )))
@@ -298,14 +296,14 @@ impl<S: Source> Evaluator<S> {
         // A node that returns from a fault starts anew.
         let before = std::mem::take(&mut self.covered);
         for (subject, observation) in all {
-            let mut covered = before.get(subject).copied().unwrap_or(view.run.now);
+            let mut covered = before.get(subject).copied().unwrap_or(view.run.now());
             if self.source.is_history() || self.source.may_pause(view, *subject) {
-                covered = view.run.now;
+                covered = view.run.now();
             }
             let testable = observation.filter(|observation| observation.truth != Truth::NoValue);
             let has_gap = match testable {
                 Some(observation) => observation.sent.since(covered) > MAX_GAP,
-                None => view.run.now.since(covered) > self.source.timeout(),
+                None => view.run.now().since(covered) > self.source.timeout(),
             };
             if has_gap && self.gap.is_none() {
                 self.gap = Some(self.unobserved(view, *subject, "continuously"));
@@ -331,7 +329,7 @@ impl<S: Source> Evaluator<S> {
     }
 
     fn awaits_reading(&self, view: &View, all: &Observations, end: Ms) -> bool {
-        view.run.now <= end + self.source.timeout() && self.find_unfinished(view, all, end).is_some()
+        view.run.now() <= end + self.source.timeout() && self.find_unfinished(view, all, end).is_some()
     }
 
     /// Decides a `for` or `never` that no reading has violated.
@@ -347,7 +345,7 @@ impl<S: Source> Evaluator<S> {
         if let Missing::Explained(decision) = self.source.explain_missing(view, subject) {
             return decision;
         }
-        let name = subject.map_or("the value", |i| &view.nodes[i].name);
+        let name = subject.map_or("the value", |i| view.nodes[i].name());
         Decision::Unobserved(subject, format!("{name} was not observed {when}"))
     }
 }
@@ -378,8 +376,8 @@ fn find_violator(all: &Observations) -> Option<Subject> {
 /// although it had a quorum.
 pub(super) fn find_stall_in_scope(view: &View, step: usize) -> Option<Ms> {
     let stall_start = |tracked: &FaultTrack| {
-        let from = tracked.commits?.grew.max(view.quorum.liveness.live_since?);
-        let active_until = tracked.active_until().unwrap_or(view.run.now);
+        let from = tracked.commits()?.grew.max(view.quorum.liveness().live_since?);
+        let active_until = tracked.active_until().unwrap_or(view.run.now());
         let until = view.stall_confirmed_until()?.min(active_until);
         (until.since(from) > view.quorum.stall_limit(&view.run)).then_some(from)
     };
@@ -388,7 +386,7 @@ pub(super) fn find_stall_in_scope(view: &View, step: usize) -> Option<Ms> {
         .get(step)
         .filter(|_| !view.run.is_disabled(Invariant::MaxStall))?;
     scope
-        .ids
+        .ids()
         .iter()
         .flat_map(|id| view.faults.repetitions(id))
         .find_map(stall_start)

@@ -81,7 +81,7 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
             query,
             detail: "HTTP 404".to_owned(),
         });
-        assert_ne!(sim.judge.view().nodes.describe_invalid_response(2, query), "");
+        assert_ne!(sim.judge.view().nodes.describe_invalid_response(node_id(2), query), "");
         match query {
             Query::Headers | Query::AppState => sim.run(BLOCK),
             Query::Peers => sim.push(Record::Peers {
@@ -101,7 +101,7 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
             }
         }
         assert_eq!(
-            sim.judge.view().nodes.describe_invalid_response(2, query),
+            sim.judge.view().nodes.describe_invalid_response(node_id(2), query),
             "",
             "{query:?}"
         );

@@ -176,7 +176,7 @@ fn a_node_that_changes_sides_in_a_conflict_has_changed_its_hash() {
         (128, "A", HashMatch::Agrees),
         (128, "B", changed),
     ] {
-        assert_eq!(table.insert(node, 1, hash, None, Ms(0)), expected);
+        assert_eq!(table.insert(node_id(node), 1, hash, None, Ms(0)), expected);
     }
 }
 
@@ -185,9 +185,9 @@ fn only_recent_heights_keep_their_headers() {
     for (tip, is_kept) in [(1000, true), (1001, false)] {
         let mut table = AgreementTable::default();
         for height in 1..=tip {
-            table.insert(0, height, "A", Some(&Header::default()), Ms(0));
+            table.insert(node_id(0), height, "A", Some(&Header::default()), Ms(0));
         }
-        assert_eq!(table.insert(1, 1, "B", None, Ms(0)), HashMatch::Differs);
+        assert_eq!(table.insert(node_id(1), 1, "B", None, Ms(0)), HashMatch::Differs);
         assert_eq!(table.conflicts[&1].groups[0].header.is_some(), is_kept);
     }
 }
@@ -212,10 +212,13 @@ fn two_nodes_are_enough_to_compare() {
 
     let mut table = AgreementTable::default();
     for (node, height) in [(0, 1), (1, 1), (0, 2), (0, 3), (2, 3)] {
-        table.insert(node, height, "A", None, Ms(0));
+        table.insert(node_id(node), height, "A", None, Ms(0));
     }
     assert_eq!(table.count_compared(..=u64::MAX), 2);
-    assert_eq!([0, 1].map(|node| table.is_compared_from(node, 2)), [true, false]);
+    assert_eq!(
+        [0, 1].map(|node| table.is_compared_from(node_id(node), 2)),
+        [true, false]
+    );
 }
 
 #[test]

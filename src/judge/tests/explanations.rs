@@ -1,7 +1,9 @@
 //! How a report explains a failure: the order of its findings, fatal log lines, and the states of nodes and steps.
 
 use super::*;
-use crate::findings::{DraftFinding, FailureTimer, Findings};
+use crate::check::CheckId;
+use crate::findings::DraftFinding;
+use crate::ledger::Ledger;
 
 /// Records that a step has failed with an error.
 pub(super) fn fail_step(sim: &mut Sim, step: usize, code: &str) {
@@ -260,11 +262,11 @@ fn a_gap_is_counted_once_although_it_leaves_several_checks_without_evidence() {
 fn a_finding_ends_the_timer_of_its_own_episode_only() {
     let sim = Sim::up(&plan(4));
     let (view, began) = (sim.judge.view(), Ms(100));
-    let mut timer = FailureTimer::default();
+    let (mut ledger, check) = (Ledger::default(), CheckId::Invariant(Invariant::MaxStall));
     let draft = DraftFinding::new(parse_code("liveness/stall"), began, "a block", "none");
-    timer.report(view, &mut Findings::default(), draft);
-    assert_eq!(timer.start(began), None);
-    assert_eq!(timer.start(view.run.now), Some(view.run.now));
+    ledger.report(view, check, draft);
+    assert_eq!(ledger.timeout_start(check, None, began), None);
+    assert_eq!(ledger.timeout_start(check, None, view.run.now()), Some(view.run.now()));
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn flapping_on(nodes: Option<&[usize]>, condition: Condition, window: Window) ->
 #[test]
 fn a_height_reached_between_two_repetitions_is_not_met_by_the_next_one() {
     for (fragile, met) in [(false, true), (true, false)] {
-        let height = Sim::up(&plan(4)).judge.view.chain.heights.quorum + 3;
+        let height = Sim::up(&plan(4)).judge.view.chain.quorum_height() + 3;
         let mut sim = flapping(Condition::Height(at_least(height)), WITHIN);
         sim.live = !fragile;
         sim.run(1000);

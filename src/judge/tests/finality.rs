@@ -311,6 +311,7 @@ fn the_report_has_the_finalized_height_and_the_reorgs() {
         });
     }
     let expected = verdict::FinalityReport {
+        unseen_depths: BTreeMap::new(),
         head,
         finalized: 5,
         reorgs: 2,
@@ -333,7 +334,7 @@ fn a_finality_stall_is_measured_from_the_head_of_the_listed_nodes_and_an_advance
         sim.began(step);
         let nodes = "validator-2 10, validator-3 unreachable (connection refused)";
         assert_eq!(
-            describe_finality(sim.judge.view(), step, &[2, 3]),
+            describe_finality(sim.judge.view(), step, &[2, 3].map(node_id)),
             format!("head went from {start} to 19; finalized: {nodes}")
         );
     }

@@ -233,7 +233,7 @@ fn a_load_fails_if_all_of_its_transactions_or_the_last_three_failed() {
 #[test]
 fn a_load_is_described_by_what_has_happened_to_its_transactions() {
     let mut load = LoadSim::begin(&load_plan());
-    let describe = |load: &LoadSim| load.sim.judge.view().steps[0].load.describe();
+    let describe = |load: &LoadSim| load.sim.judge.view().steps[0].load().describe();
     load.at(200).block(0).totals(accepted(0));
     assert_eq!(describe(&load), "sent 0, accepted 0, rejected 0");
 

@@ -124,7 +124,7 @@ impl LoadSim {
     }
 
     fn period(&self, from: u64, to: u64) -> LoadPeriod {
-        let starvation = self.sim.judge.findings.starvation();
+        let starvation = self.sim.judge.ledger.findings().starvation();
         self.view()
             .summarize(starvation, String::new(), self.time(from), self.time(to))
     }
@@ -222,7 +222,15 @@ fn the_baseline_excludes_the_time_from_a_fault_until_the_recovery() {
     load.sim.revert("d");
     let recovered = (1800..4000).step_by(200).find(|time| {
         load.at(*time).block(5);
-        load.sim.judge.view().faults[0].recovered.is_some()
+        load.sim
+            .judge
+            .view()
+            .faults
+            .iter()
+            .next()
+            .unwrap()
+            .recovered()
+            .is_some()
     });
     load.at(recovered.unwrap() + BLOCK).block(32);
     assert_eq!(baseline(&load), Ok(110.0));

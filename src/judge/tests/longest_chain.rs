@@ -199,7 +199,7 @@ fn only_a_deep_reorg_after_a_partition_may_drop_a_confirmed_transaction() {
 fn the_branch_with_fewer_nodes_must_join_the_other() {
     let mut sim = Sim::up(&miners());
     sim.push(Record::Phase(Phase::Settling));
-    let (mark, _) = sim.judge.view().settle.mark.unwrap();
+    let mark = sim.judge.view().settle.catch_up().unwrap().mark();
     sim.wrong_hashes = (mark + 1..100).map(|height| ((2, height), "OWN".to_owned())).collect();
     sim.run(2000);
     assert_eq!(
@@ -239,7 +239,7 @@ fn a_branch_is_unread_if_only_the_height_of_its_node_keeps_up() {
         sim.mode[2] = Mode::Unpolled;
         sim.run(chain * BLOCK);
         sim.sample(2, sim.height[2] + node);
-        let explanation = sim.judge.view().recovery().explain_undecided_branch(2);
+        let explanation = sim.judge.view().recovery().explain_undecided_branch(node_id(2));
         assert_eq!(explanation.is_some(), is_unread, "{chain} {node}");
     }
 }
@@ -251,7 +251,7 @@ fn a_node_that_is_down_or_paused_lets_only_itself_diverge() {
         let step = plan.with_fault("f", disruption, &[0], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(step);
-        let may_diverge = [0, 1, 2].map(|i| sim.judge.view().symptoms().may_diverge(i));
+        let may_diverge = [0, 1, 2].map(|i| sim.judge.view().exemptions().of_divergence(node_id(i)).is_some());
         assert_eq!(may_diverge, [true, false, false]);
     }
 }

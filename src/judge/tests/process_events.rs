@@ -72,6 +72,11 @@ fn a_halted_node_is_left_down_only_if_it_has_exited() {
     let mut sim = Sim::up(&plan);
     sim.inject(step);
     sim.exited(1, false);
-    let reasons = [0, 1].map(|i| sim.judge.view().faults.why_left_down(&sim.judge.view().nodes, i));
+    let reasons = [0, 1].map(|i| {
+        sim.judge
+            .view()
+            .faults
+            .why_left_down(&sim.judge.view().nodes, node_id(i))
+    });
     assert_eq!(reasons, [None, Some("left down by `halt`".to_owned())]);
 }

@@ -122,7 +122,11 @@ fn the_nodes_that_must_recover_depend_on_the_fault() {
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         sim.revert("f");
-        assert_eq!(sim.judge.view().recovery().unrecovered_nodes(0), awaited, "{targets:?}");
+        let view = sim.judge.view();
+        let unrecovered = view
+            .recovery()
+            .unrecovered_nodes(view.faults.iter().next().unwrap().id());
+        assert_eq!(view.nodes.names(&unrecovered), names(&awaited), "{targets:?}");
     }
 }
 
@@ -189,7 +193,7 @@ fn a_repeated_height_is_progress_once_per_fault() {
                 sim.at += BLOCK;
                 sim.sample(0, height);
             }
-            sim.judge.view().chain.heights.quorum_grew == Ms(sim.at)
+            sim.judge.view().chain.quorum_grew() == Ms(sim.at)
         };
         assert!(progresses_by_reorg(&mut sim));
         match has_new_fault {

@@ -36,14 +36,14 @@ impl DoubleSigns {
         signed_height: u64,
         height: u64,
     ) -> Option<Change> {
-        let network = &run.plan.network;
+        let network = &run.plan().network;
         // Attached pods have a history from before the run.
-        let is_history = run.ready.is_none() || signed_height < run.ready_height;
+        let is_history = run.ready().is_none() || signed_height < run.ready_height();
         if network.attach.is_some() && is_history || network.has_external_validators() {
             return None;
         }
-        let node = nodes.index_of(validator).map(|i| nodes[i].key_holder);
-        let name = node.map_or(validator, |i| &nodes[i].name).to_owned();
+        let node = nodes.id_of(validator).map(|i| nodes[i].key_holder());
+        let name = node.map_or(validator, |i| nodes[i].name()).to_owned();
         let observed = format!("block {height} proves that {name} signed conflicting votes at height {signed_height}");
         let known = &mut self.by_validator.entry(name).or_default().evidence;
         if known.is_some() {
@@ -60,16 +60,16 @@ impl DoubleSigns {
     /// Whether the chain has committed evidence against `validator` and, if it jails validators, has tombstoned it.
     pub(crate) fn has_evidence_against(&self, run: &Run, validator: &str) -> bool {
         let track = self.by_validator.get(validator);
-        track.is_some_and(|track| track.evidence.is_some() && (track.slashed.is_some() || !run.plan.network.jails))
+        track.is_some_and(|track| track.evidence.is_some() && (track.slashed.is_some() || !run.plan().network.jails))
     }
 
     pub(crate) fn describe(&self, run: &Run, chain: &Chain, against: &[NodeName]) -> String {
         join_list(against.iter().map(|name| {
             let DoubleSignTrack { evidence, slashed } = self.by_validator.get(name).cloned().unwrap_or_default();
             match (evidence, slashed) {
-                (None, _) => format!("no evidence against {name} up to height {}", chain.heights.quorum),
+                (None, _) => format!("no evidence against {name} up to height {}", chain.quorum_height()),
                 (Some(evidence), Some(slashed)) => format!("{evidence}; tombstoned, and slashed by {slashed}"),
-                (Some(evidence), None) if run.plan.network.jails => format!("{evidence}, but it is not tombstoned"),
+                (Some(evidence), None) if run.plan().network.jails => format!("{evidence}, but it is not tombstoned"),
                 (Some(evidence), None) => evidence,
             }
         }))

@@ -14,7 +14,7 @@ use crate::effects::in_flight_blocks;
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::quorum::Quorum;
 use crate::view::run::Run;
 use crate::view::steps::Steps;
@@ -23,24 +23,44 @@ use crate::view::steps::Steps;
 #[derive(Clone, Debug)]
 pub(crate) struct FaultScope {
     /// The IDs of the faults that must stay active. For a repeated fault, any active repetition counts.
-    pub(crate) ids: Vec<String>,
+    ids: Vec<String>,
     /// Whether the expectation counts blocks, which add up over the repetitions of a fault.
     accumulates: bool,
     /// The quorum height at the last update of `blocks`, so that no block is counted twice.
     cursor: u64,
     /// The number of blocks committed while all of the faults were active.
-    pub(crate) blocks: u64,
+    blocks: u64,
+}
+
+impl FaultScope {
+    pub(crate) fn ids(&self) -> &[String] {
+        &self.ids
+    }
+
+    pub(crate) const fn blocks(&self) -> u64 {
+        self.blocks
+    }
 }
 
 /// The faults that a step injects or counts across, and how much of it fell inside them.
 #[derive(Clone, Debug)]
 pub(crate) struct Overlap {
     /// The IDs of the faults.
-    pub(crate) ids: Vec<String>,
+    ids: Vec<String>,
     /// The quorum height at the last update of `blocks`.
     cursor: u64,
     /// The number of blocks committed while any of the faults kept its targets down.
-    pub(crate) blocks: u64,
+    blocks: u64,
+}
+
+impl Overlap {
+    pub(crate) fn ids(&self) -> &[String] {
+        &self.ids
+    }
+
+    pub(crate) const fn blocks(&self) -> u64 {
+        self.blocks
+    }
 }
 
 /// The scope of each expectation that began during a fault.
@@ -61,7 +81,7 @@ impl FaultScopes {
         faults: &Faults,
         step: usize,
     ) {
-        let Step { action, during, .. } = &run.plan.steps[step];
+        let Step { action, during, .. } = &run.plan().steps[step];
         let (window, named) = match action {
             Action::Expect(expect) if expect.condition.is_restored_by_revert() => {
                 (expect.window, expect.nodes.as_deref())
@@ -81,33 +101,33 @@ impl FaultScopes {
         let accumulates = named.is_none()
             && matches!(action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
         // An expectation that names a node which the fault has taken out is waiting for that node to return.
-        let named = nodes.indices_of(named.unwrap_or_default());
+        let named = nodes.ids_of(named.unwrap_or_default());
         let awaits_target = |tracked: &FaultTrack| {
-            let is_taken_out = |i: &usize| tracked.targets.contains(i) && faults.is_taken_out(quorum, *i);
-            !tracked.impact.only_degrades() && named.iter().any(is_taken_out)
+            let is_taken_out = |i: &NodeId| tracked.targets().contains(i) && faults.is_taken_out(quorum, *i);
+            !tracked.impact().only_degrades() && named.iter().any(is_taken_out)
         };
         // Chaos faults and upgrade batches overlap a step by chance.
         let from_steps = faults.iter().filter(|tracked| {
-            let is_demanded = during.as_ref() == Some(&tracked.fault.id);
-            tracked.step.is_some() && tracked.repeat_of.is_none() && !tracked.impact.upgrades && !is_demanded
+            let is_demanded = during.as_ref() == Some(&tracked.fault().id);
+            tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades && !is_demanded
         });
         let (open_ended, chosen): (Vec<_>, Vec<_>) = from_steps.partition(|tracked| is_open_ended(tracked));
-        let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault.id, accumulates);
+        let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault().id, accumulates);
 
         let overlapping = open_ended
             .iter()
-            .filter(|tracked| tracked.is_declared() || tracked.verified.is_some() && is_active(tracked));
+            .filter(|tracked| tracked.is_declared() || tracked.verified().is_some() && is_active(tracked));
         self.begin_overlap(
             chain,
             step,
-            overlapping.map(|tracked| tracked.fault.id.clone()).collect(),
+            overlapping.map(|tracked| tracked.fault().id.clone()).collect(),
         );
 
         // The fault of `during` counts even if it has ended already. Losing that race must not turn into a pass.
         let ids: Vec<String> = chosen
             .iter()
-            .filter(|tracked| tracked.verified.is_some() && !awaits_target(tracked) && is_active(tracked))
-            .map(|tracked| tracked.fault.id.clone())
+            .filter(|tracked| tracked.verified().is_some() && !awaits_target(tracked) && is_active(tracked))
+            .map(|tracked| tracked.fault().id.clone())
             .chain(during.clone())
             .collect();
         if ids.is_empty() {
@@ -116,7 +136,7 @@ impl FaultScopes {
         let scope = FaultScope {
             ids,
             accumulates,
-            cursor: chain.heights.quorum,
+            cursor: chain.quorum_height(),
             blocks: 0,
         };
         self.by_step.insert(step, scope);
@@ -124,18 +144,18 @@ impl FaultScopes {
 
     fn begin_overlap(&mut self, chain: &Chain, step: usize, ids: Vec<String>) {
         if !ids.is_empty() {
-            let cursor = chain.heights.quorum;
+            let cursor = chain.quorum_height();
             self.overlaps.insert(step, Overlap { ids, cursor, blocks: 0 });
         }
     }
 
     /// Updates the number of blocks committed during the faults of each pending expectation.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults, steps: &Steps) {
-        let q = chain.heights.quorum;
+        let q = chain.quorum_height();
         // These faults are verified only once their targets are replaced or back.
-        let is_down = |tracked: &FaultTrack| match tracked.verified {
+        let is_down = |tracked: &FaultTrack| match tracked.verified() {
             None => tracked.is_declared(),
-            Some(_) => tracked.auto_restarts && tracked.is_active(run.now),
+            Some(_) => tracked.auto_restarts() && tracked.is_active(run.now()),
         };
         for (_, overlap) in self.overlaps.iter_mut().filter(|(step, _)| steps[**step].is_running()) {
             if overlap.ids.iter().flat_map(|id| faults.repetitions(id)).any(is_down) {
@@ -158,12 +178,12 @@ impl FaultScopes {
                 Some(repetitions)
                     if repetitions
                         .iter()
-                        .any(|tracked| q <= in_flight_limit(&chain.net, tracked)) =>
+                        .any(|tracked| q <= in_flight_limit(chain.net(), tracked)) =>
                 {
                     continue;
                 }
                 Some(repetitions) => {
-                    let bases = repetitions.iter().filter_map(|tracked| Some(tracked.commits?.base));
+                    let bases = repetitions.iter().filter_map(|tracked| Some(tracked.commits()?.base));
                     q.saturating_sub(bases.fold(scope.cursor, u64::max))
                 }
             };
@@ -200,12 +220,12 @@ impl FaultScopes {
 
 /// Whether the scenario cannot choose when a fault ends.
 fn is_open_ended(tracked: &FaultTrack) -> bool {
-    tracked.auto_restarts || tracked.fault.duration == FaultDuration::Immediate
+    tracked.auto_restarts() || tracked.fault().duration == FaultDuration::Immediate
 }
 
 /// Returns the highest height that the chain may reach if this fault halts it, allowing for blocks already in
 /// progress.
 fn in_flight_limit(net: &NetworkModel, tracked: &FaultTrack) -> u64 {
-    let base = tracked.cut.as_ref().map_or(0, |cut| cut.base);
+    let base = tracked.cut().map_or(0, |cut| cut.base);
     base.saturating_add(in_flight_blocks(net))
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod track;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, DerefMut};
+use std::collections::BTreeSet;
+use std::ops::Index;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::Effect;
@@ -12,63 +12,67 @@ use trialnet_model::topology::disconnected_nodes;
 use trialnet_model::{Action, Ms, NodeName, Plan};
 
 use crate::effects::effects_of;
+use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::faults::track::{FaultBlocks, FaultTrack};
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes, to_indices, to_node_ids};
 use crate::view::quorum::{CutBaseline, Quorum};
 use crate::view::run::Run;
 
-/// Every fault of the plan. Other parts refer to a fault by its index in this list.
-#[derive(Clone, Debug)]
+/// Identifies one injection of a fault. The repetitions of a fault, and the batches of an upgrade, have their own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FaultId(usize);
+
+/// Every fault of the plan. Only this type changes a [`FaultTrack`].
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     tracks: Vec<FaultTrack>,
-    /// Whether a fault has changed since the [`Quorum`] was computed.
-    pub(super) changed: bool,
 }
 
-impl Deref for Faults {
-    type Target = [FaultTrack];
+impl Index<FaultId> for Faults {
+    type Output = FaultTrack;
 
-    fn deref(&self) -> &Self::Target {
-        &self.tracks
+    fn index(&self, fault: FaultId) -> &FaultTrack {
+        &self.tracks[fault.0]
     }
 }
 
-impl DerefMut for Faults {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.tracks
-    }
-}
-
+/// The updates, which only [`View::apply`](crate::view::View::apply) makes.
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self {
-            tracks: FaultTrack::all(plan),
-            changed: true,
+        let mut faults = Self::default();
+        for planned in FaultTrack::all(plan) {
+            faults.push(planned);
         }
+        faults
+    }
+
+    fn push(&mut self, mut tracked: FaultTrack) {
+        tracked.id = FaultId(self.tracks.len());
+        self.tracks.push(tracked);
     }
 
     /// Starts tracking the faults that have been added to the plan.
     pub(super) fn add_planned(&mut self, run: &Run) {
-        for planned in FaultTrack::all(&run.plan) {
-            match self.index_of(&planned.fault.id) {
+        for planned in FaultTrack::all(run.plan()) {
+            match self.id_of(&planned.fault.id) {
                 // The new step may be the `expect.recovery` of an earlier fault.
-                Some(at) => self.tracks[at].recovery_timeout = planned.recovery_timeout,
-                None => self.tracks.push(planned),
+                Some(fault) => self.tracks[fault.0].recovery_timeout = planned.recovery_timeout,
+                None => self.push(planned),
             }
         }
     }
 
     /// Updates the targets of the fault at index `at` from the nodes that a record of this `state` names.
-    pub(super) fn update_targets(&mut self, run: &Run, at: usize, state: FaultState, named: &[usize]) {
-        let tracked = &mut self.tracks[at];
+    pub(super) fn update_targets(&mut self, run: &Run, at: FaultId, state: FaultState, named: &[NodeId]) {
+        let tracked = &mut self.tracks[at.0];
         match state {
-            FaultState::Dropped => tracked.dropped_targets.extend(named.iter().map(|i| (*i, run.now))),
+            FaultState::Dropped => tracked.dropped_targets.extend(named.iter().map(|i| (*i, run.now()))),
             // The record names the other nodes that the fault has affected.
             FaultState::ExceededScope => {}
             // The nodes of an upgrade batch may restart in several groups, each of which has its own records.
             _ if named.is_empty() || tracked.impact.upgrades => {}
-            _ => tracked.targets = named.to_vec(),
+            _ => tracked.targets = named.into(),
         }
     }
 
@@ -76,36 +80,31 @@ impl Faults {
     pub(super) fn on_state(
         &mut self,
         run: &Run,
-        nodes: &mut Nodes,
+        nodes: &Nodes,
         chain: &Chain,
-        at: usize,
+        at: FaultId,
         state: FaultState,
         detail: &str,
     ) {
-        let now = run.now;
-        let max_height = chain.heights.max;
+        let now = run.now();
+        let max_height = chain.max_height();
         let cut = self.cut_baseline(run, chain);
-        let tracked = &mut self.tracks[at];
+        let tracked = &mut self.tracks[at.0];
         // Any other state implies that the fault was planned.
         if !matches!(state, FaultState::AlreadyEnded | FaultState::Skipped) {
             tracked.planned = tracked.planned.or(Some(now));
         }
         match state {
             FaultState::Planned => {
-                // An earlier restart is irrelevant to this fault.
-                for node in &tracked.targets {
-                    let restarted = &mut nodes[*node].restarted;
-                    restarted.retain(|component| !tracked.terminates_once(component));
-                }
                 if tracked.impact.blocks_writes {
-                    let floors = tracked.targets.iter().map(|node| (*node, nodes[*node].floor));
+                    let floors = tracked.targets.iter().map(|node| (*node, nodes[*node].data().floor()));
                     tracked.persisted_heights = floors.collect();
                 }
             }
             FaultState::Injected => tracked.injected = tracked.injected.or(Some(now)),
             FaultState::Verified => {
                 tracked.verified = tracked.verified.or(Some(now));
-                let commits = FaultBlocks::new(max_height, now, run.plan.poll_interval());
+                let commits = FaultBlocks::new(max_height, now, run.plan().poll_interval());
                 tracked.commits.get_or_insert(commits);
                 tracked.cut = Some(cut);
             }
@@ -117,10 +116,10 @@ impl Faults {
             FaultState::RevertVerified => {
                 tracked.reverted = tracked.reverted.or(Some(now));
                 tracked.revert_verified = tracked.revert_verified.or(Some(now));
-                tracked.recovery = Some((max_height, BTreeMap::new()));
+                tracked.catch_up = tracked.revert_verified.map(|since| CatchUp::new(max_height, since));
             }
             // Probe results during the teardown are meaningless.
-            FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed if run.closed.is_some() => {}
+            FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed if run.closed().is_some() => {}
             FaultState::RevertFailed => self.on_revert_failed(run, nodes, at),
             // An extra effect may have caused the chain's failure, so it invalidates results as a missing effect does.
             FaultState::NoEffect | FaultState::ExceededScope => {
@@ -133,27 +132,25 @@ impl Faults {
             }
             FaultState::Skipped => tracked.skipped = Some(detail.to_owned()),
         }
-
-        self.changed = true;
     }
 
     /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has
     /// worked.
-    fn on_revert_failed(&mut self, run: &Run, nodes: &Nodes, at: usize) {
-        let tracked = &self.tracks[at];
+    fn on_revert_failed(&mut self, run: &Run, nodes: &Nodes, at: FaultId) {
+        let tracked = &self.tracks[at.0];
         if nodes
-            .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(run.now))
+            .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(run.now()))
             .is_some()
         {
-            self.tracks[at].failed.get_or_insert(run.now);
+            self.tracks[at.0].failed.get_or_insert(run.now());
         } else {
-            self.tracks[at].revert_failed.get_or_insert(run.now);
+            self.tracks[at.0].revert_failed.get_or_insert(run.now());
         }
     }
 
     /// Records that a `start` step, begun at `began`, has restarted `names`. Earlier faults no longer apply to them.
     pub(super) fn release_nodes(&mut self, nodes: &Nodes, names: &[NodeName], began: Ms) {
-        let indices = nodes.indices_of(names);
+        let indices = nodes.ids_of(names);
         for tracked in &mut self.tracks {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
             if before && tracked.ends_by_start() && tracked.impact.explains_exit {
@@ -161,25 +158,23 @@ impl Faults {
                 tracked.released.extend(restarted);
             }
         }
-        self.changed = true;
     }
 
     /// Records that a node's process has started. This ends each fault that waits for Kubernetes to restart the node.
-    pub(super) fn record_restart(&mut self, run: &Run, node: usize) {
+    pub(super) fn record_restart(&mut self, run: &Run, node: NodeId) {
         for tracked in &mut self.tracks {
             if tracked.is_declared() && tracked.targets.contains(&node) {
-                tracked.restarted.entry(node).or_insert(run.now);
+                tracked.restarted.entry(node).or_insert(run.now());
             }
         }
     }
 
     /// Records that the revert begins now, for each active fault that `selects` accepts.
     pub(super) fn mark_ending(&mut self, run: &Run, selects: impl Fn(&FaultTrack) -> bool) {
-        let now = run.now;
+        let now = run.now();
         for tracked in &mut self.tracks {
             if tracked.is_declared() && selects(tracked) {
                 tracked.ending = tracked.ending.or(Some(now));
-                self.changed = true;
             }
         }
     }
@@ -188,23 +183,21 @@ impl Faults {
     pub(super) fn mark_started(&mut self, run: &Run, ids: &[String]) {
         for tracked in self.tracks.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {
             tracked.halted_early |= tracked.planned.is_none();
-            tracked.planned = tracked.planned.or(Some(run.now));
-            self.changed = true;
+            tracked.planned = tracked.planned.or(Some(run.now()));
         }
     }
 
     /// Marks the step's upgrade or rollback batches that contain node `i` as failed.
-    pub(super) fn fail_batches(&mut self, run: &Run, step: usize, i: usize, rollback: bool) {
+    pub(super) fn fail_batches(&mut self, run: &Run, step: usize, i: NodeId, rollback: bool) {
         for at in self.batches_of(run, step, i, rollback) {
-            self.tracks[at].failed = Some(run.now);
+            self.tracks[at.0].failed = Some(run.now());
         }
-        self.changed = true;
     }
 
     /// Records the height of node `i` in the baseline of each fault that is certainly active.
-    pub(super) fn observe_cuts(&mut self, run: &Run, i: usize, sample: &Sample, slack: u64) {
+    pub(super) fn observe_cuts(&mut self, run: &Run, i: NodeId, sample: &Sample, slack: u64) {
         for tracked in &mut self.tracks {
-            if tracked.certain_until().is_none_or(|until| run.now < until)
+            if tracked.certain_until().is_none_or(|until| run.now() < until)
                 && let Some(cut) = &mut tracked.cut
             {
                 cut.observe(i, sample, slack);
@@ -214,8 +207,8 @@ impl Faults {
 
     /// Updates the number of blocks committed during each active fault.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, sample: &Sample) {
-        let now = run.now;
-        let q = chain.heights.quorum;
+        let now = run.now();
+        let q = chain.quorum_height();
         for tracked in &mut self.tracks {
             let is_active = tracked.is_active(now);
             let Some(commits) = tracked.commits.as_mut().filter(|_| is_active) else {
@@ -231,30 +224,84 @@ impl Faults {
         }
     }
 
+    /// Marks an upgrade batch as finished, together with any failed batch of the same nodes.
+    pub(super) fn mark_gated(&mut self, run: &Run, batch: FaultId) {
+        let now = Some(run.now());
+        let targets = self[batch].targets.clone();
+        for tracked in &mut self.tracks {
+            let is_repaired = tracked.failed.is_some() && tracked.targets.iter().all(|node| targets.contains(node));
+            if tracked.id == batch || is_repaired {
+                tracked.gated = tracked.gated.or(now);
+                tracked.failed = None;
+                tracked.reverted = tracked.reverted.or(now);
+                tracked.revert_verified = tracked.revert_verified.or(now);
+                tracked.recovered = tracked.recovered.or(now);
+            }
+        }
+    }
+
+    /// Counts a poll of node `i` toward the recovery from `fault`. A node that has caught up once stays so.
+    pub(super) fn count_poll(&mut self, fault: FaultId, i: NodeId, is_caught_up: bool) {
+        if let Some(catch_up) = &mut self.tracks[fault.0].catch_up
+            && !catch_up.has_caught_up(i)
+        {
+            catch_up.count_poll(i, is_caught_up);
+        }
+    }
+
+    pub(super) fn mark_recovered(&mut self, fault: FaultId, at: Ms) {
+        self.tracks[fault.0].recovered = Some(at);
+    }
+
+    /// Stops assuming that the rollout of this step keeps to its `max_unavailable`.
+    pub(super) fn lift_max_unavailable(&mut self, step: Option<usize>) {
+        for tracked in self.tracks.iter_mut().filter(|tracked| tracked.step == step) {
+            tracked.fault.max_unavailable = None;
+        }
+    }
+
     /// Returns the seed nodes and the nodes that the active faults disconnect from the quorum. Adds each of the latter
     /// to the [dependents](FaultTrack::dependents) of the faults without which it would be connected.
-    pub(super) fn track_disconnected(&mut self, run: &Run, chain: &Chain, not_started: &[usize]) -> BTreeSet<usize> {
-        let is_active = |at: &usize| {
-            let tracked = &self.tracks[*at];
-            tracked.is_declared() && tracked.revert_verified.is_none() && tracked.dropped.is_none()
+    pub(super) fn track_disconnected(&mut self, run: &Run, nodes: &Nodes, chain: &Chain) -> BTreeSet<NodeId> {
+        let not_started = nodes.not_started();
+        let disconnected_by = |faults: &Self, set: &[FaultId]| -> BTreeSet<NodeId> {
+            to_node_ids(disconnected_nodes(chain.net(), &faults.effects(run, set, &not_started)))
         };
-        let active: Vec<usize> = (0..self.tracks.len()).filter(is_active).collect();
-        let disconnected = disconnected_nodes(&chain.net, &self.effects(run, &active, not_started));
-        for &at in active.iter().filter(|_| !disconnected.is_empty()) {
-            let others: Vec<usize> = active.iter().copied().filter(|other| *other != at).collect();
-            let anyway = disconnected_nodes(&chain.net, &self.effects(run, &others, not_started));
-            let tracked = &mut self.tracks[at];
+        let active = self.ids_where(|tracked| {
+            tracked.is_declared() && tracked.revert_verified.is_none() && tracked.dropped.is_none()
+        });
+        let disconnected = disconnected_by(self, &active);
+        for &fault in active.iter().filter(|_| !disconnected.is_empty()) {
+            let others: Vec<FaultId> = active.iter().copied().filter(|other| *other != fault).collect();
+            let anyway = disconnected_by(self, &others);
+            let tracked = &mut self.tracks[fault.0];
             // All nodes must recover from a partition.
             if !tracked.impact.partitions {
                 let caused = &(&disconnected - &anyway) - &tracked.targets.iter().copied().collect();
                 tracked.dependents.extend(caused);
             }
         }
-        &disconnected | &run.plan.network.discovery.seed_nodes()
+        &disconnected | &to_node_ids(run.plan().network.discovery.seed_nodes())
+    }
+}
+
+impl Faults {
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, FaultTrack> {
+        self.tracks.iter()
     }
 
-    pub(crate) fn index_of(&self, id: &str) -> Option<usize> {
-        self.tracks.iter().position(|tracked| tracked.fault.id == id)
+    /// Returns the fault that the plan and the records call `id`.
+    pub(crate) fn find(&self, id: &str) -> Option<&FaultTrack> {
+        self.tracks.iter().find(|tracked| tracked.fault.id == id)
+    }
+
+    pub(crate) fn id_of(&self, id: &str) -> Option<FaultId> {
+        self.find(id).map(FaultTrack::id)
+    }
+
+    pub(crate) fn ids_where(&self, filter: impl Fn(&FaultTrack) -> bool) -> Vec<FaultId> {
+        let selected = self.tracks.iter().filter(|tracked| filter(tracked));
+        selected.map(FaultTrack::id).collect()
     }
 
     /// Returns every injection of the fault `id`: the first one and all repetitions.
@@ -262,26 +309,24 @@ impl Faults {
         self.tracks.iter().filter(move |tracked| tracked.matches_id(id))
     }
 
-    /// Returns the indices of every injection of the fault `id`, including repetitions, unless it was
-    /// skipped.
-    pub(crate) fn series(&self, id: &str) -> Vec<usize> {
-        let of = |at: &usize| self.tracks[*at].matches_id(id) && self.tracks[*at].skipped.is_none();
-        (0..self.tracks.len()).filter(of).collect()
+    /// Returns every injection of the fault `id`, including repetitions, unless it was skipped.
+    pub(crate) fn series(&self, id: &str) -> Vec<FaultId> {
+        self.ids_where(|tracked| tracked.matches_id(id) && tracked.skipped.is_none())
     }
 
-    /// Returns the indices of the step's upgrade batches that contain node `i`, or of its rollback batches
+    /// Returns the step's upgrade batches that contain node `i`, or its rollback batches
     /// if `rollback` is set. The judge tracks each batch of nodes as a fault.
-    pub(super) fn batches_of(&self, run: &Run, step: usize, i: usize, rollback: bool) -> Vec<usize> {
-        let upgrades = run.plan.upgrades().filter(|(of, _)| of.index == step);
+    pub(super) fn batches_of(&self, run: &Run, step: usize, i: NodeId, rollback: bool) -> Vec<FaultId> {
+        let upgrades = run.plan().upgrades().filter(|(of, _)| of.index == step);
         let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
         let faults = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
-        let indices = faults.filter_map(|fault| self.index_of(&fault.id));
-        indices.filter(|at| self.tracks[*at].targets.contains(&i)).collect()
+        let indices = faults.filter_map(|fault| self.id_of(&fault.id));
+        indices.filter(|at| self[*at].targets.contains(&i)).collect()
     }
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
     pub(super) fn active_repetition(&self, run: &Run, id: &str) -> Option<&FaultTrack> {
-        self.repetitions(id).find(|tracked| tracked.is_active(run.now))
+        self.repetitions(id).find(|tracked| tracked.is_active(run.now()))
     }
 
     /// Whether the fault `id` has ended. For an expectation that `accumulates`, a repeated fault has not ended while
@@ -311,19 +356,16 @@ impl Faults {
         !scheduled.any(|tracked| tracked.is_declared() && !tracked.has_failed())
     }
 
-    pub(crate) fn effects(&self, run: &Run, set: &[usize], absent: &[usize]) -> Vec<Effect> {
-        let of = |&at: &usize| {
-            let tracked = &self.tracks[at];
-            let targets = tracked
-                .targets
-                .iter()
-                .copied()
-                .filter(|i| !tracked.released.contains(i));
-            effects_of(&run.plan, &tracked.fault, &targets.collect::<Vec<_>>())
+    /// Returns the input for the quorum analysis if the faults in `set` are active and the nodes `absent` are down.
+    pub(crate) fn effects(&self, run: &Run, set: &[FaultId], absent: &[NodeId]) -> Vec<Effect> {
+        let of = |fault: &FaultId| {
+            let tracked = &self[*fault];
+            let targets = tracked.targets.iter().filter(|i| !tracked.released.contains(i));
+            effects_of(run.plan(), &tracked.fault, &to_indices::<Vec<_>>(targets))
         };
         let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
         if !absent.is_empty() {
-            effects.push(Effect::Down(absent.iter().copied().collect()));
+            effects.push(Effect::Down(to_indices(absent)));
         }
         effects
     }
@@ -333,53 +375,53 @@ impl Faults {
     pub(super) fn cut_baseline(&self, run: &Run, chain: &Chain) -> CutBaseline {
         let delay = self.max_link_delay(run);
         CutBaseline {
-            from: run.now + run.plan.network.block_time + delay + delay,
-            base: chain.heights.max,
+            from: run.now() + run.plan().network.block_time + delay + delay,
+            base: chain.max_height(),
             growth: None,
         }
     }
 
     pub(super) fn max_link_delay(&self, run: &Run) -> Ms {
-        let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now));
+        let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now()));
         in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
     }
 
     /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to
     /// the nodes that it cuts off from the quorum.
-    pub(crate) fn is_under_fault(&self, quorum: &Quorum, i: usize) -> bool {
+    pub(crate) fn is_under_fault(&self, quorum: &Quorum, i: NodeId) -> bool {
         self.is_targeted_now(quorum, i, |_| true)
     }
 
     /// Whether an active fault disables node `i`, for example by killing or isolating it, as opposed to slowing it
     /// down.
-    pub(crate) fn is_taken_out(&self, quorum: &Quorum, i: usize) -> bool {
+    pub(crate) fn is_taken_out(&self, quorum: &Quorum, i: NodeId) -> bool {
         self.is_targeted_now(quorum, i, |tracked| !tracked.impact.only_degrades())
     }
 
-    fn is_targeted_now(&self, quorum: &Quorum, i: usize, counts: impl Fn(&FaultTrack) -> bool) -> bool {
-        let on_quorum_side = quorum.liveness.quorum_side.get(i).copied().unwrap_or(true);
+    fn is_targeted_now(&self, quorum: &Quorum, i: NodeId, counts: impl Fn(&FaultTrack) -> bool) -> bool {
+        let on_quorum_side = quorum.is_connected(i);
         let applies = |tracked: &FaultTrack| {
             tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
         };
-        let is_cut_off = !on_quorum_side && quorum.liveness.disconnected.contains(&i);
+        let is_cut_off = !on_quorum_side && quorum.liveness().disconnected.contains(&i);
         is_cut_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
     }
 
     /// Whether a fault other than an upgrade keeps node `i` stopped or paused.
-    pub(super) fn is_held_down(&self, i: usize) -> bool {
+    pub(super) fn is_held_down(&self, i: NodeId) -> bool {
         let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
         self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(i))
     }
 
     /// Returns the first of the nodes `among` that has exited, and that no fault other than an upgrade keeps down.
-    pub(super) fn find_exited(&self, nodes: &Nodes, among: &[usize]) -> Option<NodeName> {
-        let has_exited = |i: &&usize| nodes[**i].alive == Some(false) && !self.is_held_down(**i);
-        among.iter().find(has_exited).map(|i| nodes[*i].name.clone())
+    pub(super) fn find_exited(&self, nodes: &Nodes, among: &[NodeId]) -> Option<NodeName> {
+        let has_exited = |i: &&NodeId| nodes[**i].process().alive() == Some(false) && !self.is_held_down(**i);
+        among.iter().find(has_exited).map(|i| nodes[*i].name().clone())
     }
 
     /// Whether no fault keeps any of `names` stopped or paused. Failed faults and failed upgrade batches are ignored.
     pub(crate) fn are_free(&self, nodes: &Nodes, names: &[NodeName]) -> bool {
-        let indices = nodes.indices_of(names);
+        let indices = nodes.ids_of(names);
         let holds = |tracked: &FaultTrack| {
             let taken = !tracked.halted_early || tracked.injected.is_some();
             !tracked.has_failed() && taken && indices.iter().any(|i| tracked.holds_down(*i))
@@ -388,12 +430,12 @@ impl Faults {
     }
 
     /// Returns why the scenario does not run node `i` at its end; `None` if it does.
-    pub(crate) fn why_left_down(&self, nodes: &Nodes, i: usize) -> Option<String> {
-        if !nodes[i].started {
+    pub(crate) fn why_left_down(&self, nodes: &Nodes, i: NodeId) -> Option<String> {
+        if !nodes[i].started() {
             return Some("no step has started it".to_owned());
         }
         let holds_down = |tracked: &&FaultTrack| {
-            let is_down = tracked.impact.explains_rpc_failure || nodes[i].alive == Some(false);
+            let is_down = tracked.impact.explains_rpc_failure || nodes[i].process().alive() == Some(false);
             tracked.outlasts_run() && tracked.applies_to(i) && is_down
         };
         let tracked = self.tracks.iter().find(holds_down)?;
@@ -402,14 +444,14 @@ impl Faults {
 
     /// Returns the lowest height to which a fault may reset node `i`: 0 if the fault deletes the node's data, or the
     /// height before the fault if the fault blocks disk writes. `None` if no fault may lower the node's height.
-    pub(super) fn regression_floor(&self, run: &Run, i: usize) -> Option<u64> {
+    pub(super) fn regression_floor(&self, run: &Run, i: NodeId) -> Option<u64> {
         let of = |tracked: &FaultTrack| {
-            if !tracked.explains(i, run.now) {
+            if !tracked.explains(i, run.now()) {
                 None
             } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods {
                 // The data is deleted with the pod, at a time that only Kubernetes knows.
                 Some(0)
-            } else if tracked.may_be_in_effect(run.now) && tracked.impact.blocks_writes {
+            } else if tracked.may_be_in_effect(run.now()) && tracked.impact.blocks_writes {
                 // Lost writes show only after a restart, which may come after the heal.
                 Some(tracked.persisted_heights.get(&i).copied().unwrap_or(0))
             } else {
@@ -420,7 +462,7 @@ impl Faults {
     }
 
     /// Whether a fault has prevented the node from responding at any time since `since`.
-    pub(crate) fn was_rpc_blocked(&self, i: usize, since: Ms) -> bool {
+    pub(crate) fn was_rpc_blocked(&self, i: NodeId, since: Ms) -> bool {
         let overlaps =
             |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
         (self.tracks.iter())
@@ -428,21 +470,21 @@ impl Faults {
     }
 
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
-    pub(crate) fn is_stopped_since(&self, quorum: &Quorum, i: usize, since: Ms) -> bool {
+    pub(crate) fn is_stopped_since(&self, quorum: &Quorum, i: NodeId, since: Ms) -> bool {
         let applies = |tracked: &FaultTrack| {
             let throughout = tracked.verified.is_some_and(|verified| verified <= since);
             tracked.impact.stops_running && tracked.fault.component.is_none() && tracked.applies_to(i) && throughout
         };
-        quorum.safety.set.iter().any(|at| applies(&self.tracks[*at]))
+        quorum.safety().set.iter().any(|at| applies(&self[*at]))
     }
 
     /// Whether the failure of `step` with this `code` needs no finding, because an existing finding about the step's
     /// fault or about one of the fault's targets reports the cause.
     pub(crate) fn explains_step_failure(&self, run: &Run, nodes: &Nodes, code: FindingCode, step: usize) -> bool {
-        let action = &run.plan.steps[step].action;
+        let action = &run.plan().steps[step].action;
         let healed =
-            |tracked: &FaultTrack| matches!(action, Action::Heal { .. }) && tracked.is_ended_by(action, &run.plan);
-        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|i| nodes[*i].has_infra_error);
+            |tracked: &FaultTrack| matches!(action, Action::Heal { .. }) && tracked.is_ended_by(action, run.plan());
+        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|i| nodes[*i].has_infra_error());
         self.tracks.iter().any(|tracked| match code {
             FindingCode::Infra(InfraCode::FaultFailed) => {
                 tracked.step == Some(step)

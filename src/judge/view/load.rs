@@ -42,7 +42,7 @@ pub(crate) enum LoadOutcome {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadTrack {
     /// The load's totals at each time at which they were recorded.
-    pub(crate) counts: Vec<(Ms, LoadCounts)>,
+    counts: Vec<(Ms, LoadCounts)>,
     /// When a transaction was last not accepted, and why.
     last_error: Option<(Ms, String)>,
     /// The blocks that were read, in order.
@@ -64,6 +64,10 @@ pub(crate) struct LoadTrack {
 }
 
 impl LoadTrack {
+    pub(crate) fn counts(&self) -> &[(Ms, LoadCounts)] {
+        &self.counts
+    }
+
     /// Applies a record about this load that arrived at the time `now`.
     pub(crate) fn apply(&mut self, plan: &Plan, now: Ms, record: &Record) {
         match *record {

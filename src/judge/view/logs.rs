@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trialnet_model::{Condition, Expect, LogPattern, Ms, NodeName, Window};
 
 use crate::text::join_list;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 use crate::view::steps::Steps;
 
@@ -17,23 +17,36 @@ const MAX_FATAL_LINES: usize = 10_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Logs {
     /// The last matching line and its time, by pattern and node.
-    matches: BTreeMap<(String, usize), (Ms, String)>,
+    matches: BTreeMap<(String, NodeId), (Ms, String)>,
     /// The lines that match a fatal pattern, as (time, node, line).
-    pub(crate) fatal_lines: Vec<(Ms, usize, String)>,
+    fatal_lines: Vec<(Ms, NodeId, String)>,
     /// The completed log searches, by step index, or `None` for the search at the end of the run. Each gives the reason
     /// for each node whose log is incomplete.
-    pub(crate) reads: BTreeMap<Option<usize>, BTreeMap<NodeName, String>>,
+    reads: BTreeMap<Option<usize>, BTreeMap<NodeName, String>>,
 }
 
 impl Logs {
+    pub(crate) fn fatal_lines(&self) -> &[(Ms, NodeId, String)] {
+        &self.fatal_lines
+    }
+
+    pub(crate) const fn reads(&self) -> &BTreeMap<Option<usize>, BTreeMap<NodeName, String>> {
+        &self.reads
+    }
+
+    /// Records that the logs were searched for `step`, or at the end of the run, except for these `gaps`.
+    pub(super) fn on_read(&mut self, step: Option<usize>, gaps: &BTreeMap<NodeName, String>) {
+        self.reads.insert(step, gaps.clone());
+    }
+
     /// Stores a log line of node `i` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
     /// adapter and indicates a fatal error.
-    pub(super) fn on_line(&mut self, run: &Run, i: usize, pattern: &str, line: &str, at: Ms) {
-        let mut expectations = (0..run.plan.steps.len()).filter_map(|step| run.expectation(step));
+    pub(super) fn on_line(&mut self, run: &Run, i: NodeId, pattern: &str, line: &str, at: Ms) {
+        let mut expectations = (0..run.plan().steps.len()).filter_map(|step| run.expectation(step));
         let is_expected =
             expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
         self.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
-        if run.closed.is_some() || pattern.starts_with(trialnet_model::assertions::PREFIX) {
+        if run.closed().is_some() || pattern.starts_with(trialnet_model::assertions::PREFIX) {
             return;
         }
         if !is_expected && self.fatal_lines.len() < MAX_FATAL_LINES {
@@ -42,9 +55,9 @@ impl Logs {
     }
 
     /// Returns the last log line of node `i` that matches `pattern`, unless the line is too old to count for `step`.
-    pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, i: usize) -> Option<&str> {
+    pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, i: NodeId) -> Option<&str> {
         let (at, line) = self.matches.get(&(pattern.to_string(), i))?;
-        (*at >= steps[step].logs_since).then_some(line)
+        (*at >= steps[step].logs_since()).then_some(line)
     }
 
     pub(crate) fn describe(
@@ -54,11 +67,11 @@ impl Logs {
         steps: &Steps,
         pattern: &LogPattern,
         step: usize,
-        listed: &[usize],
+        listed: &[NodeId],
     ) -> String {
-        let describe = |i: &usize| {
+        let describe = |i: &NodeId| {
             let line = self.line(steps, pattern, step, *i)?;
-            Some(format!("{}: {line}", nodes[*i].name))
+            Some(format!("{}: {line}", nodes[*i].name()))
         };
         let found: Vec<String> = listed.iter().filter_map(describe).take(3).collect();
         if found.is_empty() {
@@ -68,7 +81,7 @@ impl Logs {
             listed
                 .iter()
                 .filter(|i| describe(i).is_none())
-                .map(|i| nodes[*i].name.clone()),
+                .map(|i| nodes[*i].name().clone()),
         );
         let needs_all = |expect: &Expect| expect.window != Window::Never && !expect.any_node;
         if !silent.is_empty() && run.expectation(step).is_some_and(needs_all) {
@@ -82,7 +95,7 @@ impl Logs {
     }
 
     /// Returns the last matching line of node `i` for each pattern.
-    pub(crate) fn last_matches(&self, i: usize) -> impl Iterator<Item = &str> {
+    pub(crate) fn last_matches(&self, i: NodeId) -> impl Iterator<Item = &str> {
         let own = self.matches.iter().filter(move |((_, node), _)| *node == i);
         own.map(|(_, (_, line))| line.as_str())
     }

@@ -7,7 +7,7 @@ use trialnet_model::{Action, Ms, Tx, TxBody};
 
 use crate::text::join_list;
 use crate::view::faults::Faults;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::quorum::CutBaseline;
 use crate::view::run::Run;
 
@@ -15,7 +15,7 @@ use crate::view::run::Run;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipTrack {
     /// The applied changes, as (node, new power, height of the first validator set with that power).
-    applied: Vec<(usize, u64, u64)>,
+    applied: Vec<(NodeId, u64, u64)>,
     /// The height that the chain must not exceed if the step's changes halt it; `None` until a change takes effect.
     cut: Option<CutBaseline>,
     /// When a later step began that may let a halted chain resume, such as a `start` or another validator set change.
@@ -30,7 +30,7 @@ pub(crate) struct Memberships {
 
 impl Memberships {
     /// Records the height at which the step `id` changed the voting power of node `i`, once the change is in effect.
-    pub(super) fn on_applied(&mut self, run: &Run, id: &str, i: usize, power: u64, height: u64, cut: CutBaseline) {
+    pub(super) fn on_applied(&mut self, run: &Run, id: &str, i: NodeId, power: u64, height: u64, cut: CutBaseline) {
         let Some(step) = run.membership_step(id) else { return };
         let changed = self.by_step.entry(step).or_default();
         changed.applied.push((i, power, height));
@@ -46,18 +46,24 @@ impl Memberships {
         };
         if changes {
             for changed in self.by_step.values_mut() {
-                changed.until = changed.until.or(Some(run.now));
+                changed.until = changed.until.or(Some(run.now()));
             }
         }
     }
 
     /// Records the height of node `i` in the baseline of each change that may still halt the chain.
-    pub(super) fn observe_cuts(&mut self, i: usize, sample: &Sample, slack: u64) {
+    pub(super) fn observe_cuts(&mut self, i: NodeId, sample: &Sample, slack: u64) {
         for change in self.by_step.values_mut() {
             if let (Some(cut), None) = (&mut change.cut, change.until) {
                 cut.observe(i, sample, slack);
             }
         }
+    }
+
+    /// Returns the steps whose changes are in effect, and after which no step may have restored the quorum.
+    pub(super) fn halting_steps(&self) -> Vec<usize> {
+        let halting = self.by_step.iter().filter(|(_, changed)| changed.until.is_none());
+        halting.map(|(step, _)| *step).collect()
     }
 
     /// Returns the chain's height when the fault or validator set change `id` took effect, and the time from which the
@@ -68,8 +74,8 @@ impl Memberships {
         faults: &'a Faults,
         id: &str,
     ) -> Option<(&'a CutBaseline, Option<Ms>)> {
-        if let Some(tracked) = faults.index_of(id).map(|at| &faults[at]) {
-            return Some((tracked.cut.as_ref()?, tracked.certain_until()));
+        if let Some(tracked) = faults.find(id) {
+            return Some((tracked.cut()?, tracked.certain_until()));
         }
         let changed = self.by_step.get(&run.membership_step(id)?)?;
         Some((changed.cut.as_ref()?, changed.until))
@@ -80,7 +86,7 @@ impl Memberships {
         let applied = self.by_step.get(&step).map(|changed| changed.applied.as_slice());
         let mut at: BTreeMap<u64, Vec<String>> = BTreeMap::new();
         for (i, power, height) in applied.unwrap_or_default() {
-            let change = format!("{}={power}", nodes[*i].name);
+            let change = format!("{}={power}", nodes[*i].name());
             at.entry(*height).or_default().push(change);
         }
         let describe = |(height, powers): (u64, Vec<String>)| {

@@ -5,14 +5,14 @@ use trialnet_model::{Action, crash};
 
 use crate::view::View;
 use crate::view::change::Change;
-use crate::view::nodes::{Corruption, MAX_GAP, describe_exit};
+use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
+use crate::view::nodes::process::describe_exit;
 
 impl View {
     /// Records that a process of node `i` started or exited, or that the node's data was deleted or corrupted.
-    pub(super) fn on_node_event(&mut self, i: usize, event: &NodeEvent) {
-        let now = self.run.now;
-        let highest = self.chain.highest_possible_height(&self.run);
-        let node = &mut self.nodes[i];
+    pub(super) fn on_node_event(&mut self, i: NodeId, event: &NodeEvent) {
+        let now = self.run.now();
         match event {
             NodeEvent::Started {
                 component, generation, ..
@@ -26,96 +26,89 @@ impl View {
                 cause,
                 ..
             } => {
-                if node.alive.replace(false) != Some(false) {
-                    let is_stale = node.last.as_ref().is_some_and(|last| now.since(last.sent) > MAX_GAP);
-                    node.exited_unobserved = is_stale.then_some(now);
-                }
-                if *code != Some(0) && self.run.plan.network.may_lose_blocks() {
-                    node.wiped = now;
-                    node.floor = 0;
+                let last = self.nodes[i].polls().last();
+                let was_observed = last.is_none_or(|last| now.since(last.sent) <= MAX_GAP);
+                self.nodes.process_mut(i).on_exited(now, was_observed);
+                if *code != Some(0) && self.run.plan().network.may_lose_blocks() {
+                    self.nodes.data_mut(i).lower_floor(now, 0);
                 }
                 if *requested {
-                    node.restarted.remove(component);
-                    return self.on_requested_exit(i);
+                    self.on_requested_exit(i, component);
+                } else {
+                    let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
+                    self.nodes.process_mut(i).set_exit(exit.clone(), *code);
+                    self.on_unrequested_exit(i, component, &exit);
                 }
-                let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                node.exit = Some(exit.clone());
-                node.exit_code = *code;
-                self.on_unrequested_exit(i, component, &exit);
             }
             NodeEvent::Wiped => {
-                node.wiped_height = highest;
-                node.wiped = now;
-                node.floor = 0;
+                self.on_data_lost(i);
                 self.txs.mark_wiped(&self.faults, i);
             }
             NodeEvent::Damaged { .. } => {
-                node.wiped_height = highest;
-                node.wiped = now;
-                node.floor = 0;
-                node.corruption = Corruption::Down;
+                self.on_data_lost(i);
+                self.nodes.data_mut(i).mark_corrupted();
             }
         }
     }
 
-    fn on_unrequested_exit(&mut self, i: usize, component: &str, exit: &str) {
-        if self.run.plan.is_twin(i) {
+    fn on_data_lost(&mut self, i: NodeId) {
+        let data = self.nodes.data_mut(i);
+        data.lower_floor(self.run.now(), 0);
+        data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));
+    }
+
+    fn on_unrequested_exit(&mut self, i: NodeId, component: &str, exit: &str) {
+        if self.nodes[i].is_twin() {
             self.change = Some(Change::UnexpectedExit(i));
             return;
         }
         self.attribute_configured_halt(i);
-        self.upgrades.attribute_plan_exit(&self.run, &mut self.faults, i, exit);
-        // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
-        // being reverted.
-        if self.symptoms().is_exit_excused(i, component) && self.nodes[i].corruption != Corruption::Started {
+        let batch = self.upgrades.find_batch_for_exit(&self.run, &self.faults, i, exit);
+        self.faults.mark_started(&self.run, batch.as_slice());
+        if self.exemptions().of_exit(i, Some(component)).is_some() {
             return;
         }
-        self.nodes[i].restarts += 1;
-        self.nodes[i].crashed = true;
+        let process = self.nodes.process_mut(i);
+        process.count_unexpected_restart();
+        process.mark_crashed();
         self.change = Some(Change::UnexpectedExit(i));
     }
 
-    fn on_process_started(&mut self, i: usize, component: &str, generation: u32) {
+    fn on_process_started(&mut self, i: NodeId, component: &str, generation: u32) {
         self.txs.mark_stale(i);
         self.faults.record_restart(&self.run, i);
-        let starts_node =
-            |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(&self.nodes[i].name));
+        let node = &self.nodes[i];
+        let starts_node = |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(node.name()));
         let by_step = self.steps.running_actions(&self.run).any(starts_node);
-        let excused =
-            by_step || self.symptoms().is_restart_excused(i) || !self.chain.is_past_startup(&self.run, &self.nodes);
-        let settle = self.run.plan.timeouts.settle;
-        let had_crashed = self.nodes[i].crashed;
-        let is_service = self.nodes.is_service(i);
-        let node = &mut self.nodes[i];
-        node.alive = Some(true);
-        node.process_started = self.run.now;
-        if generation > 1 {
-            node.restarted.insert(component.to_owned());
-        }
-        node.crashed = false;
-        node.exit_code = None;
-        if node.corruption == Corruption::Down {
-            node.corruption = Corruption::Started;
-        }
-        if !is_service && !self.run.plan.is_twin(i) && (!node.started || by_step) {
-            node.started = true;
-            node.join_by = Some(self.run.now + settle);
-            self.quorum.is_stale = true;
+        let is_expected = generation < 2
+            || by_step
+            || self.exemptions().of_restart(i).is_some()
+            || !self.chain.is_past_startup(&self.run, &self.nodes);
+        // The crash already has a finding.
+        let is_new = !is_expected && !node.process().crashed();
+        let joins = !self.nodes.is_service(i) && !node.is_twin() && (!node.started() || by_step);
+
+        self.nodes
+            .process_mut(i)
+            .on_started(self.run.now(), component, generation);
+        self.nodes.data_mut(i).on_process_started();
+        if joins {
+            self.nodes.begin_joining(&self.run, i);
             self.upgrades.update_mixed_periods(&self.run, &self.nodes);
         }
-        if generation < 2 || excused || had_crashed {
-            return;
+        if is_new {
+            self.nodes.process_mut(i).count_unexpected_restart();
+            self.change = Some(Change::UnexpectedRestart(i, generation));
         }
-        self.nodes[i].restarts += 1;
-        self.change = Some(Change::UnexpectedRestart(i, generation));
     }
 
-    /// Handles an exit of node `i` that trialnet caused.
-    fn on_requested_exit(&mut self, i: usize) {
-        if self.symptoms().is_restart_excused(i) || self.run.ready.is_none() || self.run.interrupted {
+    /// Handles an exit of a component of node `i` that trialnet caused.
+    fn on_requested_exit(&mut self, i: NodeId, component: &str) {
+        self.nodes.process_mut(i).forget_restarts(|other| other == component);
+        if self.exemptions().of_restart(i).is_some() || self.run.ready().is_none() || self.run.interrupted() {
             return;
         }
-        self.nodes[i].crashed = true;
+        self.nodes.process_mut(i).mark_crashed();
         self.change = Some(Change::UntargetedStop(i));
     }
 }

@@ -7,7 +7,7 @@ use trialnet_model::{Invariant, Ms, NodeName, Start};
 
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::NodeTrack;
+use crate::view::nodes::{NodeId, NodeTrack};
 use crate::view::recovery::GateStatus;
 use crate::view::upgrade_halts::HaltStatus;
 
@@ -15,24 +15,21 @@ impl View {
     /// Returns the step with this index, which may have been sent during the run.
     #[must_use]
     pub fn step(&self, index: usize) -> Option<&trialnet_model::Step> {
-        self.run.plan.steps.get(index)
+        self.run.plan().steps.get(index)
     }
 
     /// Returns whether the branch of `node` is known up to `height`, as far as the observer records it.
     #[must_use]
     pub fn knows_branch(&self, node: &str, height: u64) -> bool {
-        !self.run.plan.network.records_branches()
-            || self
-                .nodes
-                .index_of(node)
-                .is_some_and(|i| self.branches.tip(i) >= height)
+        !self.run.plan().network.records_branches()
+            || self.nodes.id_of(node).is_some_and(|i| self.branches.tip(i) >= height)
     }
 
     /// Returns the responding node with the greatest height; `None` if all that respond lag behind the chain.
     #[must_use]
     pub fn highest_responding_node(&self) -> Option<String> {
         // The polls of two nodes may be a block apart.
-        let is_current = |node: &NodeTrack| node.height() >= Some(self.chain.heights.max.saturating_sub(1));
+        let is_current = |node: &NodeTrack| node.height() >= Some(self.chain.max_height().saturating_sub(1));
         let responding = self
             .nodes
             .iter()
@@ -40,13 +37,13 @@ impl View {
             .filter(|node| node.is_responding() && is_current(node));
         responding
             .max_by_key(|node| node.height())
-            .map(|node| node.name.clone())
+            .map(|node| node.name().clone())
     }
 
     /// Returns the height of the upgrade plan that the step with this `id` has passed, once the chain has reached it.
     #[must_use]
     pub fn upgrade_height(&self, id: &str) -> Option<u64> {
-        self.upgrades.reached.get(id).copied()
+        self.upgrades.reached().get(id).copied()
     }
 
     /// Returns the upgrade height at which `node` has exited; `None` if it runs, or exited for another reason.
@@ -58,15 +55,16 @@ impl View {
     /// Returns whether `node` is at most one block from the upgrade at `height`, or has logged its halt there.
     #[must_use]
     pub fn has_reached_upgrade(&self, node: &str, height: u64) -> bool {
-        let has_reached =
-            |i: usize| self.nodes[i].max_height + 1 >= height || self.upgrade_halts().has_logged_halt(i, height);
-        self.nodes.index_of(node).is_some_and(has_reached)
+        let has_reached = |i: NodeId| {
+            self.nodes[i].polls().max_height() + 1 >= height || self.upgrade_halts().has_logged_halt(i, height)
+        };
+        self.nodes.id_of(node).is_some_and(has_reached)
     }
 
     /// Returns whether the miners of a longest-chain network may be separated, so that no block can count as final.
     #[must_use]
     pub fn may_be_separated(&self) -> bool {
-        self.symptoms().may_be_separated()
+        self.exemptions().of_separation().is_some()
     }
 
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
@@ -87,7 +85,7 @@ impl View {
     #[must_use]
     pub fn stall_confirmed_until(&self) -> Option<Ms> {
         self.chain
-            .height_confirmed_until(&self.run, &self.nodes, &self.quorum, self.chain.heights.quorum)
+            .height_confirmed_until(&self.run, &self.nodes, &self.quorum, self.chain.quorum_height())
     }
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
@@ -135,8 +133,8 @@ impl View {
     /// Whether every chaos fault so far has ended, and its targets have caught up or run out of time to do so.
     #[must_use]
     pub fn has_chaos_settled(&self) -> bool {
-        let mut tracks = (0..self.faults.len()).map(|at| &self.faults[at]);
-        !tracks.any(|tracked| tracked.step.is_none() && tracked.may_be_in_effect(self.run.now))
+        let mut tracks = self.faults.iter();
+        !tracks.any(|tracked| tracked.step().is_none() && tracked.may_be_in_effect(self.run.now()))
     }
 
     /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
@@ -175,7 +173,7 @@ impl View {
     /// Returns the first of `nodes` that has exited, and that no fault other than an upgrade keeps down.
     #[must_use]
     pub fn find_exited(&self, nodes: &[NodeName]) -> Option<NodeName> {
-        self.faults.find_exited(&self.nodes, &self.nodes.indices_of(nodes))
+        self.faults.find_exited(&self.nodes, &self.nodes.ids_of(nodes))
     }
 
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
@@ -195,34 +193,34 @@ impl View {
     /// Returns whether the chain must make blocks under the current faults.
     #[must_use]
     pub const fn must_progress(&self) -> bool {
-        self.quorum.liveness.live_since.is_some()
+        self.quorum.liveness().live_since.is_some()
     }
 
     /// Returns whether `node` runs, but need not respond until the faults let it reach a quorum.
     #[must_use]
     pub fn awaits_quorum(&self, node: &str) -> bool {
-        let index = self.nodes.index_of(node);
-        index.is_some_and(|i| self.nodes[i].join_by.is_some() && self.calculator().awaits_quorum(i))
+        let index = self.nodes.id_of(node);
+        index.is_some_and(|i| self.nodes[i].join_by().is_some() && self.calculator().awaits_quorum(i))
     }
 
     /// Returns the height that a quorum of nodes has reached.
     #[must_use]
     pub const fn quorum_height(&self) -> u64 {
-        self.chain.heights.quorum
+        self.chain.quorum_height()
     }
 
     /// Returns the last height that a node reported.
     #[must_use]
     pub fn height(&self, node: &str) -> Option<u64> {
-        self.nodes[self.nodes.index_of(node)?].height()
+        self.nodes[self.nodes.id_of(node)?].height()
     }
 
     /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         // This runs for every record, and describing a large network is slow.
-        let responds = |node: &NodeTrack| !node.started || node.last.is_some();
-        self.chain.heights.quorum > 0
+        let responds = |node: &NodeTrack| !node.started() || node.polls().last().is_some();
+        self.chain.quorum_height() > 0
             && self.nodes.chain_nodes().iter().all(responds)
             && self.waiting_for_ready().is_none()
     }
@@ -231,23 +229,28 @@ impl View {
     /// disabled. At startup, a node may lag only because its pod started later than the others.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        let mut started = self.nodes.chain_nodes().iter().filter(|node| node.alive == Some(true));
+        let mut started = self
+            .nodes
+            .chain_nodes()
+            .iter()
+            .filter(|node| node.process().alive() == Some(true));
         // A node that still syncs may fall behind again when it switches to consensus.
         let has_joined = |node: &NodeTrack| {
-            self.chain.has_joined(&self.run, node.max_height) && node.last.as_ref().is_none_or(|last| !last.catching_up)
+            self.chain.has_joined(&self.run, node.polls().max_height())
+                && node.polls().last().is_none_or(|last| !last.catching_up)
         };
         self.run.is_disabled(Invariant::MaxLag) || started.all(has_joined)
     }
 
-    fn starts_with_network(&self, node: usize) -> bool {
-        self.run.plan.network.nodes[node].start == Start::Auto
+    fn starts_with_network(&self, node: NodeId) -> bool {
+        self.run.plan().network.nodes[node.index()].start == Start::Auto
     }
 
     /// Returns the nodes that start with the network and do not respond.
-    pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<usize> {
-        let is_unresponsive = |node: &NodeTrack| node.last.is_none() || node.rpc_failure.is_some();
+    pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<NodeId> {
+        let is_unresponsive = |node: &NodeTrack| node.polls().last().is_none() || node.polls().rpc_failure().is_some();
         self.nodes
-            .indices_where(|i| self.starts_with_network(i) && is_unresponsive(&self.nodes[i]))
+            .ids_where(|i| self.starts_with_network(i) && is_unresponsive(&self.nodes[i]))
     }
 
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
@@ -258,27 +261,27 @@ impl View {
             let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
             return Some(format!("responses from {missing}"));
         }
-        if self.chain.heights.quorum == 0 {
+        if self.chain.quorum_height() == 0 {
             return Some(format!("the first block; {}", self.nodes.describe_heights()));
         }
         // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
-        let network = &self.run.plan.network;
-        let first = self.run.plan.network.initial_height.unwrap_or(1);
-        let is_loading = |i: usize| self.starts_with_network(i) && self.nodes[i].max_height <= first;
-        (network.overrides.genesis_source.is_some() && (0..network.nodes.len()).any(is_loading))
+        let network = &self.run.plan().network;
+        let first = self.run.plan().network.initial_height.unwrap_or(1);
+        let is_loading = |i: NodeId| self.starts_with_network(i) && self.nodes[i].polls().max_height() <= first;
+        (network.overrides.genesis_source.is_some() && !self.nodes.ids_where(is_loading).is_empty())
             .then(|| format!("the second block of every node; {}", self.nodes.describe_heights()))
     }
 
     /// Returns the highest finalized height that a node has reported; `None` if it has reported none.
     #[must_use]
     pub fn finalized_height(&self, node: &str) -> Option<u64> {
-        self.nodes[self.nodes.index_of(node)?].finalized
+        self.nodes[self.nodes.id_of(node)?].polls().finalized()
     }
 
     /// Returns the validator set that `node` last reported, as (height, voting power by node name).
     #[must_use]
     pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
-        let reported = self.nodes[self.nodes.index_of(node)?].validators.as_ref()?;
+        let reported = self.nodes[self.nodes.id_of(node)?].answers().validators()?;
         Some((reported.height, &reported.powers))
     }
 
@@ -286,8 +289,8 @@ impl View {
     /// validator set that most nodes report does so too.
     #[must_use]
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
-        let counts = self.chain.net.powers.get(self.nodes.index_of(node)?) == Some(&power);
-        let sets = self.nodes.iter().filter_map(|node| node.validators.as_ref());
+        let counts = self.chain.power(&self.nodes, self.nodes.id_of(node)?) == power;
+        let sets = self.nodes.iter().filter_map(|node| node.answers().validators());
         let reported = sets.filter(|set| set.power_of(node) == power);
         reported.map(|set| set.height).max().filter(|_| counts)
     }
@@ -295,17 +298,17 @@ impl View {
     /// Lists the current validators and their voting powers as `name=power`.
     #[must_use]
     pub fn describe_validators(&self) -> String {
-        let powers = self.nodes.iter().zip(&self.chain.net.powers);
+        let powers = self.nodes.iter().zip(&self.chain.net().powers);
         let validators = powers.filter(|(_, power)| **power > 0);
-        join_list(validators.map(|(node, power)| format!("{}={power}", node.name)))
+        join_list(validators.map(|(node, power)| format!("{}={power}", node.name())))
     }
 
     /// Whether the node's process is known to have exited.
     #[must_use]
     pub fn has_exited(&self, node: &str) -> bool {
         self.nodes
-            .index_of(node)
-            .is_some_and(|i| self.nodes[i].alive == Some(false))
+            .id_of(node)
+            .is_some_and(|i| self.nodes[i].process().alive() == Some(false))
     }
 
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
@@ -313,18 +316,18 @@ impl View {
     pub fn is_catching_up(&self, node: &str) -> bool {
         let track = self
             .nodes
-            .index_of(node)
+            .id_of(node)
             .map(|i| &self.nodes[i])
             .filter(|track| track.is_responding());
-        let sample = track.and_then(|track| track.sample_since(track.process_started));
+        let sample = track.and_then(|track| track.sample_since(track.process().started_at()));
         sample.is_some_and(|sample| sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
     }
 
     /// Returns the highest height that is final on every responding node that is not catching up; 0 if there is none.
     #[must_use]
     pub fn lowest_final_height(&self) -> u64 {
-        let is_current = |i: usize| self.nodes[i].is_responding() && !self.is_catching_up(&self.nodes[i].name);
-        let nodes = self.nodes.indices_where(|i| self.nodes[i].started && is_current(i));
+        let is_current = |i: NodeId| self.nodes[i].is_responding() && !self.is_catching_up(self.nodes[i].name());
+        let nodes = self.nodes.ids_where(|i| self.nodes[i].started() && is_current(i));
         nodes
             .into_iter()
             .map(|i| self.chain.final_height_of(&self.nodes, i))
@@ -335,24 +338,24 @@ impl View {
     /// Returns the running nodes that must follow the chain: all but twins, seed nodes and disconnected nodes.
     #[must_use]
     pub fn following_nodes(&self) -> Vec<NodeName> {
-        let is_running = |i: usize| self.nodes[i].started && self.nodes[i].alive != Some(false);
+        let is_running = |i: NodeId| self.nodes[i].started() && self.nodes[i].process().alive() != Some(false);
         let nodes = self
             .nodes
-            .indices_where(|i| is_running(i) && !self.quorum.liveness.disconnected.contains(&i));
-        self.run.plan.node_names(&nodes)
+            .ids_where(|i| is_running(i) && !self.quorum.liveness().disconnected.contains(&i));
+        self.nodes.names(&nodes)
     }
 
     /// Whether the backend has finished injecting the fault `id`.
     #[must_use]
     pub fn is_injected(&self, id: &str) -> bool {
         self.faults
-            .index_of(id)
-            .is_some_and(|at| self.faults[at].injected.is_some())
+            .id_of(id)
+            .is_some_and(|at| self.faults[at].injected().is_some())
     }
 
     /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.
     #[must_use]
     pub fn restarts(&self, node: &str) -> Option<u64> {
-        Some(self.nodes[self.nodes.index_of(node)?].restarts)
+        Some(self.nodes[self.nodes.id_of(node)?].process().restarts())
     }
 }

@@ -1,23 +1,22 @@
 //! Decides whether the targets of a reverted fault have caught up.
 
-use trialnet_model::Invariant;
-use trialnet_model::NodeName;
-use trialnet_model::quorum::ExpectedLiveness;
+use std::collections::BTreeMap;
 
-use super::branches::Branches;
+use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::{Impact, Invariant, NodeName};
+
 use crate::text::join_list;
+use crate::view::branches::Branches;
 use crate::view::calculator::Calculator;
+use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
-use crate::view::faults::Faults;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::{NodeTrack, Nodes};
+use crate::view::faults::{FaultId, Faults};
+use crate::view::nodes::{NodeId, NodeTrack, Nodes};
 use crate::view::quorum::Quorum;
 use crate::view::run::Run;
 use crate::view::settle::{Settle, Settling};
 use crate::view::signatures::Signatures;
-
-/// The number of consecutive polls in which a node must be caught up to count as recovered.
-pub(crate) const RECOVERY_SAMPLES: u32 = 3;
 
 /// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,47 +46,49 @@ pub(crate) struct RecoveryStatus<'a> {
 impl RecoveryStatus<'_> {
     /// Returns the nodes that must recover from a fault: its targets and dependents, or all nodes for a partition.
     /// Nodes that another fault holds down or disconnects are excluded.
-    pub(super) fn must_recover(&self, at: usize) -> Vec<usize> {
+    pub(super) fn must_recover(&self, at: FaultId) -> Vec<NodeId> {
         let tracked = &self.faults[at];
         // A batch still waits for nodes that are only slowed down.
-        let batch = tracked.impact.upgrades;
-        let takes_out =
-            |FaultTrack { impact, .. }: &FaultTrack| impact.cuts_links || impact.explains_exit || impact.pauses;
-        let is_held_down = |node: &usize| {
+        let batch = tracked.impact().upgrades;
+        let takes_out = |impact: &Impact| impact.cuts_links || impact.explains_exit || impact.pauses;
+        let is_held_down = |node: &NodeId| {
             // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
             // fault that only slows nodes down.
             let counts = |tracked: &FaultTrack| {
-                tracked.failed.is_none() && !tracked.impact.only_degrades() && (!batch || takes_out(tracked))
+                tracked.failed().is_none()
+                    && !tracked.impact().only_degrades()
+                    && (!batch || takes_out(tracked.impact()))
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
-            let by = |(other, tracked): (usize, &FaultTrack)| other != at && holds(tracked);
-            let is_cut_off = tracked.revert_verified.is_some() && self.quorum.liveness.disconnected.contains(node);
+            let by = |other: &FaultTrack| other.id() != at && holds(other);
+            let is_cut_off = tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
             // A fault on a seed node ends only when that node has recovered.
-            let is_awaited = !tracked.impact.partitions && self.run.plan.network.discovery.seed_nodes().contains(node);
-            is_cut_off && !is_awaited || self.faults.iter().enumerate().any(by)
+            let is_awaited =
+                !tracked.impact().partitions && self.run.plan().network.discovery.seed_nodes().contains(&node.index());
+            is_cut_off && !is_awaited || self.faults.iter().any(by)
         };
-        if tracked.impact.partitions {
-            return self.nodes.indices_where(|i| self.nodes[i].started && !is_held_down(&i));
+        if tracked.impact().partitions {
+            return self.nodes.ids_where(|i| self.nodes[i].started() && !is_held_down(&i));
         }
-        let affected = tracked.targets.iter().chain(&tracked.dependents);
-        let awaited: Vec<usize> = affected.copied().filter(|i| !self.run.plan.is_twin(*i)).collect();
+        let affected = tracked.targets().iter().chain(tracked.dependents());
+        let awaited: Vec<NodeId> = affected.copied().filter(|i| !self.nodes[*i].is_twin()).collect();
         // A twin need not recover, so a fault on twins alone ends with the progress of the other nodes.
-        match awaited.is_empty() && !tracked.targets.is_empty() {
-            true => self.nodes.indices_where(|i| self.nodes[i].started && !is_held_down(&i)),
+        match awaited.is_empty() && !tracked.targets().is_empty() {
+            true => self.nodes.ids_where(|i| self.nodes[i].started() && !is_held_down(&i)),
             false => awaited.into_iter().filter(|i| !is_held_down(i)).collect(),
         }
     }
 
     /// Returns the nodes that have not recovered from a fault yet.
-    pub(crate) fn unrecovered_nodes(&self, at: usize) -> Vec<usize> {
+    pub(crate) fn unrecovered_nodes(&self, at: FaultId) -> Vec<NodeId> {
         let mut nodes = self.must_recover(at);
-        if let Some((mark, counts)) = &self.faults[at].recovery {
+        if let Some(catch_up) = self.faults[at].catch_up() {
             // The probe that verified the revert has seen the services pass their readiness checks.
             nodes.retain(|node| !self.nodes.is_service(*node));
             nodes.retain(|node| {
-                counts.get(node) < Some(&RECOVERY_SAMPLES)
-                    || self.lacks_signature(*node, *mark)
-                    || self.describe_divergence(*node, *mark).is_some()
+                !catch_up.has_caught_up(*node)
+                    || self.lacks_signature(*node, catch_up.mark())
+                    || self.describe_divergence(*node, catch_up.mark()).is_some()
             });
         }
         nodes
@@ -95,22 +96,22 @@ impl RecoveryStatus<'_> {
 
     /// Whether the chain need not make blocks, so that a node has caught up when it has the same tip as the others.
     pub(super) fn may_idle(&self) -> bool {
-        self.run.plan.network.consensus.can_diverge() && self.run.is_disabled(Invariant::MaxStall)
+        self.run.plan().network.consensus.can_diverge() && self.run.is_disabled(Invariant::MaxStall)
     }
 
     /// Describes why node `i` is not known to share the first block above `mark` with the other nodes or, if there is
     /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
-    fn describe_divergence(&self, i: usize, mark: u64) -> Option<String> {
-        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact.cuts_links;
-        if !self.run.plan.network.records_branches() || self.faults.iter().any(separates) {
+    fn describe_divergence(&self, i: NodeId, mark: u64) -> Option<String> {
+        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact().cuts_links;
+        if !self.run.plan().network.records_branches() || self.faults.iter().any(separates) {
             return None;
         }
-        let name = &self.nodes[i].name;
+        let name = self.nodes[i].name();
         let limit = mark.saturating_add(1);
         if let Some((other, height)) = self.branches.find_rival(self.nodes, i, limit) {
             return Some(format!(
                 "{name} is on another branch than {} from height {height} on",
-                self.nodes[other].name
+                self.nodes[other].name()
             ));
         }
         let needed = self.nodes[i].height()?.min(limit);
@@ -118,11 +119,11 @@ impl RecoveryStatus<'_> {
     }
 
     /// Describes why the records cannot show whether node `i` would join the winning branch, if they cannot.
-    pub(crate) fn explain_undecided_branch(&self, i: usize) -> Option<String> {
+    pub(crate) fn explain_undecided_branch(&self, i: NodeId) -> Option<String> {
         if self.has_unread_branch(i) {
             return Some(format!(
                 "trialnet could not read the latest blocks of {}",
-                self.nodes[i].name
+                self.nodes[i].name()
             ));
         }
         self.branches.find_rival(self.nodes, i, u64::MAX)?;
@@ -133,40 +134,39 @@ impl RecoveryStatus<'_> {
     }
 
     /// Whether node `i` keeps up with the chain's height, but has not returned the blocks that show its branch.
-    fn has_unread_branch(&self, i: usize) -> bool {
+    fn has_unread_branch(&self, i: NodeId) -> bool {
         // While blocks are mined, a poll of the height is ahead of the requests for blocks.
         let slack = if self.may_idle() { 0 } else { 2 };
         let is_unread = |height: u64| {
             self.branches.tip(i).saturating_add(slack) < height
-                && height.saturating_add(slack) >= self.chain.heights.quorum
+                && height.saturating_add(slack) >= self.chain.quorum_height()
         };
-        self.run.plan.network.records_branches()
+        self.run.plan().network.records_branches()
             && self.nodes[i].is_responding()
             && self.nodes[i].height().is_some_and(is_unread)
     }
 
     /// Whether node `i` is a validator that must still sign a block above `height` to count as recovered. The votes of
     /// a validator that another fault slows down may always be too late for a block.
-    fn lacks_signature(&self, i: usize, height: u64) -> bool {
-        let slows = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact.upgrades && tracked.applies_to(i);
-        let is_validator = !self.nodes.is_service(i) && self.chain.net.powers[i] > 0;
+    fn lacks_signature(&self, i: NodeId, height: u64) -> bool {
+        let slows = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(i);
+        let is_validator = self.chain.power(self.nodes, i) > 0;
         is_validator && self.signatures.is_silent_above(i, height) && !self.faults.iter().any(slows)
     }
 
     /// If node `i` has caught up after a fault but has not signed since, returns the height above which it must sign.
-    pub(crate) fn awaited_signature(&self, i: usize) -> Option<u64> {
-        self.faults.iter().enumerate().find_map(|(at, tracked)| {
-            let (mark, counts) = tracked.recovery.as_ref().filter(|_| tracked.recovered.is_none())?;
-            let has_caught_up = counts.get(&i) >= Some(&RECOVERY_SAMPLES);
-            (has_caught_up && self.lacks_signature(i, *mark) && self.unrecovered_nodes(at).contains(&i))
-                .then_some(*mark)
+    pub(crate) fn awaited_signature(&self, i: NodeId) -> Option<u64> {
+        self.faults.iter().find_map(|tracked| {
+            let catch_up = tracked.awaited_catch_up()?;
+            let is_silent = catch_up.has_caught_up(i) && self.lacks_signature(i, catch_up.mark());
+            (is_silent && self.unrecovered_nodes(tracked.id()).contains(&i)).then_some(catch_up.mark())
         })
     }
 
     /// Returns a message suffix about the branch, the signatures or the finality that the recovery from the fault at
     /// index `at` needs; empty if it needs none.
-    pub(crate) fn describe_awaited_votes(&self, at: usize) -> String {
-        let Some((height, _)) = self.faults[at].recovery else {
+    pub(crate) fn describe_awaited_votes(&self, at: FaultId) -> String {
+        let Some(height) = self.faults[at].catch_up().map(CatchUp::mark) else {
             return String::new();
         };
         let mut silent = self.unrecovered_nodes(at);
@@ -175,10 +175,10 @@ impl RecoveryStatus<'_> {
         }
         silent.retain(|i| self.awaited_signature(*i).is_some());
         if !silent.is_empty() {
-            let names = join_list(self.run.plan.node_names(&silent));
+            let names = join_list(self.nodes.names(&silent));
             format!("; {names} caught up, but signed no block above {height}")
-        } else if self.quorum.liveness.recovery_needs_finality {
-            let now = self.chain.finality.height.unwrap_or(0);
+        } else if self.quorum.liveness().recovery_needs_finality {
+            let now = self.chain.finalized_height().unwrap_or(0);
             format!("; the nodes must also finalize a block above {height}, and the chain has finalized {now}")
         } else {
             String::new()
@@ -188,25 +188,25 @@ impl RecoveryStatus<'_> {
     /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
     /// height has reached `goal`.
     pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
-        let Some(at) = self.faults.index_of(id) else {
+        let Some(at) = self.faults.id_of(id) else {
             return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };
         let tracked = &self.faults[at];
-        if let Some(node) = self.faults.find_exited(self.nodes, &tracked.targets) {
+        if let Some(node) = self.faults.find_exited(self.nodes, tracked.targets()) {
             return GateStatus::Exited(node);
         }
-        let q = self.chain.heights.quorum;
-        let lagging = if tracked.recovered.is_some() {
+        let q = self.chain.quorum_height();
+        let lagging = if tracked.recovered().is_some() {
             // A node that caught up once may have stalled since.
-            tracked.targets.iter().copied().find(|i| !self.follows_quorum(*i))
+            tracked.targets().iter().copied().find(|i| !self.follows_quorum(*i))
         } else {
             let returning = self.unrecovered_nodes(at);
-            returning.first().or(tracked.targets.first()).copied()
+            returning.first().or(tracked.targets().first()).copied()
         };
         match lagging {
             None if q >= goal => GateStatus::Passed(q),
             lagging => {
-                let name = lagging.map(|i| self.nodes[i].name.clone());
+                let name = lagging.map(|i| self.nodes[i].name().clone());
                 let heights = self.nodes.describe_heights();
                 let finality = self.describe_awaited_votes(at);
                 GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
@@ -215,36 +215,35 @@ impl RecoveryStatus<'_> {
     }
 
     /// Whether node `i` responds, and is at most `max_lag` blocks behind the quorum.
-    pub(crate) fn follows_quorum(&self, i: usize) -> bool {
-        let (node, quorum) = (&self.nodes[i], self.chain.heights.quorum);
-        let is_near = |height| self.chain.blocks_behind(self.run, quorum, height) <= self.run.plan.invariants.max_lag;
-        node.rpc_failure.is_none() && node.height().is_some_and(is_near)
+    pub(crate) fn follows_quorum(&self, i: NodeId) -> bool {
+        let (node, quorum) = (&self.nodes[i], self.chain.quorum_height());
+        let is_near = |height| self.chain.blocks_behind(self.run, quorum, height) <= self.run.plan().invariants.max_lag;
+        node.polls().rpc_failure().is_none() && node.height().is_some_and(is_near)
     }
 
     /// Whether the network has recovered after the last step, and the blocks of the steps are final.
     pub(crate) fn is_settled(&self) -> bool {
         let is_reverting = |tracked: &FaultTrack| tracked.is_declared() && !tracked.outlasts_run();
         let is_over = |state: &Settling| matches!(state, Settling::Exempt | Settling::Done);
-        !self.faults.iter().any(is_reverting) && self.settling().is_some_and(|nodes| nodes.iter().all(is_over))
+        !self.faults.iter().any(is_reverting) && self.settling().is_some_and(|nodes| nodes.values().all(is_over))
     }
 
     /// Returns the progress of each node; `None` before the last step has ended.
-    pub(crate) fn settling(&self) -> Option<Vec<Settling>> {
-        let (mark, _) = self.settle.mark?;
-        let goal = self.settle.goal?;
-        let remaining = Vec::from_iter((0..self.faults.len()).filter(|at| self.faults[*at].outlasts_run()));
-        let (required, quorum_side) = self.calculator.analyze_without(
-            &remaining,
-            &self.nodes.indices_where(|i| self.nodes.awaits_start(self.run, i)),
-        );
-        let progress = |(i, node): (usize, &NodeTrack)| {
+    pub(crate) fn settling(&self) -> Option<BTreeMap<NodeId, Settling>> {
+        let (catch_up, goal) = (self.settle.catch_up()?, self.settle.goal()?);
+        let mark = catch_up.mark();
+        let remaining = self.faults.ids_where(FaultTrack::outlasts_run);
+        let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
+        let progress = |node: &NodeTrack| {
+            let i = node.id();
             let is_held_down = remaining.iter().any(|at| self.faults[*at].applies_to(i));
-            let is_up = node.started && !node.has_infra_error && !self.nodes.has_crashed(self.run, i) && !is_held_down;
-            if required != ExpectedLiveness::MustProgress || !is_up || !quorum_side[i] {
+            let is_up =
+                node.started() && !node.has_infra_error() && !self.nodes.has_crashed(self.run, i) && !is_held_down;
+            if required != ExpectedLiveness::MustProgress || !is_up || without_quorum.contains(&i) {
                 Settling::Exempt
             } else if self.describe_divergence(i, mark).is_some() {
                 Settling::Converging(mark)
-            } else if node.settled < RECOVERY_SAMPLES {
+            } else if !catch_up.has_caught_up(i) {
                 Settling::CatchingUp(mark)
             } else if let Some(height) = self.awaited_signature(i) {
                 Settling::Signing(height)
@@ -254,11 +253,12 @@ impl RecoveryStatus<'_> {
                 Settling::Done
             }
         };
-        Some(self.nodes.chain_nodes().iter().enumerate().map(progress).collect())
+        let nodes = self.nodes.chain_nodes().iter();
+        Some(nodes.map(|node| (node.id(), progress(node))).collect())
     }
 
     /// Describes what the final recovery still needs from node `i`; `None` if it needs nothing.
-    pub(crate) fn describe_settling(&self, i: usize, state: Settling) -> Option<String> {
+    pub(crate) fn describe_settling(&self, i: NodeId, state: Settling) -> Option<String> {
         let node = &self.nodes[i];
         match state {
             Settling::Exempt | Settling::Done => None,
@@ -267,10 +267,10 @@ impl RecoveryStatus<'_> {
             }
             Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
-            Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name)),
+            Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
             Settling::Finalizing(goal) => Some(format!(
                 "{} to finalize height {goal} (it is at {})",
-                node.name,
+                node.name(),
                 self.chain.final_height_of(self.nodes, i)
             )),
         }

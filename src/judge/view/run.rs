@@ -4,38 +4,33 @@ use std::sync::Arc;
 
 use trialnet_model::codes::InfraCode;
 use trialnet_model::membership::Membership;
+use trialnet_model::record::{Phase, Record};
 use trialnet_model::{Action, Expect, Invariant, Ms, Plan, Step};
-
-/// The error codes for a pod or the run's namespace being deleted or evicted by something other than trialnet.
-const DELETIONS: [InfraCode; 3] = [InfraCode::PodDeleted, InfraCode::PodEvicted, InfraCode::NamespaceGone];
-
-/// The errors that mean that trialnet has lost control of the nodes, so that liveness can no longer be judged.
-const INFRA_LOST_CODES: [InfraCode; 3] = [InfraCode::DiskLost, InfraCode::SupervisorExited, InfraCode::LeaseLost];
 
 /// The plan, when each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Run {
     /// The judge's only copy of the plan.
-    pub(crate) plan: Arc<Plan>,
+    plan: Arc<Plan>,
     /// The time of the latest record.
-    pub(crate) now: Ms,
-    pub(crate) begun: Option<Ms>,
-    pub(crate) starting: Option<Ms>,
-    pub(crate) ready: Option<Ms>,
+    now: Ms,
+    begun: Option<Ms>,
+    starting: Option<Ms>,
+    ready: Option<Ms>,
     /// The quorum height when the network became ready.
-    pub(crate) ready_height: u64,
-    pub(crate) settling: Option<Ms>,
-    pub(crate) auditing: Option<Ms>,
+    ready_height: u64,
+    settling: Option<Ms>,
+    auditing: Option<Ms>,
     /// When the teardown began. Later responses of the nodes are ignored.
-    pub(crate) closed: Option<Ms>,
-    pub(crate) ended: Option<Ms>,
-    pub(crate) interrupted: bool,
+    closed: Option<Ms>,
+    ended: Option<Ms>,
+    interrupted: bool,
     /// The other network of the scenario whose failure ended this network's run early, if any.
-    pub(crate) stopped_by: Option<String>,
+    stopped_by: Option<String>,
     /// Whether the infrastructure that ran the nodes is gone, so that liveness is no longer judged.
-    pub(crate) infra_lost: bool,
+    infra_lost: bool,
     /// A pod or the namespace was deleted externally, which explains whatever happens to the nodes afterwards.
-    pub(crate) deleted_externally: bool,
+    deleted_externally: bool,
 }
 
 impl Run {
@@ -43,6 +38,97 @@ impl Run {
         Self {
             plan: Arc::new(plan.clone()),
             ..Self::default()
+        }
+    }
+
+    pub(crate) const fn plan(&self) -> &Arc<Plan> {
+        &self.plan
+    }
+
+    pub(crate) const fn now(&self) -> Ms {
+        self.now
+    }
+
+    pub(crate) const fn begun(&self) -> Option<Ms> {
+        self.begun
+    }
+
+    pub(crate) const fn starting(&self) -> Option<Ms> {
+        self.starting
+    }
+
+    pub(crate) const fn ready(&self) -> Option<Ms> {
+        self.ready
+    }
+
+    pub(crate) const fn ready_height(&self) -> u64 {
+        self.ready_height
+    }
+
+    pub(crate) const fn settling(&self) -> Option<Ms> {
+        self.settling
+    }
+
+    pub(crate) const fn auditing(&self) -> Option<Ms> {
+        self.auditing
+    }
+
+    pub(crate) const fn closed(&self) -> Option<Ms> {
+        self.closed
+    }
+
+    pub(crate) const fn ended(&self) -> Option<Ms> {
+        self.ended
+    }
+
+    pub(crate) const fn interrupted(&self) -> bool {
+        self.interrupted
+    }
+
+    pub(crate) fn stopped_by(&self) -> Option<&str> {
+        self.stopped_by.as_deref()
+    }
+
+    pub(crate) const fn infra_lost(&self) -> bool {
+        self.infra_lost
+    }
+
+    pub(crate) const fn deleted_externally(&self) -> bool {
+        self.deleted_externally
+    }
+
+    /// Advances the time to that of a record.
+    pub(super) fn advance_to(&mut self, at: Ms) {
+        self.now = self.now.max(at);
+    }
+
+    /// Applies a record about the run as a whole. `quorum_height` is the current one.
+    pub(super) fn on_record(&mut self, record: &Record, quorum_height: u64) {
+        let now = Some(self.now);
+        match record {
+            Record::Begin { .. } => self.begun = self.begun.or(now),
+            Record::Phase(Phase::Starting) => self.starting = self.starting.or(now),
+            Record::Ready if self.ready.is_none() => {
+                self.ready = now;
+                self.ready_height = quorum_height;
+            }
+            Record::Phase(Phase::Settling) => self.settling = self.settling.or(now),
+            Record::Phase(Phase::Auditing) => self.auditing = self.auditing.or(now),
+            Record::Phase(Phase::TearingDown) => self.closed = self.closed.or(now),
+            Record::End => self.ended = self.ended.or(now),
+            Record::StepSent(sent) => {
+                Arc::make_mut(&mut self.plan).add_step(sent);
+            }
+            Record::Interrupted { .. } if self.closed.is_none() => self.interrupted = true,
+            Record::Stopped { network } if self.closed.is_none() => {
+                self.interrupted = true;
+                self.stopped_by = Some(network.clone());
+            }
+            Record::InfraError(error) if !self.tolerates(error.code()) => {
+                self.deleted_externally |= self.ends_with_deletion(error.code());
+                self.infra_lost |= self.deleted_externally || error.code().loses_control();
+            }
+            _ => {}
         }
     }
 
@@ -55,19 +141,13 @@ impl Run {
 
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
     pub(super) fn ends_with_deletion(&self, code: InfraCode) -> bool {
-        DELETIONS.contains(&code) && !self.accepts_deletion(code)
+        code.is_deletion() && !self.accepts_deletion(code)
     }
 
     /// Whether `code` reports a pod deletion that the scenario tolerates. A scenario tolerates pod deletions if it
     /// has attached pods and disables the `restarts` invariant.
     fn accepts_deletion(&self, code: InfraCode) -> bool {
         code == InfraCode::PodDeleted && self.plan.has_attached_nodes() && self.is_disabled(Invariant::Restarts)
-    }
-
-    /// Records whether an infrastructure error with this code means that trialnet no longer controls the nodes.
-    pub(super) fn track_lost_control(&mut self, code: InfraCode) {
-        self.deleted_externally |= self.ends_with_deletion(code);
-        self.infra_lost |= self.deleted_externally || INFRA_LOST_CODES.contains(&code);
     }
 
     pub(crate) fn is_disabled(&self, invariant: Invariant) -> bool {

@@ -3,17 +3,18 @@
 
 use trialnet_model::Ms;
 
+use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::NodeId;
 use crate::view::run::Run;
 
 /// The state of the final recovery.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settle {
-    /// The height that every node must pass after the last step, and when the wait began; `None` during the steps.
-    pub(crate) mark: Option<(u64, Ms)>,
+    /// `None` during the steps.
+    catch_up: Option<CatchUp>,
     /// The quorum height when the last step ended. Every block up to it must be compared.
-    pub(crate) goal: Option<u64>,
+    goal: Option<u64>,
 }
 
 /// How far a node is in the final recovery.
@@ -33,20 +34,30 @@ pub(crate) enum Settling {
 }
 
 impl Settle {
-    pub(super) fn begin(&mut self, run: &Run, nodes: &mut Nodes, chain: &Chain) {
-        self.goal.get_or_insert(chain.heights.quorum);
-        self.mark = Some((chain.heights.max, run.now));
-        self.restart(run, nodes, chain);
+    pub(crate) const fn catch_up(&self) -> Option<&CatchUp> {
+        self.catch_up.as_ref()
+    }
+
+    pub(crate) const fn goal(&self) -> Option<u64> {
+        self.goal
+    }
+
+    pub(super) fn begin(&mut self, run: &Run, chain: &Chain) {
+        self.goal.get_or_insert(chain.quorum_height());
+        self.restart(run, chain);
     }
 
     /// Restarts the wait for the nodes to catch up after the last step. Called when a fault's revert is verified.
-    pub(super) fn restart(&mut self, run: &Run, nodes: &mut Nodes, chain: &Chain) {
-        if self.mark.is_none() || run.auditing.is_some() {
-            return;
+    pub(super) fn restart(&mut self, run: &Run, chain: &Chain) {
+        if self.goal.is_some() && run.auditing().is_none() {
+            self.catch_up = Some(CatchUp::new(chain.max_height(), run.now()));
         }
-        self.mark = Some((chain.heights.max, run.now));
-        for node in nodes.iter_mut() {
-            node.settled = 0;
+    }
+
+    /// Counts a poll of node `i`. `has_passed` says whether the node has caught up beyond a given height.
+    pub(super) fn count_poll(&mut self, run: &Run, i: NodeId, sent: Ms, has_passed: impl Fn(u64) -> bool) {
+        if let Some(catch_up) = self.catch_up.as_mut().filter(|_| run.auditing().is_none()) {
+            catch_up.count_poll(i, sent >= catch_up.since() && has_passed(catch_up.mark()));
         }
     }
 }

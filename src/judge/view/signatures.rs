@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use trialnet_model::NodeName;
 
 use crate::view::chain::Chain;
-use crate::view::nodes::{MAX_GAP, Nodes};
+use crate::view::nodes::polls::MAX_GAP;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 
 /// The signers of the blocks that have been read.
@@ -15,8 +16,8 @@ pub(crate) struct Signatures {
     is_followed: bool,
     /// The highest block whose signers are known.
     read_height: u64,
-    /// The highest block that each key has signed, by the index of the node that held the key then.
-    last_signed: BTreeMap<usize, u64>,
+    /// The highest block that each key has signed, by the node that held the key then.
+    last_signed: BTreeMap<NodeId, u64>,
 }
 
 impl Signatures {
@@ -29,19 +30,19 @@ impl Signatures {
     }
 
     pub(super) fn on_signers(&mut self, nodes: &Nodes, height: u64, validators: &[NodeName]) {
-        let owners = nodes.indices_of(validators);
+        let owners = nodes.ids_of(validators);
         if !self.is_followed {
             return;
         }
         self.read_height = self.read_height.max(height);
         for owner in owners {
-            let last = self.last_signed.entry(nodes[owner].key_holder).or_default();
+            let last = self.last_signed.entry(nodes[owner].key_holder()).or_default();
             *last = height.max(*last);
         }
     }
 
     /// Whether the signers are known, and the key of node `i` has signed no block above `height`.
-    pub(super) fn is_silent_above(&self, i: usize, height: u64) -> bool {
+    pub(super) fn is_silent_above(&self, i: NodeId, height: u64) -> bool {
         self.is_followed && self.last_signed.get(&i) <= Some(&height)
     }
 
@@ -49,6 +50,6 @@ impl Signatures {
     pub(crate) fn unread_above(&self, run: &Run, chain: &Chain) -> Option<u64> {
         let read = self.read_height;
         // A block's signatures are final only in the next block.
-        (self.is_followed && read.saturating_add(1) < chain.heights.quorum_at(run.now.since(MAX_GAP))).then_some(read)
+        (self.is_followed && read.saturating_add(1) < chain.quorum_height_at(run.now().since(MAX_GAP))).then_some(read)
     }
 }

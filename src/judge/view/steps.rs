@@ -1,36 +1,74 @@
 //! Tracks the state of each step.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Record, StepState};
 use trialnet_model::{Action, Condition, Expect, Finality, Ms, Plan, Step, Window};
 
 use crate::view::chain::Chain;
 use crate::view::load::LoadTrack;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 
 /// The state of a step, built from the records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepTrack {
     /// When the step began to wait for its `when` condition.
-    pub(crate) waiting: Option<Ms>,
-    pub(crate) began: Option<Ms>,
-    pub(crate) ended: Option<Ms>,
+    waiting: Option<Ms>,
+    began: Option<Ms>,
+    ended: Option<Ms>,
     /// What was observed when the step failed; `None` if it has not failed.
-    pub(crate) failed: Option<String>,
-    pub(crate) failure_code: Option<FindingCode>,
+    failed: Option<String>,
+    failure_code: Option<FindingCode>,
     /// The quorum height when the step started.
-    pub(crate) start_height: u64,
+    start_height: u64,
     /// For an `expect` step: the highest height of each node when the step started, by node index.
-    pub(crate) start_heights: Vec<u64>,
+    start_heights: Vec<u64>,
     /// For an `expect.log` step: the time from which log lines count. This is the start of the most recent step that is
     /// not an `expect`, or the start of the run for a `never` expectation.
-    pub(crate) logs_since: Ms,
-    pub(crate) load: LoadTrack,
+    logs_since: Ms,
+    load: LoadTrack,
 }
 
 impl StepTrack {
+    pub(crate) const fn waiting(&self) -> Option<Ms> {
+        self.waiting
+    }
+
+    pub(crate) const fn began(&self) -> Option<Ms> {
+        self.began
+    }
+
+    pub(crate) const fn ended(&self) -> Option<Ms> {
+        self.ended
+    }
+
+    pub(crate) fn failed(&self) -> Option<&str> {
+        self.failed.as_deref()
+    }
+
+    pub(crate) const fn failure_code(&self) -> Option<FindingCode> {
+        self.failure_code
+    }
+
+    pub(crate) const fn start_height(&self) -> u64 {
+        self.start_height
+    }
+
+    pub(crate) const fn logs_since(&self) -> Ms {
+        self.logs_since
+    }
+
+    pub(crate) const fn load(&self) -> &LoadTrack {
+        &self.load
+    }
+
+    /// For an `expect` step that has begun, returns the highest height that node `i` had then.
+    pub(crate) fn start_height_of(&self, i: NodeId) -> Option<u64> {
+        self.start_heights.get(i.index()).copied()
+    }
+
     pub(crate) const fn is_running(&self) -> bool {
         self.began.is_some() && self.ended.is_none()
     }
@@ -50,12 +88,6 @@ impl Deref for Steps {
     }
 }
 
-impl DerefMut for Steps {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.tracks
-    }
-}
-
 impl Steps {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
@@ -68,48 +100,74 @@ impl Steps {
         self.tracks.push(StepTrack::default());
     }
 
+    pub(super) fn on_state(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize, state: &StepState) {
+        let track = &mut self.tracks[step];
+        match state {
+            StepState::Waiting => track.waiting = Some(run.now()),
+            StepState::Began => self.on_started(run, nodes, chain, step),
+            StepState::Ended => track.ended = Some(run.now()),
+            StepState::Failed { code, observed, .. } => {
+                track.ended = Some(run.now());
+                track.failure_code = Some(*code);
+                track.failed = Some(observed.clone());
+            }
+        }
+    }
+
+    /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
+    pub(super) fn on_load(&mut self, run: &Run, id: &str, record: &Record) {
+        let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
+        if let Some(step) = run.plan().steps.iter().position(has_id) {
+            self.tracks[step].load.apply(run.plan(), run.now(), record);
+        }
+    }
+
     /// Records the start of a step, from which its expectation is measured.
-    pub(super) fn on_started(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize) {
+    fn on_started(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize) {
         let expect = run.expectation(step);
         let is_never = expect.is_some_and(|expect| expect.window == Window::Never);
-        let is_remote_expect = |at: usize| run.plan.steps[at].remote().is_some_and(|step| step.keyword == "expect");
+        let is_remote_expect = |at: usize| {
+            run.plan().steps[at]
+                .remote()
+                .is_some_and(|step| step.keyword == "expect")
+        };
         let mut actions = (0..step)
             .rev()
             .filter(|at| !is_never && !run.is_expect(*at) && !is_remote_expect(*at));
-        let logs_since = if run.plan.is_sent(step) {
+        let logs_since = if run.plan().is_sent(step) {
             // Sent steps run between those of the file, so the indices are not in chronological order.
             actions.filter_map(|at| self.tracks[at].began).max()
         } else {
             actions.find_map(|at| self.tracks[at].began)
         };
         let track = &mut self.tracks[step];
-        track.began = Some(run.now);
-        track.start_height = chain.heights.quorum;
+        track.began = Some(run.now());
+        track.start_height = chain.quorum_height();
         track.logs_since = logs_since.unwrap_or_default();
         if run.is_expect(step) {
-            self.tracks[step].start_heights = nodes.iter().map(|node| node.max_height).collect();
+            self.tracks[step].start_heights = nodes.iter().map(|node| node.polls().max_height()).collect();
         }
     }
 
     /// Returns when a step began, or the current time if it has not begun.
     pub(crate) fn began(&self, run: &Run, step: usize) -> Ms {
-        self.tracks[step].began.unwrap_or(run.now)
+        self.tracks[step].began.unwrap_or(run.now())
     }
 
     /// Returns the actions of the steps that have begun and not ended.
     pub(crate) fn running_actions<'a>(&self, run: &'a Run) -> impl Iterator<Item = &'a Action> {
-        let steps = run.plan.steps.iter().zip(&self.tracks);
+        let steps = run.plan().steps.iter().zip(&self.tracks);
         steps.filter_map(|(step, track)| track.is_running().then_some(&step.action))
     }
 
-    /// Whether a step that expects Kubernetes to refuse an eviction (`expect_blocked`) may have evicted node `i` after
-    /// all. That is possible while the step runs, and after it has failed.
-    pub(super) fn may_be_evicted(&self, run: &Run, nodes: &Nodes, i: usize) -> bool {
-        run.plan.steps.iter().any(|step| {
+    /// Returns a step that expects Kubernetes to refuse an eviction (`expect_blocked`), but may have evicted node `i`
+    /// after all. That is possible while the step runs, and after it has failed.
+    pub(super) fn find_eviction(&self, run: &Run, nodes: &Nodes, i: NodeId) -> Option<usize> {
+        run.plan().steps.iter().position(|step| {
             let track = &self.tracks[step.index];
             let may_have_evicted = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
             may_have_evicted
-                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(&nodes[i].name))
+                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(nodes[i].name()))
         })
     }
 
@@ -133,7 +191,7 @@ impl Steps {
     /// began. For a stall, only the listed nodes count, because their side of a partition may be far behind.
     pub(crate) fn start_head(&self, run: &Run, nodes: &Nodes, step: usize) -> u64 {
         let heights = self.tracks[step].start_heights.iter().zip(nodes.iter());
-        let listed = match &run.plan.steps[step].action {
+        let listed = match &run.plan().steps[step].action {
             Action::Expect(Expect {
                 condition,
                 nodes: named,
@@ -141,7 +199,7 @@ impl Steps {
             }) if *condition == Condition::Finality(Finality::Stalls) => named.as_ref(),
             _ => None,
         };
-        let counted = heights.filter(|(_, node)| listed.is_none_or(|names| names.contains(&node.name)));
+        let counted = heights.filter(|(_, node)| listed.is_none_or(|names| names.contains(node.name())));
         counted.map(|(height, _)| *height).max().unwrap_or(0)
     }
 }

@@ -9,7 +9,7 @@ use crate::text::join_list;
 use crate::truth::Truth;
 use crate::view::change::Change;
 use crate::view::faults::Faults;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 
 /// What the nodes reported about the transaction of one `tx` step.
 #[derive(Clone, Debug, Default)]
@@ -17,41 +17,69 @@ pub(crate) struct TxTrack {
     hash: String,
     refused: Option<String>,
     /// A description of the failure of the transaction in its block.
-    pub(crate) failure: Option<String>,
-    /// The block height and result code that each node reported for the transaction, by node index.
-    pub(crate) committed: BTreeMap<usize, (u64, u64)>,
+    failure: Option<String>,
+    /// The block height and result code that each node reported for the transaction.
+    committed: BTreeMap<NodeId, (u64, u64)>,
     /// The nodes that have restarted since they reported the commit.
-    stale: BTreeSet<usize>,
+    stale: BTreeSet<NodeId>,
     /// A description of two nodes that reported different heights or result codes for the transaction.
-    pub(crate) conflict: Option<String>,
+    conflict: Option<String>,
     /// The error of each node whose last lookup of the transaction failed.
-    pub(crate) lookup_errors: BTreeMap<usize, String>,
+    lookup_errors: BTreeMap<NodeId, String>,
     /// The nodes that started or lost their data after the transaction was sent. Such a node may skip the
     /// transaction's block through state sync, and then cannot report the transaction.
-    pub(crate) late_nodes: Vec<usize>,
+    late_nodes: Vec<NodeId>,
+}
+
+impl TxTrack {
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    pub(crate) const fn committed(&self) -> &BTreeMap<NodeId, (u64, u64)> {
+        &self.committed
+    }
+
+    pub(crate) fn conflict(&self) -> Option<&str> {
+        self.conflict.as_deref()
+    }
+
+    pub(crate) fn late_nodes(&self) -> &[NodeId] {
+        &self.late_nodes
+    }
 }
 
 /// The transactions of the `tx` steps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Txs {
-    pub(crate) by_id: BTreeMap<String, TxTrack>,
+    by_id: BTreeMap<String, TxTrack>,
 }
 
 impl Txs {
+    pub(crate) const fn by_id(&self) -> &BTreeMap<String, TxTrack> {
+        &self.by_id
+    }
+
+    /// Records that a tracked transaction of the load `id` has succeeded, so that an earlier failure is not the last.
+    pub(super) fn on_load_commit(&mut self, id: &str) {
+        if let Some(tx) = self.by_id.get_mut(id) {
+            tx.failure = None;
+        }
+    }
+
     /// Records that the transaction of the step `id` was accepted, rejected, committed or lost by a node.
     pub(super) fn on_event(&mut self, nodes: &Nodes, id: &str, event: &TxEvent) -> Option<Change> {
         let tx = self.by_id.entry(id.to_owned()).or_default();
         match event {
             TxEvent::Accepted { hash, .. } => {
                 tx.hash.clone_from(hash);
-                let later = (0..nodes.len()).filter(|i| !nodes[*i].started);
-                tx.late_nodes = later.collect();
+                tx.late_nodes = nodes.ids_where(|i| !nodes[i].started());
             }
             TxEvent::Refused { node, reason } => {
                 tx.refused = Some(format!("{node} rejected the transaction: {reason}"))
             }
             TxEvent::Committed { node, height, code } => {
-                let i = nodes.index_of(node)?;
+                let i = nodes.id_of(node)?;
                 let other = tx.committed.values().find(|known| **known != (*height, *code));
                 if let Some((at, with)) = other {
                     tx.conflict = Some(format!(
@@ -67,16 +95,16 @@ impl Txs {
                 tx.failure = Some(format!("the transaction failed {reason}"));
             }
             TxEvent::Lookup { node, error } => {
-                let i = nodes.index_of(node)?;
+                let i = nodes.id_of(node)?;
                 match error {
                     Some(error) => tx.lookup_errors.insert(i, error.clone()),
                     None => tx.lookup_errors.remove(&i),
                 };
             }
             TxEvent::Lost { node } => {
-                let i = nodes.index_of(node)?;
+                let i = nodes.id_of(node)?;
                 let (height, _) = tx.committed.remove(&i)?;
-                if nodes[i].floor < height && nodes[i].wiped > Ms(0) {
+                if nodes[i].data().floor() < height && nodes[i].data().wiped() > Ms(0) {
                     // The node was wiped and has not reached that height again.
                     return None;
                 }
@@ -87,15 +115,15 @@ impl Txs {
     }
 
     /// Records that node `i` has restarted, so that it must confirm each transaction that it had reported as committed.
-    pub(super) fn mark_stale(&mut self, i: usize) {
+    pub(super) fn mark_stale(&mut self, i: NodeId) {
         for tx in self.by_id.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
             tx.stale.insert(i);
         }
     }
 
     /// If a fault has deleted the data of node `i`, records that the node may be unable to report earlier transactions.
-    pub(super) fn mark_wiped(&mut self, faults: &Faults, i: usize) {
-        if (faults.iter()).any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(i)) {
+    pub(super) fn mark_wiped(&mut self, faults: &Faults, i: NodeId) {
+        if (faults.iter()).any(|tracked| tracked.fault().wipe && tracked.is_declared() && tracked.applies_to(i)) {
             self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(i));
         }
     }
@@ -108,11 +136,11 @@ impl Txs {
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     pub(crate) fn stale_tx(&self, nodes: &Nodes, id: &str, node: &str) -> Option<String> {
         let tx = self.by_id.get(id)?;
-        tx.stale.contains(&nodes.index_of(node)?).then(|| tx.hash.clone())
+        tx.stale.contains(&nodes.id_of(node)?).then(|| tx.hash.clone())
     }
 
     /// Returns whether node `i` has committed the transaction of the step `of`; `None` if its lookups fail.
-    pub(crate) fn check(&self, of: &str, i: usize) -> Option<Truth> {
+    pub(crate) fn check(&self, of: &str, i: NodeId) -> Option<Truth> {
         let Some(tx) = self.by_id.get(of) else {
             return Some(Truth::Fails);
         };
@@ -130,20 +158,20 @@ impl Txs {
     /// Returns the commits that `node` has reported for `tx` steps, as (step ID, transaction hash, height).
     pub(crate) fn commits_of(&self, nodes: &Nodes, node: &str) -> Vec<(String, String, u64)> {
         let commit = |(id, tx): (&String, &TxTrack)| {
-            let (height, _) = tx.committed.get(&nodes.index_of(node)?)?;
+            let (height, _) = tx.committed.get(&nodes.id_of(node)?)?;
             Some((id.clone(), tx.hash.clone(), *height))
         };
         self.by_id.iter().filter_map(commit).collect()
     }
 
-    pub(crate) fn describe(&self, nodes: &Nodes, of: &str, listed: &[usize]) -> String {
+    pub(crate) fn describe(&self, nodes: &Nodes, of: &str, listed: &[NodeId]) -> String {
         let Some(tx) = self.by_id.get(of) else {
             return format!("\"{of}\" was not sent");
         };
         if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()).or(tx.failure.as_ref()) {
             return wrong.clone();
         }
-        let named = listed.iter().map(|i| (i, &nodes[*i].name));
+        let named = listed.iter().map(|i| (i, nodes[*i].name()));
         join_list(named.map(|(i, name)| match tx.committed.get(i) {
             Some((_, 0)) if tx.stale.contains(i) => {
                 format!("{name}: committed earlier, unconfirmed since the node restarted")

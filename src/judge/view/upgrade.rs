@@ -10,8 +10,7 @@ use trialnet_model::{Ms, NodeName, Step};
 use crate::text::join_list;
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
-use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 
 /// The shortest period of mixed versions that is reported.
@@ -21,9 +20,9 @@ const MIN_MIXED_TIME: Ms = Ms(100);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
-    pub(crate) proposals: Vec<(String, u64)>,
+    proposals: Vec<(String, u64)>,
     /// The heights of the passed proposals that the chain has reached.
-    pub(super) reached: std::collections::BTreeMap<String, u64>,
+    reached: BTreeMap<String, u64>,
     nodes: Vec<NodeUpgrade>,
     /// Whether an upgrade has begun, or a controller has rolled out a version.
     changes_versions: bool,
@@ -35,7 +34,7 @@ pub(crate) struct Upgrades {
 #[derive(Clone, Debug)]
 struct NodeUpgrade {
     step: usize,
-    node: usize,
+    node: NodeId,
     begun: Ms,
     report: MoveReport,
 }
@@ -47,30 +46,30 @@ impl Upgrades {
         run: &Run,
         nodes: &Nodes,
         step: usize,
-        i: usize,
+        i: NodeId,
         (from, to): (&str, &str),
         rollback: bool,
     ) {
         let report = MoveReport {
-            node: nodes[i].name.clone(),
+            node: nodes[i].name().clone(),
             from: from.to_owned(),
             to: to.to_owned(),
             rollback,
-            begun_ms: run.since_ready(run.now),
+            begun_ms: run.since_ready(run.now()),
             ..MoveReport::default()
         };
         self.changes_versions = true;
         self.nodes.push(NodeUpgrade {
             step,
             node: i,
-            begun: run.now,
+            begun: run.now(),
             report,
         });
     }
 
     /// Adds a new state to the report of the node upgrade at index `at`.
     pub(super) fn record_progress(&mut self, run: &Run, nodes: &Nodes, at: usize, state: &UpgradeState) {
-        let now = run.now;
+        let now = run.now();
         let now_ms = run.since_ready(now);
         let NodeUpgrade {
             node, begun, report, ..
@@ -85,7 +84,7 @@ impl Upgrades {
                 report.reported_version = Some(reported_version.clone());
             }
             UpgradeState::Migrated => {
-                report.migration_ms = Some(now.since(nodes[*node].process_started.max(*begun)).0);
+                report.migration_ms = Some(now.since(nodes[*node].process().started_at().max(*begun)).0);
             }
             UpgradeState::Genesis { reported_genesis } => report.genesis = Some(reported_genesis.clone()),
             UpgradeState::Gated { .. } => {
@@ -97,42 +96,16 @@ impl Upgrades {
         }
     }
 
-    /// Records that node `i` passed its health check after an upgrade or rollback. When the last node of a batch
-    /// passes, marks the batch as finished, together with any failed batch of the same nodes.
-    pub(super) fn on_gate_passed(&self, run: &Run, faults: &mut Faults, step: usize, i: usize, rollback: bool) {
-        let now = run.now;
-        for at in faults.batches_of(run, step, i, rollback) {
-            let targets = faults[at].targets.clone();
-            let mut upgrades = targets.iter().map(|node| self.last_upgrade(step, *node, rollback));
-            if !upgrades.all(|last| last.is_some_and(|last| self.nodes[last].report.gated_ms.is_some())) {
-                continue;
-            }
-            for (other, tracked) in faults.iter_mut().enumerate() {
-                let repaired = tracked.failed.is_some() && tracked.targets.iter().all(|node| targets.contains(node));
-                if other == at || repaired {
-                    tracked.gated = tracked.gated.or(Some(now));
-                    tracked.failed = None;
-                    tracked.reverted = tracked.reverted.or(Some(now));
-                    tracked.revert_verified = tracked.revert_verified.or(Some(now));
-                    tracked.recovered = tracked.recovered.or(Some(now));
-                }
-            }
-        }
-        faults.changed = true;
+    /// Whether each of `nodes` has passed its health check after its latest upgrade, or rollback, in this step.
+    pub(super) fn have_passed_gate(&self, step: usize, nodes: &[NodeId], rollback: bool) -> bool {
+        let mut upgrades = nodes.iter().map(|node| self.last_upgrade(step, *node, rollback));
+        upgrades.all(|last| last.is_some_and(|last| self.nodes[last].report.gated_ms.is_some()))
     }
 
-    /// If the fault at index `at` is a rollout of a version, records that its nodes run that version now.
-    pub(super) fn apply_rollout_version(&mut self, run: &Run, nodes: &mut Nodes, faults: &Faults, at: usize) {
-        let tracked = &faults[at];
-        let change = tracked.step.and_then(|step| run.plan.steps[step].change.as_ref());
-        let change = change.filter(|change| change.expect_version.is_some());
-        if let Some(group) = change.and_then(|change| change.group.as_ref()) {
-            for i in &tracked.targets {
-                nodes[*i].version.clone_from(&group.version);
-            }
-            self.changes_versions = true;
-            self.update_mixed_periods(run, nodes);
-        }
+    /// Records that a controller has rolled out another version, which `nodes` already show.
+    pub(super) fn on_rollout(&mut self, run: &Run, nodes: &Nodes) {
+        self.changes_versions = true;
+        self.update_mixed_periods(run, nodes);
     }
 
     /// Starts or ends a period of mixed versions if the set of running versions has changed. Does nothing before an
@@ -141,9 +114,9 @@ impl Upgrades {
         if !self.changes_versions {
             return;
         }
-        let from_ms = run.since_ready(run.now);
-        let started = nodes.iter().filter(|node| node.started);
-        let versions: BTreeSet<String> = started.map(|node| node.version.clone()).collect();
+        let from_ms = run.since_ready(run.now());
+        let started = nodes.iter().filter(|node| node.started());
+        let versions: BTreeSet<String> = started.map(|node| node.version().to_owned()).collect();
         let versions = Vec::from_iter(versions);
         let periods = &mut self.mixed_periods;
         match periods.last_mut().filter(|mixed| mixed.to_ms.is_none()) {
@@ -160,42 +133,52 @@ impl Upgrades {
         }
     }
 
-    /// If node `i` exited because it synced to the height of an upgrade plan, marks the node's next upgrade as begun,
-    /// so that the exit is not reported as a crash. Without such an upgrade, the exit is reported.
-    pub(super) fn attribute_plan_exit(&self, run: &Run, faults: &mut Faults, i: usize, exit: &str) {
+    /// If `exit` shows that node `i` has synced to the height of an upgrade plan, returns the fault ID of the node's
+    /// next upgrade, which accounts for the exit.
+    pub(super) fn find_batch_for_exit(&self, run: &Run, faults: &Faults, i: NodeId, exit: &str) -> Option<String> {
         if !self.reached.values().any(|height| run.reports_halt(exit, *height)) {
-            return;
+            return None;
         }
-        let batches = run.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
-        let is_next = |tracked: &&FaultTrack| tracked.targets.contains(&i) && tracked.reverted.is_none();
-        let tracks = batches.filter_map(|batch| Some(&faults[faults.index_of(&batch.forward.id)?]));
-        let next = Vec::from_iter(tracks.filter(is_next).take(1).map(|tracked| tracked.fault.id.clone()));
-        faults.mark_started(run, &next);
+        let batches = run.plan().upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
+        let mut tracks = batches.filter_map(|batch| faults.find(&batch.forward.id));
+        let next = tracks.find(|tracked| tracked.targets().contains(&i) && tracked.reverted().is_none())?;
+        Some(next.fault().id.clone())
     }
 
-    /// Marks an on-chain upgrade as begun once the chain reaches the height in the upgrade's governance proposal, so
-    /// that the resulting halt is not reported as a stall.
-    pub(super) fn attribute_plan_halts(&mut self, run: &Run, chain: &Chain, faults: &mut Faults) {
-        let is_reached = |(_, height): &mut (String, u64)| *height <= chain.heights.max;
-        let reached: Vec<_> = self.proposals.extract_if(.., is_reached).collect();
-        for (id, height) in reached {
+    /// Records that the upgrade proposal of the step `id` has passed.
+    pub(super) fn on_proposal_passed(&mut self, id: &str, height: u64) {
+        self.proposals.push((id.to_owned(), height));
+    }
+
+    /// Notes the passed proposals whose height the chain has now reached. Returns the fault IDs of their upgrades,
+    /// which account for the resulting halt.
+    pub(super) fn take_reached_plans(&mut self, run: &Run, chain: &Chain) -> Vec<String> {
+        let mut halted = Vec::new();
+        for (id, height) in self
+            .proposals
+            .extract_if(.., |(_, height)| *height <= chain.max_height())
+        {
             self.reached.insert(id.clone(), height);
-            let upgrades = run.plan.upgrades().filter(|(_, upgrade)| upgrade.id == id);
+            let upgrades = run.plan().upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
-            let mut stopped: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();
-            stopped.push(id);
-            faults.mark_started(run, &stopped);
+            halted.extend(batches.map(|batch| batch.forward.id.clone()));
+            halted.push(id);
         }
+        halted
+    }
+
+    pub(crate) const fn reached(&self) -> &BTreeMap<String, u64> {
+        &self.reached
     }
 
     /// Returns the step of the upgrade `id`, and when its latest upgrade or rollback of node `i` began.
-    pub(crate) fn begun(&self, run: &Run, id: &str, i: usize, rollback: bool) -> Option<(usize, Ms)> {
+    pub(crate) fn begun(&self, run: &Run, id: &str, i: NodeId, rollback: bool) -> Option<(usize, Ms)> {
         let step = run.upgrade_step(id)?;
         Some((step, self.nodes[self.last_upgrade(step, i, rollback)?].begun))
     }
 
     /// Returns the index in `nodes` of the latest upgrade, or rollback, of node `i` in this step.
-    pub(super) fn last_upgrade(&self, step: usize, i: usize, rollback: bool) -> Option<usize> {
+    pub(super) fn last_upgrade(&self, step: usize, i: NodeId, rollback: bool) -> Option<usize> {
         let matches = |entry: &NodeUpgrade| (entry.step, entry.node, entry.report.rollback) == (step, i, rollback);
         self.nodes.iter().rposition(matches)
     }
@@ -250,12 +233,14 @@ impl Upgrades {
             to: upgrade.to.clone(),
             nodes: self.move_reports(step.index).cloned().collect(),
         };
-        run.plan.upgrades().map(report).collect()
+        run.plan().upgrades().map(report).collect()
     }
 
     /// Returns the version that each node runs now; empty if no node was upgraded.
     pub(crate) fn current_versions(&self, nodes: &Nodes) -> BTreeMap<NodeName, String> {
         let listed = nodes.chain_nodes().iter().filter(|_| self.changes_versions);
-        listed.map(|node| (node.name.clone(), node.version.clone())).collect()
+        listed
+            .map(|node| (node.name().clone(), node.version().to_owned()))
+            .collect()
     }
 }

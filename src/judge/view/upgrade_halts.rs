@@ -6,7 +6,7 @@ use trialnet_model::{Ms, NodeName};
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
 use crate::view::logs::Logs;
-use crate::view::nodes::Nodes;
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 use crate::view::upgrade::Upgrades;
 
@@ -38,13 +38,13 @@ impl UpgradeHalts<'_> {
     /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code
     /// 0. Its last observed height before an exit may be up to `max_lag` lower, because polls can miss the last blocks.
     pub(crate) fn check_configured_halt(&self, node: &str, height: u64) -> HaltStatus {
-        let i = match self.nodes.index_of(node) {
+        let i = match self.nodes.id_of(node) {
             Some(i) if self.has_logged_halt(i, height) => return HaltStatus::Halted,
-            Some(i) if self.nodes[i].alive == Some(false) => i,
+            Some(i) if self.nodes[i].process().alive() == Some(false) => i,
             _ => return HaltStatus::Waiting,
         };
-        let near = height.saturating_sub(self.run.plan.invariants.max_lag)..=height;
-        if self.nodes[i].exit_code == Some(0) && near.contains(&self.nodes[i].max_height) {
+        let near = height.saturating_sub(self.run.plan().invariants.max_lag)..=height;
+        if self.nodes[i].process().exit_code() == Some(0) && near.contains(&self.nodes[i].polls().max_height()) {
             return HaltStatus::Halted;
         }
         self.exit_status(i)
@@ -53,47 +53,47 @@ impl UpgradeHalts<'_> {
     /// Whether `node` may be unable to reach `height`, its configured halt height, until its `peers` run again: one of
     /// them has exited there, and the node still responds with a lower height after the chain has stopped.
     pub(crate) fn is_left_behind(&self, node: &str, height: u64, peers: &[NodeName]) -> bool {
-        let Some(node) = self.nodes.index_of(node).map(|i| &self.nodes[i]) else {
+        let Some(node) = self.nodes.id_of(node).map(|i| &self.nodes[i]) else {
             return false;
         };
         let is_behind = |last: &Sample| last.height < height && self.has_chain_stopped(last.sent);
         let has_exited_at_halt = |peer: &NodeName| {
-            let has_exited = |i: usize| self.nodes[i].alive == Some(false);
-            self.nodes.index_of(peer).is_some_and(has_exited)
+            let has_exited = |i: NodeId| self.nodes[i].process().alive() == Some(false);
+            self.nodes.id_of(peer).is_some_and(has_exited)
                 && self.check_configured_halt(peer, height) == HaltStatus::Halted
         };
-        node.is_responding() && node.last.as_ref().is_some_and(is_behind) && peers.iter().any(has_exited_at_halt)
+        node.is_responding() && node.polls().last().is_some_and(is_behind) && peers.iter().any(has_exited_at_halt)
     }
 
     /// Whether, at the time `at`, no node had gained a block for long enough that the chain counts as halted.
     fn has_chain_stopped(&self, at: Ms) -> bool {
-        at.since(self.chain.heights.max_grew) >= MIN_HALT_TIME.max(Ms(3 * self.run.plan.network.block_time.0))
+        at.since(self.chain.max_grew()) >= MIN_HALT_TIME.max(Ms(3 * self.run.plan().network.block_time.0))
     }
 
     /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
     /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
-    pub(super) fn has_logged_halt(&self, i: usize, height: u64) -> bool {
-        let mut lines = self.logs.last_matches(i).chain(self.nodes[i].exit.as_deref());
+    pub(super) fn has_logged_halt(&self, i: NodeId, height: u64) -> bool {
+        let mut lines = self.logs.last_matches(i).chain(self.nodes[i].process().exit());
         lines.any(|line| self.run.reports_halt(line, height))
     }
 
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
     /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
     pub(crate) fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
-        let Some(i) = self.nodes.index_of(node) else {
+        let Some(i) = self.nodes.id_of(node) else {
             return HaltStatus::Waiting;
         };
         let node = &self.nodes[i];
-        let is_stable = |sent: Ms| node.rpc_failure.is_none() && self.has_chain_stopped(sent);
-        match &node.last {
-            _ if node.alive == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
+        let is_stable = |sent: Ms| node.polls().rpc_failure().is_none() && self.has_chain_stopped(sent);
+        match node.polls().last() {
+            _ if node.process().alive() == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
             // The rest of the chain has passed the upgrade.
             Some(last)
-                if last.height <= height && self.chain.heights.quorum > height && self.has_logged_halt(i, height) =>
+                if last.height <= height && self.chain.quorum_height() > height && self.has_logged_halt(i, height) =>
             {
                 HaltStatus::Halted
             }
-            _ if node.alive == Some(false) => self.exit_status(i),
+            _ if node.process().alive() == Some(false) => self.exit_status(i),
             Some(last) if last.height > height => {
                 HaltStatus::Deviated(format!("the node continued to height {}", last.height))
             }
@@ -104,27 +104,27 @@ impl UpgradeHalts<'_> {
 
     /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
     /// `Deviated`.
-    fn exit_status(&self, i: usize) -> HaltStatus {
+    fn exit_status(&self, i: NodeId) -> HaltStatus {
         if self.faults.is_held_down(i) {
             return HaltStatus::Waiting;
         }
-        let exit = self.nodes[i].exit.as_deref().unwrap_or("the process was terminated");
-        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].max_height))
+        let exit = self.nodes[i].process().exit().unwrap_or("the process was terminated");
+        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].polls().max_height()))
     }
 
     /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another
     /// reason.
     pub(crate) fn halted_at_start(&self, node: &str) -> Option<u64> {
-        let is_restarted = !self.nodes[self.nodes.index_of(node)?].restarted.is_empty();
+        let is_restarted = !self.nodes[self.nodes.id_of(node)?].process().restarted().is_empty();
         self.exited_at_upgrade(node).filter(|_| is_restarted)
     }
 
     /// Returns the upgrade height at which `node` has exited; `None` if it runs, or exited for another reason.
     pub(crate) fn exited_at_upgrade(&self, node: &str) -> Option<u64> {
-        let node = &self.nodes[self.nodes.index_of(node)?];
-        let exit = (node.exit.as_ref()).filter(|_| node.exit_code.is_some())?;
-        let configured = self.run.plan.upgrades().filter_map(|(_, upgrade)| upgrade.halt);
-        let mut heights = configured.chain(self.upgrades.reached.values().copied());
+        let node = &self.nodes[self.nodes.id_of(node)?];
+        let exit = (node.process().exit()).filter(|_| node.process().exit_code().is_some())?;
+        let configured = self.run.plan().upgrades().filter_map(|(_, upgrade)| upgrade.halt);
+        let mut heights = configured.chain(self.upgrades.reached().values().copied());
         heights.find(|height| self.run.reports_halt(exit, *height))
     }
 }

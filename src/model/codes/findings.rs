@@ -7,9 +7,30 @@ use serde::{Deserialize, Serialize};
 use super::{Code, InfraCode};
 use crate::verdict::Class;
 
-/// Defines [`FindingCode`] and its table from entries of the form `Variant = "code", "title", "explanation";`.
+/// What must work for a check to succeed. The judge accepts an excuse for a finding only if it affects this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dependency {
+    /// Nothing: the value is wrong or missing whatever the state of the host.
+    Nothing,
+    /// The finding's node alone, which must respond, follow the chain or exit.
+    Node,
+    /// The network as a whole.
+    Network,
+    /// The network, which must commit new blocks.
+    Blocks,
+    /// The network, in which the finding's node must catch up, join the winning branch and sign.
+    Recovery,
+    /// Like `Recovery`, but the finding names a node even if the whole chain is slow. If that node is behind the
+    /// others, only its own state counts.
+    Upgrade,
+    /// The network and the scenario's services, such as a relayer or an indexer.
+    Services,
+}
+
+/// Defines [`FindingCode`] and its table from entries of the form
+/// `Variant = "code", Dependency, "title", "explanation";`.
 macro_rules! finding_codes {
-    ($($name:ident = $code:literal, $title:literal, $explanation:literal;)*) => {
+    ($($name:ident = $code:literal, $dependency:ident, $title:literal, $explanation:literal;)*) => {
         /// The kind of a [`Finding`](crate::verdict::Finding). Serialized as its code, such as `safety/fork`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum FindingCode {
@@ -29,6 +50,15 @@ macro_rules! finding_codes {
                 match self {
                     $(Self::$name => $code,)*
                     Self::Infra(code) => code.as_str(),
+                }
+            }
+
+            /// Returns what the check with this code depends on, which decides what can excuse its failure.
+            #[must_use]
+            pub const fn dependency(self) -> Dependency {
+                match self {
+                    $(Self::$name => Dependency::$dependency,)*
+                    Self::Infra(_) => Dependency::Network,
                 }
             }
         }
@@ -82,117 +112,118 @@ impl fmt::Display for FindingCode {
 
 finding_codes! {
     // Safety.
-    SafetyFork = "safety/fork",
+    SafetyFork = "safety/fork", Nothing,
         "two nodes reported different blocks at the same height",
         "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
          finding shows both headers, and names a node in the smaller group, or no node in a tie that no other height \
          breaks. On a BFT chain, a fork requires more than a third of the voting power to be faulty, or a node that \
          reports a block it did not commit. On Clique, a height is compared once it has enough confirmations (half of \
          the sealers plus one); with proof of stake, once it is finalized. Newer blocks may differ.";
-    SafetyAppState = "safety/app-state",
+    SafetyAppState = "safety/app-state", Nothing,
         "two nodes have different application states at the same height",
         "The same blocks produced different states: the application is not deterministic, a node runs a different \
          version of it, or a node's data is corrupted. The finding names a node in the smaller group, or no node in a \
          tie that no other height breaks.";
-    SafetyHashChange = "safety/hash-change",
+    SafetyHashChange = "safety/hash-change", Nothing,
         "a node changed the hash that it reports for a height",
         "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
          stake, this is a reorganization of final blocks.";
-    SafetyHeightRegression = "safety/height-regression",
+    SafetyHeightRegression = "safety/height-regression", Nothing,
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
          snapshot or a rollback. On Clique, the height may decrease by less than the finality depth. With \
          proof of stake (`gasper`), any decrease is allowed. On other chains, the finalized height may decrease \
          only in a restart.";
-    SafetyParentLink = "safety/parent-link",
+    SafetyParentLink = "safety/parent-link", Nothing,
         "a block's parent hash does not match the previous block",
         "The parent hash in a node's header for height h+1 differs from the hash that the same node reported for \
          height h.";
-    SafetyMinorityGrowth = "safety/minority-growth",
+    SafetyMinorityGrowth = "safety/minority-growth", Nothing,
         "a side without a quorum committed blocks",
         "While a verified fault cut this side off from the rest, the side committed more blocks than could have been \
          in flight, counted from the highest height that any node had at the cut. If the fault later turns out to be \
          ineffective, this counts as an infrastructure error. With proof of stake (`gasper`), only finalized blocks \
          count.";
-    SafetyGrewWithoutQuorum = "safety/grew-without-quorum",
+    SafetyGrewWithoutQuorum = "safety/grew-without-quorum", Nothing,
         "the chain grew although no side had a quorum",
         "Under the active, verified faults, no group of connected nodes held a quorum. The chain still committed more \
          blocks than could have been in flight, counted from the highest height that any node had when the quorum was \
          lost.";
-    SafetyTxLost = "safety/tx-lost",
+    SafetyTxLost = "safety/tx-lost", Nothing,
         "a committed transaction was lost",
         "A node that reported the transaction as committed no longer has it, and no step removed the node's data.";
-    SafetyEscrow = "safety/escrow",
+    SafetyEscrow = "safety/escrow", Nothing,
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
          the other network. More vouchers mean that tokens were created; fewer, that a sender was not refunded.";
-    SafetyDoubleSpend = "safety/double-spend",
+    SafetyDoubleSpend = "safety/double-spend", Nothing,
         "two transfers with one nonce succeeded, or one transfer succeeded twice",
         "The clients of a checked load sign two transfers for each nonce, send them to different nodes, and send them \
          again after the commit. Only one may succeed, and only once. The `workload` records list every operation.";
-    SafetyBalance = "safety/balance",
+    SafetyBalance = "safety/balance", Nothing,
         "a balance does not match the committed transfers",
         "At the end of a checked load, trialnet adds up the transfers and fees in the final blocks, and compares each \
          test account on each node with the result. The `workload` records have both.";
-    SafetyAssertion = "safety/assertion",
+    SafetyAssertion = "safety/assertion", Nothing,
         "an assertion in a node or a service failed",
         "With `invariants.assertions`, processes report assertions in the format of the Antithesis SDK. An `always` \
          assertion was false, or an `unreachable` one was reached. The process's log has the details.";
-    SafetyDoubleSign = "safety/double-sign",
+    SafetyDoubleSign = "safety/double-sign", Nothing,
         "a validator signed conflicting votes",
         "A block holds evidence of a double sign, although no step gave the validator a twin, reset or corrupted its \
          signing state, or force-deleted its pod. Typical causes are a signing state that is not synced to disk, and \
          two nodes that are configured with the same key.";
     // Liveness.
-    LivenessStall = "liveness/stall",
+    LivenessStall = "liveness/stall", Blocks,
         "the chain stalled",
         "The faults left enough validators online and connected for the chain to make progress, but more than \
          `max_stall` passed without a new block on a quorum of nodes. The timer runs from the last block, or from the \
          moment that a quorum is back.";
-    LivenessFinality = "liveness/finality",
+    LivenessFinality = "liveness/finality", Blocks,
         "the chain stopped finalizing",
-        "The faults left more than two thirds of the stake online and connected, but no node finalized a new block for \
-         longer than `max_finality_stall`. If blocks are still built, the validators' votes are missing or late: check \
+        "The faults left more than two thirds of the stake online and connected, but no new block was finalized for \
+         longer than `max_finality_stall`: by the node that the finding names, or else by any node. If blocks are still built, the validators' votes are missing or late: check \
          the validator clients' logs, and whether the host has enough CPU for the slot time.";
-    LivenessPacket = "liveness/packet",
+    LivenessPacket = "liveness/packet", Network,
         "an IBC packet is still pending at the end of the run",
         "Within `timeouts.settle` after the faults have been reverted, a relayer must have delivered the \
          acknowledgement or the timeout of every packet. The relayer's log usually shows why it has not.";
-    LivenessLag = "liveness/lag",
+    LivenessLag = "liveness/lag", Node,
         "a node is too far behind",
         "The node was more than `max_lag` blocks behind the height that a quorum has reached in three consecutive \
          polls, and no declared fault explains it.";
-    LivenessUnreachable = "liveness/unreachable",
+    LivenessUnreachable = "liveness/unreachable", Node,
         "a node is unreachable, or its responses are invalid",
         "For more than three seconds, the node's RPC endpoint refused or dropped connections, or returned invalid \
          responses. No declared fault explains it.";
-    LivenessHang = "liveness/hang",
+    LivenessHang = "liveness/hang", Node,
         "a node accepts requests but does not respond",
         "For more than three seconds, the node's RPC endpoint accepted connections but requests timed out. No \
          declared fault explains it.";
-    LivenessInvalidResponse = "liveness/invalid-response",
+    LivenessInvalidResponse = "liveness/invalid-response", Network,
         "a node reports an impossible validator set",
         "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
          declared fault explains it. Such a set could never commit a block, so the judge ignores it and keeps the \
          previous voting powers.";
-    LivenessExit = "liveness/exit",
+    LivenessExit = "liveness/exit", Network,
         "a process exited unexpectedly",
         "No step caused the exit. The finding has the exit code or signal, and the log line that states the cause (or \
          else the last lines). The full log is in the run directory.";
-    LivenessRestart = "liveness/restart",
+    LivenessRestart = "liveness/restart", Network,
         "a process restarted unexpectedly",
         "No step caused the restart. Look for an earlier exit, and check what supervises the process.";
-    LivenessShutdown = "liveness/shutdown",
+    LivenessShutdown = "liveness/shutdown", Node,
         "a node failed while it shut down",
         "After SIGTERM, from a step or at the end of the run, a process crashed or exited with a code that reports an \
-         error, such as 66 from Go's race detector. The codes 0 and 143 are clean. Read the end of the node's log. If \
+         error, such as 66 from Go's race detector. The codes 0 and 143 are clean. After a step's SIGTERM, a process \
+         must also exit within ten seconds. Read the end of the node's log. If \
          the binary always exits with this code, add it to `clean_exit_codes` in the chain definition, or disable the \
          invariant `clean-shutdown`.";
-    LivenessFatalError = "liveness/fatal-error",
+    LivenessFatalError = "liveness/fatal-error", Network,
         "a node logged a fatal error before a deadline was missed",
         "A line in the node's log matches one of the chain's fatal patterns, such as `CONSENSUS FAILURE`, and the node \
          has made no progress since. The other findings show the consequences.";
-    LivenessNotRecovered = "liveness/not-recovered",
+    LivenessNotRecovered = "liveness/not-recovered", Recovery,
         "a node did not catch up in time",
         "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \
          height that any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has \
@@ -201,171 +232,171 @@ finding_codes! {
          become final on every node. If the chain shows its signers, a validator must sign a new block after a fault. \
          A node that is started and never responds also has this code.";
     // Upgrades.
-    UpgradeExited = "upgrade/exited",
+    UpgradeExited = "upgrade/exited", Network,
         "an upgraded node exited",
         "The node was started with the new version on its existing data, and exited before its health check. The \
          finding has the exit status and the logged cause; the full log is in the run directory. Usually the new \
          version cannot read the old version's data, or rejects its configuration. After a Cosmos SDK upgrade plan, \
          check that `binary` is the new release, and that `plan` is the name of its upgrade handler.";
-    UpgradeUnreachable = "upgrade/unreachable",
+    UpgradeUnreachable = "upgrade/unreachable", Node,
         "an upgraded node does not respond",
         "The node was started with the new version and is running, but did not respond over RPC within \
          `timeouts.start`. A Cosmos SDK node responds only after its state migration, so raise that timeout if the \
          state is large.";
-    UpgradeVersion = "upgrade/version",
+    UpgradeVersion = "upgrade/version", Nothing,
         "an upgraded node reports an unexpected version",
         "The version reported over RPC does not match the version's `reported_version` value or `expect_version`. \
          Either the wrong binary is running, or the binary carries the number of another release.";
-    UpgradeGenesis = "upgrade/genesis",
+    UpgradeGenesis = "upgrade/genesis", Nothing,
         "an upgraded node does not use its new genesis",
         "The upgrade changed the genesis, for example a hard fork's height, but over RPC the node reports a different \
          value or none. The binary kept the value stored in its data, or an argument overrides the file.";
-    UpgradeHalt = "upgrade/halt",
+    UpgradeHalt = "upgrade/halt", Upgrade,
         "a node did not halt at the upgrade height",
         "With `strategy = \"at-height\"`, each node is configured to halt at a given height: it must exit with code 0, \
          or log that it has halted there. This node did neither, exited for another reason, or passed that height. \
          With a `plan`, the node must halt at exactly that height while its RPC endpoint responds.";
-    UpgradePlan = "upgrade/plan",
+    UpgradePlan = "upgrade/plan", Network,
         "the upgrade proposal did not pass",
         "With `plan`, the step submits an upgrade proposal to the chain's governance and votes for it with every \
          validator. No block included the proposal or a vote, the proposal was rejected or not decided in time, or the \
          chain reached the upgrade height before it passed. In the last case, set a greater `height`.";
-    UpgradeGate = "upgrade/gate",
+    UpgradeGate = "upgrade/gate", Upgrade,
         "an upgraded node or the chain does not make progress",
         "The batch failed its health check (`gate`). The upgraded nodes must exceed the highest height that any node \
          had when they first responded after the upgrade, and the quorum height must grow by `gate.blocks` within \
          `gate.within`. If the finding names a node, that node has not caught up; otherwise the chain did not grow.";
-    UpgradeRollbackFailed = "upgrade/rollback-failed",
+    UpgradeRollbackFailed = "upgrade/rollback-failed", Upgrade,
         "a node could not be rolled back to its previous version",
         "The upgrade failed, and so did the rollback: the old version did not start on the data written by the new \
          one, did not respond, reported the wrong version, or did not catch up. No further nodes are rolled back, \
          because stopping them could cost the network its quorum.";
     // Expectations.
-    ExpectCommand = "expect/command",
+    ExpectCommand = "expect/command", Services,
         "the command of a `run` step did not exit as expected",
         "The finding has the line that states the cause. The output of the command's last execution is in \
          `logs/step.N.out` in the run directory, where N is the step's number.";
-    ExpectResource = "expect/resource",
+    ExpectResource = "expect/resource", Network,
         "a field of a Kubernetes object did not have the expected value",
         "The finding has the last value that trialnet read. A missing object or field meets no condition, and leaves \
          `never` inconclusive.";
-    ExpectRollout = "expect/rollout",
+    ExpectRollout = "expect/rollout", Network,
         "pods were not replaced, added or removed as a step declared",
         "After an `apply` or `patch` step with `rollout` or `replicas`, the pods did not reach the declared state in \
          time. The finding names the first node that had not. Check that the change affects the pods, and that \
          `within` leaves time for all of them. `events.jsonl` in the run directory shows what the controller did.";
-    ExpectMaxUnavailable = "expect/max-unavailable",
+    ExpectMaxUnavailable = "expect/max-unavailable", Network,
         "a rollout made too many nodes unavailable",
         "More nodes than `rollout.max_unavailable` failed their RPC polls at the same time, for at least a second. \
          Check the workload's update strategy, and that its readiness probe passes only when the node serves RPC.";
-    ExpectTwinExit = "expect/twin-exit",
+    ExpectTwinExit = "expect/twin-exit", Nothing,
         "a twin did not refuse to start",
         "A `twin` with `expect_exit` must exit with the given error. It followed the chain instead, so the node does \
          not protect its key against a second instance; or it exited with another error.";
-    ExpectNotBlocked = "expect/not-blocked",
+    ExpectNotBlocked = "expect/not-blocked", Nothing,
         "the disruption budget did not block an eviction",
         "The step sets `expect_blocked = true`, so the namespace's PodDisruptionBudget must block the eviction to \
          preserve the quorum. The API server evicted the pod anyway. Check the budget's `minAvailable` and how many \
          pods it counts as healthy.";
-    ExpectHeight = "expect/height",
+    ExpectHeight = "expect/height", Blocks,
         "the height is not as expected",
         "Without `nodes`, the height that a quorum has reached is checked. With `nodes`, the height of each listed \
          node is checked.";
-    ExpectProgress = "expect/progress",
+    ExpectProgress = "expect/progress", Blocks,
         "the chain did not make the expected progress",
         "The height that a quorum of nodes has reached did not grow by the requested number of blocks. This counts as \
          a liveness failure. A step that starts under a fault counts only the blocks committed while that fault is \
          active.";
-    ExpectFinality = "expect/finality",
+    ExpectFinality = "expect/finality", Blocks,
         "finality did not advance, or did not stall",
         "Only blocks above the highest head at the start of the step count, because votes that were cast before can \
          still finalize older ones. With `advances`, every checked node must finalize such blocks in time, and before \
          the active faults end. With `stalls`, none may.";
-    ExpectHalt = "expect/halt",
+    ExpectHalt = "expect/halt", Network,
         "the chain grew although a halt was expected",
         "The fault is active, but a connected group of nodes still holds a quorum, so the growth is not a safety \
          violation. The expectation does not match the fault.";
-    ExpectRecovery = "expect/recovery",
+    ExpectRecovery = "expect/recovery", Recovery,
         "a fault's targets did not recover in time",
         "After the revert is verified, each target (for a partition, each node) must exceed the highest height that \
          any node had at the revert, and stay within `max_lag` blocks of the height that a quorum has reached, for \
          three polls. If nothing reverts the fault, the timeout runs from the start of the step. A failed revert is \
          reported as `infra/revert-failed` instead. If the chain shows its signers, a validator must also sign a new \
          block.";
-    ExpectLag = "expect/lag",
+    ExpectLag = "expect/lag", Node,
         "a node's lag is not as expected",
         "Lag is the number of blocks that a node is behind the height that a quorum has reached.";
-    ExpectPacket = "expect/packet",
+    ExpectPacket = "expect/packet", Network,
         "an IBC packet is not in the expected state",
         "The finding names the packet and its last state. A packet times out only when a relayer reports that to the \
          network that sent it.";
-    ExpectReorg = "expect/reorg",
+    ExpectReorg = "expect/reorg", Network,
         "a node's deepest reorganization is not as expected",
         "The depth of a reorganization is the number of blocks that the node has abandoned for another branch. Blocks \
          that the node had only between two polls are not counted.";
-    ExpectPeers = "expect/peers",
+    ExpectPeers = "expect/peers", Network,
         "a node's peer count is not as expected",
         "The peer count comes from the node's RPC endpoint.";
-    ExpectVersion = "expect/version",
+    ExpectVersion = "expect/version", Network,
         "a node runs an unexpected version",
         "The version that the node reports over RPC is compared with the version name in `expect.version`, and with \
          that version's `reported_version` value in `[versions]`.";
-    ExpectValidators = "expect/validators",
+    ExpectValidators = "expect/validators", Network,
         "the validator set is not as expected",
         "The validator set that each node reports is checked. A change takes effect a few blocks after its \
          transaction.";
-    ExpectLog = "expect/log",
+    ExpectLog = "expect/log", Services,
         "an expected log line is missing, or a forbidden one appeared",
         "The expectation searches the lines logged since the start of the last preceding step that is not an \
          expectation. Every checked node must log the line, unless `any = true`. With `never = true`, it searches all \
          lines of the run, including the shutdown.";
-    ExpectMetric = "expect/metric",
+    ExpectMetric = "expect/metric", Services,
         "a Prometheus metric is missing or does not have the expected value",
         "The value is the sum of the series that have the name and the labels. A missing series is not zero and meets \
          no condition; many programs export a series only after its first event. The HTML report plots the metric.";
-    ExpectRpc = "expect/rpc",
+    ExpectRpc = "expect/rpc", Services,
         "a value in a node's response is missing or not as expected",
         "The message shows each node's last value, or quotes its response if that has nothing at `pointer`. With \
          `same`, request a fixed height, because nodes commit a block at slightly different times.";
-    ExpectRestarts = "expect/restarts",
+    ExpectRestarts = "expect/restarts", Network,
         "the number of exits and restarts is not as expected",
         "Only exits and restarts that no step caused are counted, over the whole run.";
-    ExpectTx = "expect/tx",
+    ExpectTx = "expect/tx", Blocks,
         "a transaction was not committed as expected",
         "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
          fails in its block is reported even if no step expects it.";
-    ExpectEvidence = "expect/evidence",
+    ExpectEvidence = "expect/evidence", Network,
         "the chain did not notice a double sign",
         "No block held evidence against the validator in time, or a Cosmos SDK chain did not tombstone it. A twin \
          double-signs only if it sees other proposals than its validator, so put the two on different sides of a \
          partition, and heal it before this step.";
-    ExpectBalances = "expect/balances",
+    ExpectBalances = "expect/balances", Network,
         "the balances do not add up",
         "At the same height, every checked node must report the same sum of all balances, and that sum must equal the \
          total supply. For the Cosmos SDK, that is the bank module's supply of the staking token; for geth, the \
          genesis allocation minus burned fees. The finding shows both values. If a node does not report in time, the \
          expectation is not evaluated.";
-    ExpectThroughput = "expect/throughput",
+    ExpectThroughput = "expect/throughput", Network,
         "the chain committed too few of a load's transactions per second",
         "The finding has the offered, accepted and committed rates, and says what limited them. Transactions for a \
          node that is down are not sent to another one, so list only nodes without a fault in the load's `nodes`.";
-    ExpectLatency = "expect/latency",
+    ExpectLatency = "expect/latency", Network,
         "a load's transactions took too long to be committed",
         "Latency counts from the time at which a transaction was due until a quorum was observed to have its block, \
          so it includes up to one poll interval. Transactions that are still waiting at the end of the window count \
          once they are older than the bound.";
-    ExpectLoad = "expect/load",
+    ExpectLoad = "expect/load", Network,
         "no transaction of a load was accepted or committed",
         "Either the receiving nodes were down or rejected every transaction, or none of the tracked transactions \
          (each tracked for up to a minute) was committed successfully by the end of the run. The finding has the \
          counts. Partial acceptance or commitment is not a failure. Send the load to nodes without a fault, or check \
          why they reject it.";
     // Evidence.
-    EvidenceNotEvaluated = "evidence/not-evaluated",
+    EvidenceNotEvaluated = "evidence/not-evaluated", Nothing,
         "an expectation or a step was not fully evaluated",
         "The observations needed to decide a step, a recovery or a shutdown are missing. An expectation with `for` \
          needs responses throughout its window. A run without this evidence cannot pass.";
-    EvidenceFaultEnded = "evidence/fault-ended",
+    EvidenceFaultEnded = "evidence/fault-ended", Nothing,
         "a fault ended before the expectation that started under it was met",
         "If a `progress`, `height`, `tx`, `lag` or `peers` expectation with `within` starts while a fault is active, \
          it must be met before the scenario ends that fault. Meeting it later would say nothing about the chain under \
@@ -374,84 +405,84 @@ finding_codes! {
          fault, put `expect.recovery` before the expectation. An expected \
          halt gets this finding if the remaining faults left a quorum online throughout. A `throughput` \
          or `latency` expectation needs the fault to last for its whole window.";
-    EvidenceCoverage = "evidence/coverage",
+    EvidenceCoverage = "evidence/coverage", Nothing,
         "a node's blocks could not be read or compared",
         "Every node must report the hash of each height of the run that it has not pruned, and share one of its last \
          heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails.";
-    EvidenceAppState = "evidence/app-state",
+    EvidenceAppState = "evidence/app-state", Nothing,
         "a node's application states could not be read or compared",
         "A node did not report the state of a height that it has not pruned, or no other node reported the same \
          heights, so diverging states would go undetected. Check in the nodes' logs why `/block_results` and \
          `/abci_info` fail, or disable the `app-state` invariant.";
-    EvidenceNoSamples = "evidence/no-samples",
+    EvidenceNoSamples = "evidence/no-samples", Nothing,
         "no node answered a status request",
         "Trialnet never learned the height of any node, so the run cannot be judged.";
-    EvidenceUnreachable = "evidence/unreachable",
+    EvidenceUnreachable = "evidence/unreachable", Nothing,
         "a node was never observed",
         "The node was started and no declared fault targeted it, but it never answered a status request.";
-    EvidenceNoProgress = "evidence/no-progress",
+    EvidenceNoProgress = "evidence/no-progress", Nothing,
         "no expectation was met and no block was committed",
         "A run that demonstrates nothing does not pass. Add an expectation, or run long enough for some blocks.";
-    EvidenceNoFaultsInjected = "evidence/no-faults-injected",
+    EvidenceNoFaultsInjected = "evidence/no-faults-injected", Nothing,
         "no chaos fault was injected",
         "`[chaos]` generated a schedule, but every fault was skipped or never became due, so the run proves nothing. \
          `budget` limits how many nodes may be affected at once, and nodes that steps have targeted count against it \
          until they catch up. Target fewer nodes in steps, raise `budget`, or make faults rarer and shorter.";
-    EvidenceGap = "evidence/gap",
+    EvidenceGap = "evidence/gap", Nothing,
         "a node was not observed for some time",
         "A stall could have been missed. Either the node was not polled for longer than `max_stall`, usually because \
          trialnet was starved of CPU. Or no node reported a new block for that long, while a fault kept too many \
          validators from responding: shorten that fault, or raise `max_stall`.";
-    EvidenceStarved = "evidence/starved",
+    EvidenceStarved = "evidence/starved", Nothing,
         "the nodes or trialnet were starved of CPU",
         "A timeout expired, but for more than a fifth of that time validators or the failing node were waiting for a \
          CPU without spinning, or trialnet's polls were late by that much. The expiry then proves nothing about the \
          chain. Use fewer nodes, a longer `block_time`, a higher `cpu_limit`, or a host with more idle CPUs. In a \
          cluster, a slow connection to the pods also delays polls.";
-    EvidenceLoadShort = "evidence/load-short",
+    EvidenceLoadShort = "evidence/load-short", Nothing,
         "the nodes got a smaller load than the scenario offers",
         "Less than half of a load reached the nodes, trialnet or its port-forwards may have limited the rate that an \
          expectation checks, or a latency was measured on only a part of the load. The results therefore apply to a \
          smaller load than requested. The load table says what the limit was. Lower the rate, list only nodes without \
          a fault in the load's `nodes`, or use a host with more CPUs.";
-    EvidenceNotReady = "evidence/not-ready",
+    EvidenceNotReady = "evidence/not-ready", Nothing,
         "the network was never ready",
         "The network is ready when a quorum of nodes has committed a block and every auto-started node responds.";
-    EvidenceFaultUnverified = "evidence/fault-unverified",
+    EvidenceFaultUnverified = "evidence/fault-unverified", Nothing,
         "a fault's effect was not verified",
         "The run ended before a probe confirmed the effect, or the fault needs a running node that an earlier fault \
          still kept down. In the second case, put `expect.recovery` between the two faults.";
-    EvidenceRevertUnverified = "evidence/revert-unverified",
+    EvidenceRevertUnverified = "evidence/revert-unverified", Nothing,
         "a fault's revert was not verified",
         "The run ended before a probe confirmed the revert.";
     // Membership.
-    MembershipNotInForce = "membership/not-in-force",
+    MembershipNotInForce = "membership/not-in-force", Blocks,
         "a validator set change did not take effect",
         "A `validators` step ends when the validator set that most nodes report has the new voting power. The \
          application may not support such transactions (CometBFT's `persistent_kvstore` does), too few sealers may \
          have voted, or the chain may have halted. The finding shows the observed set.";
-    MembershipRefused = "membership/refused",
+    MembershipRefused = "membership/refused", Network,
         "no node accepted a validator set change",
         "Every node rejected the transaction or the vote that would have changed the validator set; the finding has \
          their responses. Trialnet also reports this code, without sending anything, if the key to remove is not a \
          validator: that request would halt every CometBFT node.";
     // The run.
-    RunInterrupted = "run/interrupted",
+    RunInterrupted = "run/interrupted", Network,
         "the run was interrupted",
         "A signal stopped trialnet. Findings up to that point remain valid.";
-    RunIncomplete = "run/incomplete",
+    RunIncomplete = "run/incomplete", Network,
         "the records end in the middle of the run",
         "Trialnet was killed, or the file is incomplete. Findings up to that point remain valid.";
-    RunTimeout = "run/timeout",
+    RunTimeout = "run/timeout", Blocks,
         "the steps took longer than `timeouts.run`",
         "Raise `timeouts.run`, or check the step that was running.";
-    RunWhen = "run/when",
+    RunWhen = "run/when", Network,
         "a step's `when` condition timed out",
         "The `when` condition was not met within its timeout, so the step did not start.";
-    RunJoin = "run/join",
+    RunJoin = "run/join", Network,
         "a background step did not finish in time",
         "The step that `join` names was still running when the timeout expired.";
-    ExpectTxRefused = "expect/tx-refused",
+    ExpectTxRefused = "expect/tx-refused", Network,
         "a node did not accept a transaction",
         "The node that a `tx` step names rejected the transaction, and the finding has its response. Or the request \
          timed out while the node still reported its height, as with a deadlock in the mempool.";

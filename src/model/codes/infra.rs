@@ -26,6 +26,18 @@ impl InfraCode {
     pub const fn as_str(self) -> &'static str {
         CODES[self as usize].0
     }
+
+    /// Returns whether something other than trialnet has deleted or evicted a pod, or the run's namespace.
+    #[must_use]
+    pub const fn is_deletion(self) -> bool {
+        matches!(self, Self::PodDeleted | Self::PodEvicted | Self::NamespaceGone)
+    }
+
+    /// Returns whether trialnet has lost control of the nodes, so that liveness can no longer be judged.
+    #[must_use]
+    pub const fn loses_control(self) -> bool {
+        matches!(self, Self::DiskLost | Self::SupervisorExited | Self::LeaseLost)
+    }
 }
 
 impl fmt::Display for InfraCode {

@@ -26,6 +26,8 @@ pub struct Impact {
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
+    /// Trialnet sends the targets SIGTERM, and kills them only after [`STOP_GRACE`].
+    pub stops_gracefully: bool,
     /// The fault terminates the targets' processes once; it does not affect their replacements.
     pub one_shot: bool,
     /// The targets' processes stay down until trialnet or the kubelet starts them.
@@ -105,6 +107,12 @@ impl Impact {
         !(self.offline || self.cuts_links || self.misbehaves)
     }
 
+    /// Returns whether the fault can keep its targets from getting new blocks for any length of time. A delay cannot.
+    #[must_use]
+    pub const fn may_stop_following(&self) -> bool {
+        !self.only_degrades() || self.drops_packets || self.explains_rpc_failure
+    }
+
     /// Returns whether the targets must be running, and not paused, when the fault is injected.
     #[must_use]
     pub const fn needs_running_targets(&self) -> bool {
@@ -177,6 +185,10 @@ impl Impact {
     }
 
     fn add_process_action(&mut self, action: ProcessAction) {
+        self.stops_gracefully |= matches!(
+            action,
+            ProcessAction::Stop | ProcessAction::Restart | ProcessAction::Upgrade
+        );
         match action {
             ProcessAction::Kill | ProcessAction::Stop => {
                 self.terminate(if action == ProcessAction::Stop {

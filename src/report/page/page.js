@@ -183,8 +183,10 @@ function blocks() {
 }
 
 function checks() {
+  const describeExemption = ({ nodes, cause, duration_ms: time }) => `${nodes.length ? `${formatNames(nodes)} ` : ""}exempt ${time ? `for ${formatDuration(time[0])} of ${formatDuration(time[1])} (${cause})` : `during ${cause}`}`;
+  const evidence = (check) => [check.extent, ...(check.exemptions ?? []).map(describeExemption)].filter(Boolean).join("; ") || "–";
   const rows = report.checks.filter((check) => check.step === undefined).flatMap((check) => check.obligations.map(({ state, nodes, reason }) =>
-    [check.name, state, nodes.length ? formatNames(nodes) : "the network", reason ?? check.extent ?? "–"]));
+    [check.name, state, nodes.length ? formatNames(nodes) : "the network", reason ?? evidence(check)]));
   return rows.length && data.progress !== "live" ? section("checks", "Checks", table(["check", "state", "nodes", "evidence"], rows, [])) : null;
 }
 

@@ -10,10 +10,12 @@ use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{AuditRequest, Header, Query};
 
+use crate::check::CheckId;
 use crate::checks::agreement::conflicts::Conflicts;
 use crate::findings::DraftFinding;
-use crate::obligations::{Proof, State, each_node};
+use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
+use crate::view::nodes::NodeId;
 
 /// How many heights the audit reads a second time, summed over the nodes: headers, and application states. A state
 /// takes one request, which may return the results of a whole block.
@@ -54,29 +56,31 @@ impl Reported {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Audit {
-    reported: BTreeMap<(usize, Query), Reported>,
+    reported: BTreeMap<(NodeId, Query), Reported>,
     /// The last height that each audited node must report; `None` before the audit.
-    last: Option<BTreeMap<(usize, Query), u64>>,
+    last: Option<BTreeMap<(NodeId, Query), u64>>,
 }
 
 /// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
 /// that is the first height that a quorum was observed at.
 pub(super) fn first_height(view: &View) -> u64 {
-    let network = &view.run.plan.network;
+    let network = &view.run.plan().network;
     let is_new =
-        network.attach.is_none() && !network.has_external_validators() && view.chain.heights.lowest_header == Some(1);
-    let observed = if is_new { 1 } else { view.chain.heights.first_quorum };
+        network.attach.is_none() && !network.has_external_validators() && view.chain.lowest_header() == Some(1);
+    let observed = if is_new { 1 } else { view.chain.first_quorum_height() };
     network.initial_height.unwrap_or(observed).max(1)
 }
 
 /// Returns the highest final height for which node `i` can serve `query` now. A block is stored before it is executed,
 /// and a chain that halts for an upgrade never executes its last one.
-fn latest_height(view: &View, i: usize, query: Query) -> u64 {
-    let Some(last) = &view.nodes[i].last else { return 0 };
+fn latest_height(view: &View, i: NodeId, query: Query) -> u64 {
+    let Some(last) = view.nodes[i].polls().last() else {
+        return 0;
+    };
     let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
     view.chain
         .final_height(last.height)
-        .min(view.nodes[i].finalized.unwrap_or(u64::MAX))
+        .min(view.nodes[i].polls().finalized().unwrap_or(u64::MAX))
         .min(executed)
 }
 
@@ -89,7 +93,7 @@ fn is_required(view: &View, query: Query) -> bool {
 }
 
 impl Audit {
-    pub(super) fn mark_read(&mut self, i: usize, query: Query, height: u64) {
+    pub(super) fn mark_read(&mut self, i: NodeId, query: Query, height: u64) {
         let reported = self.reported.entry((i, query)).or_default();
         reported.ever.insert(height..=height);
         reported.unread_tips.clear();
@@ -98,17 +102,15 @@ impl Audit {
         }
     }
 
-    pub(super) fn mark_header_read(&mut self, view: &View, i: usize, header: &Header) {
+    pub(super) fn mark_header_read(&mut self, view: &View, i: NodeId, header: &Header) {
         self.mark_read(i, Query::Headers, header.height);
-        if header.parent.is_empty()
-            && header.height > first_height(view).max(view.chain.heights.lowest_header.unwrap_or(0))
-        {
+        if header.parent.is_empty() && header.height > first_height(view).max(view.chain.lowest_header().unwrap_or(0)) {
             self.reported.entry((i, Query::Headers)).or_default().lacks_parent = true;
         }
     }
 
     /// Notes the latest final height of node `i`, whose header the observer requests next.
-    pub(super) fn mark_tip(&mut self, view: &View, i: usize) {
+    pub(super) fn mark_tip(&mut self, view: &View, i: NodeId) {
         let tip = latest_height(view, i, Query::Headers);
         let Reported {
             unread_tips, withheld, ..
@@ -122,7 +124,7 @@ impl Audit {
         }
     }
 
-    pub(super) fn mark_pruned(&mut self, i: usize, query: Query, below: u64) {
+    pub(super) fn mark_pruned(&mut self, i: NodeId, query: Query, below: u64) {
         self.reported.entry((i, query)).or_default().pruned_below = below;
     }
 
@@ -131,11 +133,11 @@ impl Audit {
     pub(super) fn begin(&mut self, view: &View) {
         let nodes = view
             .nodes
-            .indices_where(|i| view.faults.why_left_down(&view.nodes, i).is_none());
+            .ids_where(|i| view.faults.why_left_down(&view.nodes, i).is_none());
         let mut last = BTreeMap::new();
         for query in [Query::Headers, Query::AppState] {
             let common = nodes.iter().map(|i| latest_height(view, *i, query)).min();
-            let goal = common.max(view.settle.goal).unwrap_or(0);
+            let goal = common.max(view.settle.goal()).unwrap_or(0);
             for &i in &nodes {
                 let height = latest_height(view, i, query).min(goal);
                 if height >= first_height(view) {
@@ -153,7 +155,7 @@ impl Audit {
             .iter()
             .flatten()
             .filter(|((_, query), _)| is_required(view, *query));
-        let is_feasible = |(key, last): &(&(usize, Query), &u64)| {
+        let is_feasible = |(key, last): &(&(NodeId, Query), &u64)| {
             let unread = self.reported[*key].unread_ranges(first_height(view), **last);
             unread.iter().all(|gap| gap.end() - gap.start() < MAX_UNREAD)
         };
@@ -164,7 +166,7 @@ impl Audit {
                 heights.insert(latest_height(view, i, query));
             }
             AuditRequest {
-                node: view.nodes[i].name.clone(),
+                node: view.nodes[i].name().clone(),
                 query,
                 first: first_height(view),
                 heights: heights.into_iter().collect(),
@@ -174,13 +176,13 @@ impl Audit {
     }
 
     /// Returns the first heights up to `last` that node `i` must report and has never reported.
-    fn unread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
+    fn unread(&self, view: &View, i: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
         let ranges = self.reported[&(i, query)].unread_ranges(first_height(view), last);
         ranges.into_iter().flatten().take(MAX_REQUESTED).collect()
     }
 
     /// Returns the heights of the sample that node `i` serves and has not reported during the audit.
-    fn not_reread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
+    fn not_reread(&self, view: &View, i: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
         let reported = &self.reported[&(i, query)];
         let mut heights = sample_heights(view, query, last);
         heights.retain(|height| *height >= reported.pruned_below && !reported.in_audit.contains(height));
@@ -189,7 +191,7 @@ impl Audit {
 
     /// Whether a height from the end of the run was reported both by node `i` and by another one, or there is no other.
     /// Without this, nodes that prune quickly could pass without any comparison.
-    fn is_compared(&self, conflicts: &Conflicts, i: usize, query: Query) -> bool {
+    fn is_compared(&self, conflicts: &Conflicts, i: NodeId, query: Query) -> bool {
         let others = self
             .last
             .iter()
@@ -203,21 +205,22 @@ impl Audit {
     }
 
     /// Returns the obligations of one of the invariants about final blocks.
-    pub(super) fn prove(&self, view: &View, conflicts: &Conflicts, invariant: Invariant) -> Proof {
+    pub(super) fn obligations(&self, view: &View, conflicts: &Conflicts, invariant: Invariant) -> Obligations {
+        let check = CheckId::Invariant(invariant);
         let query = if invariant == Invariant::AppState {
             Query::AppState
         } else {
             Query::Headers
         };
         if !is_required(view, query) {
-            return Proof::waived(invariant, "only partly checked, because `coverage` is disabled");
+            return Obligations::waived(check, "only partly checked, because `coverage` is disabled");
         }
         let Some(audited) = &self.last else {
-            return Proof::of(invariant, Vec::new());
+            return Obligations::new(check, Vec::new());
         };
         let mut obligations = each_node(view, |i| match audited.get(&(i, query)) {
-            Some(last) => self.state_of(view, conflicts, invariant, (i, query), *last),
-            None => State::Waived(
+            Some(last) => self.obligation_of(view, conflicts, invariant, (i, query), *last),
+            None => Obligation::Waived(
                 view.faults
                     .why_left_down(&view.nodes, i)
                     .unwrap_or("it has no final block of this run".to_owned()),
@@ -227,27 +230,27 @@ impl Audit {
         let is_comparison = matches!(invariant, Invariant::Fork | Invariant::AppState);
         let is_explained = obligations
             .iter()
-            .any(|(_, state)| matches!(state, State::Unchecked(_)));
+            .any(|(_, obligation)| matches!(obligation, Obligation::Unchecked(_)));
         if is_comparison && !is_explained && conflicts.table(query).count_compared(..) == 0 {
             let draft = missing_data_draft(view, query, "no two nodes reported the same final height".to_owned());
-            obligations = vec![(None, State::unchecked(draft))];
+            obligations = vec![(None, Obligation::unchecked(draft))];
         }
-        Proof::of(invariant, obligations).with_extent(self.describe_extent(view, invariant, query))
+        Obligations::new(check, obligations).with_extent(self.describe_extent(view, invariant, query))
     }
 
-    fn state_of(
+    fn obligation_of(
         &self,
         view: &View,
         conflicts: &Conflicts,
         invariant: Invariant,
-        (i, query): (usize, Query),
+        (i, query): (NodeId, Query),
         last: u64,
-    ) -> State {
+    ) -> Obligation {
         let mut missing = self.unread(view, i, query, last);
         if matches!(invariant, Invariant::HashChange | Invariant::AppState) {
             missing.extend(self.not_reread(view, i, query, last));
         }
-        let is_unread = |(&(other, of), &last): (&(usize, Query), &u64)| {
+        let is_unread = |(&(other, of), &last): (&(NodeId, Query), &u64)| {
             of == query && !self.unread(view, other, query, last).is_empty()
         };
         let observed = match missing.first() {
@@ -261,19 +264,19 @@ impl Audit {
             None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
                 || self.is_compared(conflicts, i, query) =>
             {
-                return State::Held;
+                return Obligation::Evaluated;
             }
             None if self.last.iter().flatten().any(is_unread) => {
                 let observed = "too few nodes could be read for a comparison".to_owned();
-                return State::unchecked(DraftFinding {
-                    since: view.run.now,
+                return Obligation::unchecked(DraftFinding {
+                    since: view.run.now(),
                     ..missing_data_draft(view, query, observed)
                 });
             }
             None => "no other node reported any of this node's last heights".to_owned(),
         };
         let draft = missing_data_draft(view, query, observed + &view.nodes.describe_invalid_response(i, query));
-        State::unchecked(draft.on_node(i).at_height(missing.first().copied()))
+        Obligation::unchecked(draft.on_node(i).at_height(missing.first().copied()))
     }
 
     /// Describes the audited heights, such as `heights 1-212 (validator-2 pruned 1-150)`.
@@ -294,7 +297,7 @@ impl Audit {
                 .filter(|(_, below)| *below > first),
         );
         if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
-            let names = trialnet_model::list(&view.run.plan.node_names(pruning.iter().map(|(i, _)| i)), 2);
+            let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(i, _)| i)), 2);
             extent = format!("{extent} ({names} pruned {first}-{})", last.min(below - 1));
         }
         extent
@@ -321,7 +324,7 @@ fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
 }
 
 fn missing_data_draft(view: &View, query: Query, observed: String) -> DraftFinding {
-    let since = view.run.ready.unwrap_or(view.run.now);
+    let since = view.run.ready().unwrap_or(view.run.now());
     match query {
         Query::AppState => DraftFinding::new(
             FindingCode::EvidenceAppState,

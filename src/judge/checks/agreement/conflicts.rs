@@ -6,10 +6,13 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Header, Query};
 use trialnet_model::{Invariant, Ms};
 
+use crate::check::CheckId;
 use crate::checks::agreement::table::{AgreementTable, Conflict, Group, HashMatch};
-use crate::findings::{DraftFinding, FindingEntry, Findings};
+use crate::findings::{DraftFinding, FindingEntry};
+use crate::ledger::{Evaluation, Ledger};
 use crate::text::join_list;
 use crate::view::View;
+use crate::view::nodes::NodeId;
 
 /// How long the judge waits for the other nodes' hashes before it reports a conflict. With only two hashes, it cannot
 /// tell which node is wrong.
@@ -24,7 +27,7 @@ const MAX_MISMATCHES: usize = 1000;
 /// A broken chain on one node: a header's parent hash is not the hash that the node reported for the previous block.
 #[derive(Clone, Debug)]
 struct ParentMismatch {
-    node: usize,
+    node: NodeId,
     height: u64,
     /// The hash that the node reported for the previous height.
     below: String,
@@ -42,7 +45,7 @@ pub(crate) struct Conflicts {
     /// Whether a conflicting hash was observed that [`Self::take_new`] has not returned as a finding yet.
     changed: bool,
     /// The code and node of each finding that [`Self::take_new`] has already returned.
-    announced: BTreeSet<(String, Option<usize>)>,
+    announced: BTreeSet<(String, Option<NodeId>)>,
 }
 
 impl Conflicts {
@@ -65,32 +68,42 @@ impl Conflicts {
     pub(crate) fn compare_hash(
         &mut self,
         view: &View,
-        i: usize,
+        i: NodeId,
         (height, hash): (u64, &str),
         header: Option<&Header>,
-        findings: &mut Findings,
+        ledger: &mut Ledger,
     ) {
-        let result = self.blocks.insert(i, height, hash, header, view.run.now);
+        let result = self.blocks.insert(i, height, hash, header, view.run.now());
         self.track_conflict(view, &result);
+        let mut record =
+            |invariant, evaluation| ledger.record(view, CheckId::Invariant(invariant), Some(i), evaluation);
+        if result == HashMatch::Agrees {
+            record(Invariant::Fork, Evaluation::Fine);
+        }
         if let HashMatch::Changed { previous } = result {
             let expected = format!("hash {previous}, as this node reported before");
             let observed = format!("hash {hash}");
-            let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.run.now, expected, observed);
-            findings.add(view, draft.on_node(i).at_height(height));
+            let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.run.now(), expected, observed);
+            record(Invariant::HashChange, draft.on_node(i).at_height(height).into());
+        } else {
+            record(Invariant::HashChange, Evaluation::Fine);
         }
         let Some(header) = header else { return };
+        // If the block holds evidence, that has a record of its own.
+        record(Invariant::DoubleSign, Evaluation::Fine);
+        // The audit reports a header without a parent, unless it is the first.
         if height < 2 || header.parent.is_empty() || view.run.is_disabled(Invariant::ParentLink) {
-            return;
+            return record(Invariant::ParentLink, Evaluation::Fine);
         }
         if header.parent == header.hash {
             let expected = "a parent other than the block itself";
             let draft = DraftFinding::new(
                 FindingCode::SafetyParentLink,
-                view.run.now,
+                view.run.now(),
                 expected,
                 format!("block and parent {hash}"),
             );
-            findings.add(view, draft.on_node(i).at_height(height));
+            record(Invariant::ParentLink, draft.on_node(i).at_height(height).into());
         }
         if let Some(below) = self.blocks.hash_from(i, height - 1)
             && below != header.parent
@@ -101,17 +114,22 @@ impl Conflicts {
                 height,
                 below: below.to_owned(),
                 parent: header.parent.clone(),
-                since: view.run.now,
+                since: view.run.now(),
                 faults: view.faults.active_ids(),
             });
             self.changed = true;
+        } else {
+            record(Invariant::ParentLink, Evaluation::Fine);
         }
     }
 
     /// Compares the application hash that node `i` reported after a height with those of the other nodes.
-    pub(crate) fn compare_state(&mut self, view: &View, i: usize, height: u64, hash: &str) {
-        let result = self.states.insert(i, height, hash, None, view.run.now);
+    pub(crate) fn compare_state(&mut self, view: &View, i: NodeId, height: u64, hash: &str, ledger: &mut Ledger) {
+        let result = self.states.insert(i, height, hash, None, view.run.now());
         self.track_conflict(view, &result);
+        if result == HashMatch::Agrees {
+            ledger.record(view, CheckId::Invariant(Invariant::AppState), Some(i), Evaluation::Fine);
+        }
     }
 
     /// Unless `result` is a match, marks a hash conflict as waiting to be reported and notes which faults are active.
@@ -142,10 +160,10 @@ impl Conflicts {
     /// Whether a hash conflict can be reported: every reachable node has sent its hash for the disputed height, or the
     /// wait for those hashes has timed out.
     fn is_conflict_reportable(&self, view: &View) -> bool {
-        let is_missing = |i: usize, conflict: &Conflict| {
-            !view.symptoms().is_rpc_excused(i) && !conflict.groups.iter().any(|group| group.members.contains(i))
+        let is_missing = |i: NodeId, conflict: &Conflict| {
+            view.exemptions().of_rpc(i).is_none() && !conflict.groups.iter().any(|group| group.members.contains(i))
         };
-        let all_reported = |conflict: &Conflict| !(0..view.nodes.chain_nodes().len()).any(|i| is_missing(i, conflict));
+        let all_reported = |conflict: &Conflict| view.nodes.ids_where(|i| is_missing(i, conflict)).is_empty();
         // A status response has only the hash, and the header follows. The finding ends the run.
         let lacks_header = |conflict: &Conflict| conflict.groups.iter().any(|group| group.header.is_none());
         let mut forks = self
@@ -155,13 +173,13 @@ impl Conflicts {
             .filter(|conflict| conflict.is_between_nodes());
         let awaits_header = forks
             .next()
-            .is_some_and(|first| lacks_header(first) && view.run.now <= first.since + CONFLICT_WAIT);
+            .is_some_and(|first| lacks_header(first) && view.run.now() <= first.since + CONFLICT_WAIT);
         let is_due = |conflict: &Conflict| {
-            view.run.now > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header
+            view.run.now() > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header
         };
         // A second report of the previous height shows whether that height is the wrong one.
         let is_decided = |link: &ParentMismatch| {
-            view.run.now > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
+            view.run.now() > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
         };
         self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
     }
@@ -171,7 +189,7 @@ impl Conflicts {
     pub(crate) fn deadline(&self, view: &View) -> Option<Ms> {
         let conflicts = self.conflicts().map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
-        let due = conflicts.chain(links).filter(|due| *due >= view.run.now).min();
+        let due = conflicts.chain(links).filter(|due| *due >= view.run.now()).min();
         due.filter(|_| self.changed)
     }
 
@@ -190,23 +208,36 @@ impl Conflicts {
 
     /// Derives the findings about forks, diverging application states and wrong parent hashes: one per code and node.
     pub(crate) fn findings(&self, view: &View) -> Vec<FindingEntry> {
+        let invariants = [Invariant::Fork, Invariant::AppState, Invariant::ParentLink].into_iter();
+        invariants
+            .flat_map(|invariant| self.findings_of(view, invariant))
+            .collect()
+    }
+
+    /// Returns those of [`Self::findings`] that violate `invariant`.
+    pub(super) fn findings_of(&self, view: &View, invariant: Invariant) -> Vec<FindingEntry> {
         let mut log = Vec::new();
         let Conflicts { blocks, states, .. } = self;
-        if !view.run.is_disabled(Invariant::Fork) {
-            self.add_conflict_findings(view, blocks, FindingCode::SafetyFork, "block", &mut log);
+        match invariant {
+            _ if view.run.is_disabled(invariant) => {}
+            Invariant::Fork => self.add_conflict_findings(view, blocks, FindingCode::SafetyFork, "block", &mut log),
+            Invariant::AppState => {
+                self.add_conflict_findings(view, states, FindingCode::SafetyAppState, "application state", &mut log);
+            }
+            Invariant::ParentLink => self.add_mismatch_findings(&mut log),
+            _ => {}
         }
-        if !view.run.is_disabled(Invariant::AppState) {
-            self.add_conflict_findings(view, states, FindingCode::SafetyAppState, "application state", &mut log);
-        }
+        log
+    }
+
+    fn add_mismatch_findings(&self, log: &mut Vec<FindingEntry>) {
         for link in self.parent_mismatches() {
             let (below, previous) = (&link.below, link.height - 1);
             let expected = format!("parent {below}, as this node reported for height {previous}");
             let observed = format!("parent {}", link.parent);
             let draft = DraftFinding::new(FindingCode::SafetyParentLink, link.since, expected, observed);
-            FindingEntry::new(draft.on_node(link.node).at_height(link.height), link.faults.clone())
-                .merge_into(&mut log);
+            FindingEntry::new(draft.on_node(link.node).at_height(link.height), link.faults.clone()).merge_into(log);
         }
-        log
     }
 
     /// Adds a finding to `log` for each node that disagrees with the majority, or one without a node for a tie that
@@ -226,7 +257,7 @@ impl Conflicts {
         // In a tie, suspect the nodes that are in the minority at another height, or that contradict themselves.
         let clear = conflicts.clone().filter(|(_, conflict)| !conflict.is_tied());
         let minorities = clear.flat_map(|(_, conflict)| conflict.split_majority(&BTreeSet::new()).1);
-        let mut suspects: BTreeSet<usize> = minorities.flat_map(|group| group.members.iter()).collect();
+        let mut suspects: BTreeSet<NodeId> = minorities.flat_map(|group| group.members.iter()).collect();
         suspects.extend(self.parent_mismatches().map(|link| link.node));
         for (height, conflict) in conflicts {
             let (majority, others) = conflict.split_majority(&suspects);
@@ -249,7 +280,7 @@ impl Conflicts {
     }
 
     fn describe_group(&self, view: &View, group: &Group) -> String {
-        let names = group.members.iter().map(|node| view.nodes[node].name.clone());
+        let names = group.members.iter().map(|node| view.nodes[node].name().clone());
         let mut text = format!("{} from {}", group.hash, join_list(names));
         text.extend(group.header.as_deref().map(|header| {
             let field = |name: &str, value: &str| (!value.is_empty()).then(|| format!(", {name} {value}"));
@@ -263,8 +294,8 @@ impl Conflicts {
 
 /// Returns the nodes of a minority that get a finding. A twin is Byzantine on purpose, so it gets one only if the group
 /// has no other nodes.
-fn select_blamed(view: &View, group: &Group) -> impl Iterator<Item = usize> {
-    let is_twin = |node: usize| view.run.plan.is_twin(node);
+fn select_blamed(view: &View, group: &Group) -> impl Iterator<Item = NodeId> {
+    let is_twin = |node: NodeId| view.nodes[node].is_twin();
     let only_twins = group.members.iter().all(is_twin);
     group.members.iter().filter(move |node| only_twins || !is_twin(*node))
 }

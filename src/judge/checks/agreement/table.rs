@@ -10,23 +10,27 @@ use std::ops::RangeBounds;
 use trialnet_model::Ms;
 use trialnet_model::record::Header;
 
+use crate::view::nodes::NodeId;
+
 /// The number of recent heights whose headers are kept. Hashes are kept for all heights.
 const KEEP_HEADERS: u64 = 1000;
 
 /// The number of conflicting heights that are kept with full evidence. Further conflicts are only counted.
 const KEEP_CONFLICTS: usize = 64;
 
-/// A bit set of node indices.
+/// A bit set of nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeSet(Vec<u64>);
 
 impl NodeSet {
-    fn insert(&mut self, node: usize) {
+    fn insert(&mut self, node: NodeId) {
+        let node = node.index();
         self.0.resize(self.0.len().max(node / 64 + 1), 0);
         self.0[node / 64] |= 1 << (node % 64);
     }
 
-    pub(crate) fn contains(&self, node: usize) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        let node = node.index();
         self.0.get(node / 64).is_some_and(|word| word & (1 << (node % 64)) != 0)
     }
 
@@ -34,8 +38,10 @@ impl NodeSet {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.0.len() * 64).filter(|node| self.contains(*node))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = NodeId> + '_ {
+        (0..self.0.len() * 64)
+            .map(NodeId::from_index)
+            .filter(|node| self.contains(*node))
     }
 }
 
@@ -59,12 +65,12 @@ impl Group {
     }
 
     /// Ranks how likely this group's hash is correct: by the group's size, and then by having no node in `suspects`.
-    pub(crate) fn rank(&self, suspects: &BTreeSet<usize>) -> (usize, bool) {
+    pub(crate) fn rank(&self, suspects: &BTreeSet<NodeId>) -> (usize, bool) {
         let is_trusted = !self.members.iter().any(|node| suspects.contains(&node));
         (self.members.len(), is_trusted)
     }
 
-    fn add(&mut self, node: usize, header: Option<&Header>) {
+    fn add(&mut self, node: NodeId, header: Option<&Header>) {
         self.members.insert(node);
         if self.header.is_none() {
             self.header = header.cloned().map(Box::new);
@@ -80,7 +86,7 @@ pub(crate) struct Conflict {
     pub(crate) faults: Option<Vec<String>>,
     /// The nodes grouped by the hash that they reported, in order of first observation.
     pub(crate) groups: Vec<Group>,
-    last: BTreeMap<usize, usize>,
+    last: BTreeMap<NodeId, usize>,
 }
 
 /// The result of comparing a reported hash with the known ones.
@@ -112,7 +118,7 @@ impl AgreementTable {
     /// Records that `node` reported `hash` for `height`.
     pub(crate) fn insert(
         &mut self,
-        node: usize,
+        node: NodeId,
         height: u64,
         hash: &str,
         header: Option<&Header>,
@@ -153,14 +159,14 @@ impl AgreementTable {
     }
 
     /// Records that `node` has reported some hash for `height`. A height counts as compared once two nodes have.
-    fn mark_reported(&mut self, node: usize, height: u64) {
+    fn mark_reported(&mut self, node: NodeId, height: u64) {
         if let Some(row) = self.rows.get_mut(&height) {
             row.members.insert(node);
         }
     }
 
     /// Returns the hash that `node` last reported for `height`.
-    pub(crate) fn hash_from(&self, node: usize, height: u64) -> Option<&str> {
+    pub(crate) fn hash_from(&self, node: NodeId, height: u64) -> Option<&str> {
         if let Some(conflict) = self.conflicts.get(&height) {
             return conflict.last.get(&node).map(|&at| &*conflict.groups[at].hash);
         }
@@ -180,7 +186,7 @@ impl AgreementTable {
     }
 
     /// Whether `node` and another node have both reported some height from `from` on.
-    pub(crate) fn is_compared_from(&self, node: usize, from: u64) -> bool {
+    pub(crate) fn is_compared_from(&self, node: NodeId, from: u64) -> bool {
         self.rows
             .range(from..)
             .any(|(_, row)| row.members.contains(node) && row.members.len() >= 2)
@@ -188,7 +194,7 @@ impl AgreementTable {
 }
 
 impl Conflict {
-    fn insert(&mut self, node: usize, hash: &str, header: Option<&Header>) -> HashMatch {
+    fn insert(&mut self, node: NodeId, hash: &str, header: Option<&Header>) -> HashMatch {
         let at = self.groups.iter().position(|group| *group.hash == *hash);
         let at = at.unwrap_or_else(|| {
             self.groups.push(Group::new(hash));
@@ -217,7 +223,7 @@ impl Conflict {
     }
 
     /// Returns the first group with the highest [`Group::rank`], and the remaining groups.
-    pub(crate) fn split_majority(&self, suspects: &BTreeSet<usize>) -> (&Group, Vec<&Group>) {
+    pub(crate) fn split_majority(&self, suspects: &BTreeSet<NodeId>) -> (&Group, Vec<&Group>) {
         let rank = |at: &usize| (self.groups[*at].rank(suspects), Reverse(*at));
         let largest = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
         let others = self.groups.iter().enumerate().filter(|(at, _)| *at != largest);

@@ -177,5 +177,5 @@ fn a_wipe_accounts_for_every_transaction_that_the_node_may_have_had() {
 fn an_unanswered_lookup_leaves_only_its_node_unchecked() {
     let mut sim = settled(&plan(4), 0);
     recheck(&mut sim, None, 1);
-    assert_eq!(states(&sim.tear_down(), "transactions"), [(Unchecked, 1), (Held, 3)]);
+    assert_eq!(states(&sim.tear_down(), "transactions"), [(Unchecked, 1)]);
 }

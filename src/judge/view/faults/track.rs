@@ -1,11 +1,15 @@
 //! The lifecycle of one fault.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use trialnet_model::{
     Action, Condition, Expect, Fault, FaultDuration, Impact, Ms, Plan, Repeat, ScheduledFault, Targets, Window,
 };
 
+use crate::view::catch_up::CatchUp;
+use crate::view::faults::FaultId;
+use crate::view::nodes::{NodeId, to_node_ids};
 use crate::view::quorum::CutBaseline;
 
 /// The growth of the quorum height while one fault was active.
@@ -40,70 +44,193 @@ impl FaultBlocks {
 /// The lifecycle of a fault, built from the records.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultTrack {
-    pub(crate) fault: Fault,
-    pub(crate) impact: Impact,
+    pub(super) id: FaultId,
+    pub(super) fault: Fault,
+    pub(super) impact: Impact,
     /// Whether Kubernetes restarts the fault's targets automatically.
-    pub(crate) auto_restarts: bool,
+    pub(super) auto_restarts: bool,
     /// The index of the step that injects the fault; `None` for a chaos fault.
-    pub(crate) step: Option<usize>,
+    pub(super) step: Option<usize>,
     /// For a repetition of a repeated fault: the ID of the first injection.
-    pub(crate) repeat_of: Option<String>,
-    /// The indices of the target nodes. Empty for a fault on the leader until the leader is known.
-    pub(crate) targets: Vec<usize>,
+    pub(super) repeat_of: Option<String>,
+    /// The target nodes. Empty for a fault on the leader until the leader is known.
+    pub(super) targets: Arc<[NodeId]>,
     /// The other nodes that the fault has disconnected from the quorum, such as a validator whose sentries it kills.
     /// Like the targets, they may lag, and must catch up after the revert.
-    pub(crate) dependents: BTreeSet<usize>,
+    pub(super) dependents: BTreeSet<NodeId>,
     /// Those dependents that require a service which the fault takes down. They may also exit or stop responding.
-    required_by: BTreeSet<usize>,
-    pub(crate) planned: Option<Ms>,
-    pub(crate) injected: Option<Ms>,
-    pub(crate) verified: Option<Ms>,
-    pub(crate) reverted: Option<Ms>,
-    pub(crate) revert_verified: Option<Ms>,
+    required_by: BTreeSet<NodeId>,
+    pub(super) planned: Option<Ms>,
+    pub(super) injected: Option<Ms>,
+    pub(super) verified: Option<Ms>,
+    pub(super) reverted: Option<Ms>,
+    pub(super) revert_verified: Option<Ms>,
     /// When a probe found that the fault's effect was absent, had disappeared, or went beyond the declared effect.
-    pub(crate) no_effect: Option<Ms>,
+    pub(super) no_effect: Option<Ms>,
     /// Whether the fault had side effects, for example on nodes that it does not target.
-    pub(crate) exceeded_scope: bool,
+    pub(super) exceeded_scope: bool,
     /// When reverting the fault failed.
-    pub(crate) revert_failed: Option<Ms>,
-    /// For a fault that blocks disk writes: each target's height before the fault, by node index. Later blocks may be
+    pub(super) revert_failed: Option<Ms>,
+    /// For a fault that blocks disk writes: each target's height before the fault. Later blocks may be
     /// lost.
-    pub(crate) persisted_heights: BTreeMap<usize, u64>,
+    pub(super) persisted_heights: BTreeMap<NodeId, u64>,
     /// The first time that a target's pod or process was replaced during the fault. The replacement is not affected.
-    pub(crate) dropped: Option<Ms>,
+    pub(super) dropped: Option<Ms>,
     /// The targets whose pod or process was replaced during the fault, and when.
-    pub(crate) dropped_targets: BTreeMap<usize, Ms>,
-    /// The indices of the targets that a `start` step has restarted, and that the fault therefore no longer applies to.
-    pub(crate) released: BTreeSet<usize>,
+    pub(super) dropped_targets: BTreeMap<NodeId, Ms>,
+    /// The targets that a `start` step has restarted, and that the fault therefore no longer applies to.
+    pub(super) released: BTreeSet<NodeId>,
     /// When the revert began. From then on, the fault is no longer certainly in effect.
-    pub(crate) ending: Option<Ms>,
+    pub(super) ending: Option<Ms>,
     /// For an upgrade batch: whether its nodes halted at the upgrade height before the step stopped them.
-    pub(crate) halted_early: bool,
+    pub(super) halted_early: bool,
     /// When the fault was healed manually, as opposed to by a step or by expiry.
-    pub(crate) manual_heal: Option<Ms>,
+    pub(super) manual_heal: Option<Ms>,
     /// For an upgrade batch: when it passed the health check after its upgrade, or was rolled back.
-    pub(crate) gated: Option<Ms>,
+    pub(super) gated: Option<Ms>,
     /// When the fault's upgrade batch failed, or a restarted target did not come up. Both are failures of the chain.
-    pub(crate) failed: Option<Ms>,
+    pub(super) failed: Option<Ms>,
     /// How long the targets may take to catch up after the revert: the `expect.recovery` timeout, or `timeouts.settle`.
-    pub(crate) recovery_timeout: Ms,
-    /// The targets' progress in catching up; `None` until the revert is verified. Holds the height that they must
-    /// exceed, and for each node index the number of consecutive polls in which the node was caught up.
-    pub(crate) recovery: Option<(u64, BTreeMap<usize, u32>)>,
-    pub(crate) recovered: Option<Ms>,
+    pub(super) recovery_timeout: Ms,
+    /// The targets' progress in catching up; `None` until the revert is verified.
+    pub(super) catch_up: Option<CatchUp>,
+    pub(super) recovered: Option<Ms>,
     /// Why the fault was skipped instead of injected; `None` if it was not.
-    pub(crate) skipped: Option<String>,
+    pub(super) skipped: Option<String>,
     /// The height that the chain must not exceed if this fault halts it; `None` until the fault is verified.
-    pub(crate) cut: Option<CutBaseline>,
+    pub(super) cut: Option<CutBaseline>,
     /// The blocks committed while the fault was active; `None` until its effect is verified.
-    pub(crate) commits: Option<FaultBlocks>,
-    /// When each target's process first started again while the fault was declared, by node index.
-    pub(crate) restarted: BTreeMap<usize, Ms>,
+    pub(super) commits: Option<FaultBlocks>,
+    /// When each target's process first started again while the fault was declared.
+    pub(super) restarted: BTreeMap<NodeId, Ms>,
+}
+
+impl FaultTrack {
+    pub(crate) const fn id(&self) -> FaultId {
+        self.id
+    }
+
+    pub(crate) const fn fault(&self) -> &Fault {
+        &self.fault
+    }
+
+    pub(crate) const fn impact(&self) -> &Impact {
+        &self.impact
+    }
+
+    pub(crate) const fn auto_restarts(&self) -> bool {
+        self.auto_restarts
+    }
+
+    pub(crate) const fn step(&self) -> Option<usize> {
+        self.step
+    }
+
+    pub(crate) fn repeat_of(&self) -> Option<&str> {
+        self.repeat_of.as_deref()
+    }
+
+    pub(crate) const fn targets(&self) -> &Arc<[NodeId]> {
+        &self.targets
+    }
+
+    pub(crate) const fn dependents(&self) -> &BTreeSet<NodeId> {
+        &self.dependents
+    }
+
+    pub(crate) const fn planned(&self) -> Option<Ms> {
+        self.planned
+    }
+
+    pub(crate) const fn injected(&self) -> Option<Ms> {
+        self.injected
+    }
+
+    pub(crate) const fn verified(&self) -> Option<Ms> {
+        self.verified
+    }
+
+    pub(crate) const fn reverted(&self) -> Option<Ms> {
+        self.reverted
+    }
+
+    pub(crate) const fn revert_verified(&self) -> Option<Ms> {
+        self.revert_verified
+    }
+
+    pub(crate) const fn no_effect(&self) -> Option<Ms> {
+        self.no_effect
+    }
+
+    pub(crate) const fn exceeded_scope(&self) -> bool {
+        self.exceeded_scope
+    }
+
+    pub(crate) const fn revert_failed(&self) -> Option<Ms> {
+        self.revert_failed
+    }
+
+    pub(crate) const fn dropped(&self) -> Option<Ms> {
+        self.dropped
+    }
+
+    pub(crate) const fn dropped_targets(&self) -> &BTreeMap<NodeId, Ms> {
+        &self.dropped_targets
+    }
+
+    pub(crate) const fn released(&self) -> &BTreeSet<NodeId> {
+        &self.released
+    }
+
+    pub(crate) const fn ending(&self) -> Option<Ms> {
+        self.ending
+    }
+
+    pub(crate) const fn manual_heal(&self) -> Option<Ms> {
+        self.manual_heal
+    }
+
+    pub(crate) const fn gated(&self) -> Option<Ms> {
+        self.gated
+    }
+
+    pub(crate) const fn failed(&self) -> Option<Ms> {
+        self.failed
+    }
+
+    pub(crate) const fn recovery_timeout(&self) -> Ms {
+        self.recovery_timeout
+    }
+
+    pub(crate) const fn catch_up(&self) -> Option<&CatchUp> {
+        self.catch_up.as_ref()
+    }
+
+    pub(crate) const fn recovered(&self) -> Option<Ms> {
+        self.recovered
+    }
+
+    pub(crate) fn skipped(&self) -> Option<&str> {
+        self.skipped.as_deref()
+    }
+
+    pub(crate) const fn cut(&self) -> Option<&CutBaseline> {
+        self.cut.as_ref()
+    }
+
+    pub(crate) const fn commits(&self) -> Option<FaultBlocks> {
+        self.commits
+    }
+
+    pub(crate) const fn restarted(&self) -> &BTreeMap<NodeId, Ms> {
+        &self.restarted
+    }
 }
 
 impl FaultTrack {
     /// Creates a tracker for every fault in the plan: of steps, repetitions, upgrade batches and the chaos schedule.
-    pub(crate) fn all(plan: &Plan) -> Vec<Self> {
+    /// [`Faults`](super::Faults) assigns their IDs.
+    pub(super) fn all(plan: &Plan) -> Vec<Self> {
         let of_steps = plan
             .faults()
             .map(|(step, fault)| Self::new(plan, Some(step.index), fault));
@@ -135,12 +262,13 @@ impl FaultTrack {
     }
 
     fn new(plan: &Plan, step: Option<usize>, fault: &Fault) -> Self {
-        let targets = match &fault.targets {
+        let targets: Vec<usize> = match &fault.targets {
             Targets::Nodes(names) => plan.target_indices(names),
             Targets::Leader { .. } => Vec::new(),
         };
         let mut required_by = plan.nodes_down_with(&targets);
         required_by.retain(|node| fault.impact().offline && !targets.contains(node));
+        let required_by: BTreeSet<NodeId> = to_node_ids(required_by);
         let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
             Action::Expect(Expect {
                 condition: Condition::Recovery { of },
@@ -150,12 +278,13 @@ impl FaultTrack {
             _ => None,
         });
         Self {
+            id: FaultId::default(),
             fault: fault.clone(),
             impact: fault.impact(),
             auto_restarts: plan.auto_restarts(fault),
             step,
             repeat_of: None,
-            targets,
+            targets: to_node_ids(targets),
             dependents: required_by.clone(),
             required_by,
             planned: None,
@@ -176,7 +305,7 @@ impl FaultTrack {
             gated: None,
             failed: None,
             recovery_timeout: recovery_timeout.unwrap_or(plan.timeouts.settle),
-            recovery: None,
+            catch_up: None,
             recovered: None,
             skipped: None,
             cut: None,
@@ -202,14 +331,14 @@ impl FaultTrack {
 
     /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault, or
     /// requires a service that is a target.
-    pub(crate) fn applies_to(&self, node: usize) -> bool {
+    pub(crate) fn applies_to(&self, node: NodeId) -> bool {
         let is_current = !self.dropped_targets.contains_key(&node) && !self.released.contains(&node);
         self.targets.contains(&node) && is_current || self.required_by.contains(&node)
     }
 
     /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
     /// failures are accepted only for `recovery_timeout` after the replacement, so that the new process can start.
-    pub(crate) fn explains(&self, node: usize, now: Ms) -> bool {
+    pub(crate) fn explains(&self, node: NodeId, now: Ms) -> bool {
         let left = self.dropped_targets.get(&node);
         let targeted = self.targets.contains(&node) && !self.released.contains(&node);
         targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout) || self.required_by.contains(&node)
@@ -304,7 +433,7 @@ impl FaultTrack {
         match action {
             Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
             Action::Start { nodes } => {
-                let is_started = |i: &usize| plan.node_names([i]).iter().any(|name| nodes.contains(name));
+                let is_started = |i: &NodeId| plan.node_names([&i.index()]).iter().any(|name| nodes.contains(name));
                 self.ends_by_start() && self.targets.iter().any(is_started)
             }
             _ => false,
@@ -315,6 +444,18 @@ impl FaultTrack {
     /// Returns 0 if the fault is not reverted.
     pub(crate) fn recovery_start(&self) -> Ms {
         self.revert_verified.or(self.reverted).unwrap_or_default()
+    }
+
+    /// Returns the wait for the targets to catch up, from the verified revert until they have recovered.
+    pub(crate) fn awaited_catch_up(&self) -> Option<&CatchUp> {
+        self.catch_up.as_ref().filter(|_| self.recovered.is_none())
+    }
+
+    /// Returns the version that the targets run after the fault, if the fault is a rollout of that version.
+    pub(crate) fn rolled_out_version<'a>(&self, plan: &'a Plan) -> Option<&'a str> {
+        let change = plan.steps[self.step?].change.as_ref()?;
+        change.expect_version.as_ref()?;
+        Some(&change.group.as_ref()?.version)
     }
 
     /// Describes how the fault failed to work as declared, which invalidates results under it; `None` if it worked.
@@ -357,8 +498,17 @@ impl FaultTrack {
         self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
     }
 
+    /// Returns the nodes of which no process runs while the fault is active.
+    pub(crate) fn stopped_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let stops_all = self.impact.stops_running && self.fault.component.is_none();
+        self.targets
+            .iter()
+            .copied()
+            .filter(move |i| stops_all && self.applies_to(*i))
+    }
+
     /// Whether the fault currently keeps the node stopped or paused.
-    pub(crate) fn holds_down(&self, node: usize) -> bool {
+    pub(crate) fn holds_down(&self, node: NodeId) -> bool {
         let down = self.impact.terminates_processes || self.impact.pauses;
         down && self.is_declared() && self.applies_to(node)
     }

@@ -7,7 +7,7 @@ use crate::excuses::starvation::Starvation;
 use crate::view::View;
 use crate::view::load::LoadOutcome;
 use crate::view::load::commits::Commits;
-use crate::view::nodes::MAX_GAP;
+use crate::view::nodes::polls::MAX_GAP;
 use crate::view::steps::StepTrack;
 
 /// The share of a period's transactions that may be missing without any limit being reported.
@@ -58,20 +58,17 @@ pub(crate) struct LoadView<'a> {
 
 impl<'a> LoadView<'a> {
     fn all(view: &'a View) -> impl Iterator<Item = Self> {
-        view.run
-            .plan
-            .steps
-            .iter()
-            .zip(view.steps.iter())
-            .filter_map(move |(Step { action, .. }, step)| match action {
+        view.run.plan().steps.iter().zip(view.steps.iter()).filter_map(
+            move |(Step { action, .. }, step)| match action {
                 Action::Load(load) if !load.checked => Some(Self {
                     view,
                     load,
                     step,
-                    start: step.began?,
+                    start: step.began()?,
                 }),
                 _ => None,
-            })
+            },
+        )
     }
 
     pub(crate) fn find(view: &'a View, id: &str) -> Option<Self> {
@@ -85,7 +82,7 @@ impl<'a> LoadView<'a> {
 
     /// Returns the time up to which the load's totals are known.
     pub(crate) fn end(&self) -> Ms {
-        let last = self.step.load.counts.last().map_or(self.start, |(at, _)| *at);
+        let last = self.step.load().counts.last().map_or(self.start, |(at, _)| *at);
         self.load
             .duration
             .map_or(last, |duration| last.min(self.start + duration))
@@ -94,13 +91,13 @@ impl<'a> LoadView<'a> {
     /// Whether the load has run between two times, or may still do so. A load that began together with the period
     /// counts, although its record may be a moment later.
     pub(crate) fn may_cover(&self, from: Ms, to: Ms) -> bool {
-        self.start <= from + self.view.run.plan.network.block_time && (self.step.is_running() || self.end() >= to)
+        self.start <= from + self.view.run.plan().network.block_time && (self.step.is_running() || self.end() >= to)
     }
 
     /// Whether the load's transactions have been counted in all blocks that were committed by the time `to`.
     pub(crate) fn has_read_blocks(&self, to: Ms) -> bool {
-        let track = &self.step.load;
-        let is_read = track.read_height.max(self.step.start_height) >= self.view.chain.heights.quorum
+        let track = self.step.load();
+        let is_read = track.read_height.max(self.step.start_height()) >= self.view.chain.quorum_height()
             || track.blocks.last().is_some_and(|block| block.at > to)
             || track
                 .counts
@@ -113,13 +110,15 @@ impl<'a> LoadView<'a> {
     /// Checks at the end of the run that some accepted transactions were committed, and that the last ones did not
     /// fail. `is_failing` says whether the last tracked ones failed.
     pub(crate) fn check_commits(&self, is_failing: bool) -> LoadOutcome {
-        let is_read = self.has_read_blocks(self.view.run.now.since(MAX_GAP).max(self.end()));
-        self.step.load.check_commits(&self.view.run.plan, is_failing, is_read)
+        let is_read = self.has_read_blocks(self.view.run.now().since(MAX_GAP).max(self.end()));
+        self.step
+            .load()
+            .check_commits(self.view.run.plan(), is_failing, is_read)
     }
 
     /// Returns by how much one of the load's totals grew between two times, interpolating between its records.
     pub(crate) fn increase(&self, from: Ms, to: Ms, total: fn(&LoadCounts) -> u64) -> f64 {
-        let records = &self.step.load.counts;
+        let records = &self.step.load().counts;
         let point = |(at, counts): &(Ms, LoadCounts)| (*at, total(counts) as f64);
         let value_at = |time: Ms| {
             let (earlier, later) = records.split_at(records.partition_point(|(at, _)| *at <= time));
@@ -133,7 +132,7 @@ impl<'a> LoadView<'a> {
 
     /// Returns the transactions in the blocks that were committed after `from` and up to `to`.
     pub(crate) fn commits(&self, from: Ms, to: Ms) -> Commits {
-        let track = &self.step.load;
+        let track = self.step.load();
         track.count_commits(
             self.load,
             track.blocks.iter().filter(|block| from < block.at && block.at <= to),
@@ -144,10 +143,10 @@ impl<'a> LoadView<'a> {
     ///
     /// Time in which a block was overdue always stays in the period, so that a halt or a slow start lowers the rate.
     fn align(&self, from: Ms, to: Ms) -> (Ms, Ms) {
-        let block_time = self.view.run.plan.network.block_time;
-        let precision = self.view.run.plan.poll_interval();
+        let block_time = self.view.run.plan().network.block_time;
+        let precision = self.view.run.plan().poll_interval();
         let reach = block_time * ALIGN_BLOCKS;
-        let blocks = self.step.load.blocks.iter().skip_while(|block| block.included() == 0);
+        let blocks = self.step.load().blocks.iter().skip_while(|block| block.included() == 0);
         let times = blocks.map(|block| block.at);
         let block_before = |edge: Ms| {
             let last = times.clone().take_while(|at| *at <= edge).last();
@@ -237,7 +236,7 @@ impl<'a> LoadView<'a> {
     /// second, which must be recent.
     pub(crate) fn count_overdue(&self, from: Ms, to: Ms, limit: Ms) -> u64 {
         let (earliest, latest) = (from.since(limit), to.since(limit));
-        let last_block = self.step.load.waiting.iter().rfind(|(at, _)| *at <= to);
+        let last_block = self.step.load().waiting.iter().rfind(|(at, _)| *at <= to);
         let before_block = last_block.map_or(0, |(at, waited)| {
             waited.count_up_to(at.since(earliest)) - waited.count_up_to(at.since(latest))
         });
@@ -252,7 +251,7 @@ impl<'a> LoadView<'a> {
     }
 
     pub(crate) fn last_error(&self, since: Ms) -> Option<&str> {
-        let last = self.step.load.last_error.as_ref();
+        let last = self.step.load().last_error.as_ref();
         last.filter(|(at, _)| *at > since).map(|(_, error)| error.as_str())
     }
 
@@ -261,13 +260,13 @@ impl<'a> LoadView<'a> {
     pub(crate) fn baseline(&self, until: Ms) -> Result<(f64, Latencies), Undecided> {
         let is_disturbed = |from: Ms, to: Ms| {
             self.view.faults.iter().any(|tracked| {
-                let over = tracked.recovered.or(tracked.gated);
-                tracked.planned.is_some_and(|planned| planned < to) && over.is_none_or(|over| over > from)
+                let over = tracked.recovered().or(tracked.gated());
+                tracked.planned().is_some_and(|planned| planned < to) && over.is_none_or(|over| over > from)
             })
         };
         let pairs = self
             .step
-            .load
+            .load()
             .blocks
             .windows(2)
             .skip_while(|pair| pair[0].included() == 0);
@@ -275,10 +274,10 @@ impl<'a> LoadView<'a> {
         let time = Ms(pairs.iter().map(|pair| pair[1].at.since(pair[0].at).0).sum());
         let commits = self
             .step
-            .load
+            .load()
             .count_commits(self.load, pairs.iter().map(|pair| &pair[1]));
         let succeeded = commits.estimate().ok_or(Undecided::UnreadResults)?;
-        if time < self.view.run.plan.network.block_time * MIN_BLOCKS || succeeded == 0.0 {
+        if time < self.view.run.plan().network.block_time * MIN_BLOCKS || succeeded == 0.0 {
             return Err(Undecided::NoBaseline);
         }
         Ok((succeeded / seconds(time), commits.possible()))
@@ -293,7 +292,7 @@ impl<'a> LoadView<'a> {
         let (offered, accepted) = (self.load.rate * seconds(time), increase(|counts| counts.accepted));
         let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
         let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
-        let in_one_block = accepted / seconds(time) * seconds(self.view.run.plan.network.block_time);
+        let in_one_block = accepted / seconds(time) * seconds(self.view.run.plan().network.block_time);
         let (commits, aligned_time) = self.aligned_commits(from, to);
         let included = commits.included() as f64;
         let backlog = accepted - in_one_block - included / aligned_time * seconds(time);
@@ -344,10 +343,10 @@ impl<'a> LoadView<'a> {
         let (start, end) = (self.start, self.end());
         let mut faults = Vec::from_iter(self.view.faults.iter().filter_map(|tracked| {
             let (from, to) = (
-                tracked.planned?.max(start),
-                tracked.revert_verified.unwrap_or(end).min(end),
+                tracked.planned()?.max(start),
+                tracked.revert_verified().unwrap_or(end).min(end),
             );
-            (from <= to).then_some((from, to, &tracked.fault.id))
+            (from <= to).then_some((from, to, &tracked.fault().id))
         }));
         faults.sort();
         let mut periods = vec![("total".to_owned(), start, end)];
@@ -363,7 +362,7 @@ impl<'a> LoadView<'a> {
                 .map_or(end, |(next, ..)| *next);
             periods.extend([(format!("during {id}"), *from, *to), (format!("after {id}"), *to, next)]);
         }
-        periods.retain(|(_, from, to)| to.since(*from) >= self.view.run.plan.network.block_time);
+        periods.retain(|(_, from, to)| to.since(*from) >= self.view.run.plan().network.block_time);
         periods
             .into_iter()
             .map(|(name, from, to)| self.summarize(starvation, name, from, to))

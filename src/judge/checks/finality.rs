@@ -1,0 +1,102 @@
+//! `max-finality-stall`: while a quorum is online, the chain keeps finalizing blocks, and so does each node.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Record, Sample};
+use trialnet_model::{Invariant, Ms};
+
+use crate::check::{Check, CheckId};
+use crate::checks::responses::each_polled_node;
+use crate::findings::DraftFinding;
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::Obligations;
+use crate::text::format_duration;
+use crate::view::View;
+use crate::view::nodes::NodeId;
+
+const MAX_FINALITY_STALL: CheckId = CheckId::Invariant(Invariant::MaxFinalityStall);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct FinalityStall {
+    /// When each node was last exempt. Its timeout starts no earlier.
+    exempt_until: BTreeMap<NodeId, Ms>,
+}
+
+impl Check for FinalityStall {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        let Some(limit) = view.run.plan().invariants.max_finality_stall else {
+            return;
+        };
+        let limit = match view.run.plan().network.epoch() {
+            Some(_) => limit,
+            None => limit + view.quorum.liveness().delay_allowance,
+        };
+        if let Record::RpcFailure { node, sent, .. } = record
+            && let Some(i) = view.nodes.id_of(node)
+            && view.exemptions().of_rpc(i).is_some()
+        {
+            self.exempt_until.insert(i, *sent);
+        }
+        ledger.evaluate_poll(view, MAX_FINALITY_STALL, record, |i, sample, ledger| {
+            self.evaluate(view, i, sample, limit, ledger)
+        });
+    }
+
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        match view.run.plan().invariants.max_finality_stall {
+            Some(_) => vec![Obligations::continuous(MAX_FINALITY_STALL, each_polled_node(view))],
+            // `recovery` still requires that the blocks of the steps become final.
+            None if view.chain.finalized_height().is_some() => {
+                let reason = "it has no default, because `max-stall` is disabled";
+                vec![Obligations::waived(MAX_FINALITY_STALL, reason)]
+            }
+            None => Vec::new(),
+        }
+    }
+}
+
+impl FinalityStall {
+    fn evaluate(&mut self, view: &View, i: NodeId, sample: &Sample, limit: Ms, ledger: &Ledger) -> Evaluation {
+        let Some(finalizing_since) = view.quorum.liveness().finalizing_since else {
+            return Evaluation::Exempt(view.exemptions().explain_halt());
+        };
+        if let Some(exemption) = view.exemptions().of_lag(i) {
+            self.exempt_until.insert(i, sample.sent);
+            return Evaluation::Exempt(exemption);
+        }
+        let due_since = finalizing_since
+            .max(view.run.ready().unwrap_or(sample.sent))
+            .max(view.chain.synced());
+        let polls = view.nodes[i].polls();
+        // If no node finalizes, the finding names none.
+        let (subject, height, began) = match due_since.max(view.chain.finalized_grew()) {
+            began if sample.sent.since(began) > limit => (None, view.chain.finalized_height(), began),
+            _ if polls.finalized() >= view.chain.finalized_height() => return Evaluation::Fine,
+            _ => {
+                let exempt_until = self.exempt_until.get(&i).copied().unwrap_or_default();
+                let began = due_since.max(polls.finalized_grew()).max(exempt_until);
+                (Some(i), polls.finalized(), began)
+            }
+        };
+        let Some(from) = ledger.timeout_start(MAX_FINALITY_STALL, subject, began) else {
+            return Evaluation::StillViolated;
+        };
+        let duration = sample.sent.since(from);
+        if duration <= limit {
+            return Evaluation::Fine;
+        }
+        let height = height.unwrap_or(0);
+        let others = match subject.and(view.chain.finalized_height()) {
+            Some(highest) => format!("another node has finalized {highest}"),
+            None => view.nodes.describe_heights(),
+        };
+        let expected = format!("the finalized height grows within {limit}");
+        let observed = format!(
+            "finalized height stayed at {height} for {}; {others}",
+            format_duration(duration)
+        );
+        let draft = DraftFinding::new(FindingCode::LivenessFinality, from, expected, observed);
+        draft.on_node(subject).at_height(height).after_timeout(limit).into()
+    }
+}

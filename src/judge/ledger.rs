@@ -1,0 +1,226 @@
+//! The record of what the checks have evaluated. It is the only evidence on which an obligation can hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::record::{Record, Sample};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Invariant, Ms};
+
+use crate::check::CheckId;
+use crate::excuses::Excuse;
+use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
+use crate::view::View;
+use crate::view::exemptions::Exemption;
+use crate::view::nodes::NodeId;
+
+/// How long after the network is ready a node may be evaluated, and still count as exempt from the first step on.
+const FIRST_STEP_TIME: Ms = Ms::secs(1);
+
+/// The node that an evaluation is about; `None` for the network as a whole.
+pub(crate) type Subject = Option<NodeId>;
+
+/// What a check concludes from one piece of evidence.
+#[derive(Clone, Debug)]
+pub(crate) enum Evaluation {
+    /// The evidence could have violated the check, and does not.
+    Fine,
+    Violated(Box<DraftFinding>),
+    /// A violation continues that already has its finding.
+    StillViolated,
+    /// The check does not apply, whatever the evidence shows.
+    Exempt(Exemption),
+}
+
+impl From<DraftFinding> for Evaluation {
+    fn from(draft: DraftFinding) -> Self {
+        Self::Violated(Box::new(draft))
+    }
+}
+
+/// The sum of the evaluations of one check on one subject.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tally {
+    was_fine: bool,
+    /// Whether an evaluation was fine between the beginning of the first step and the end of the last.
+    was_fine_in_steps: bool,
+    /// The latest exemption in that period.
+    exemption_in_steps: Option<Exemption>,
+    /// The total time of each exemption, without the current one.
+    exempt_times: BTreeMap<Exemption, Ms>,
+    /// The exemption of the latest evaluation, and since when it has applied.
+    current_exemption: Option<(Exemption, Ms)>,
+    /// When the last violation was reported, and whether it had an excuse.
+    last_violation: Option<(Ms, bool)>,
+}
+
+impl Tally {
+    /// Adds an evaluation that was fine, or else had this `exemption`. It applies until the next one.
+    fn add(&mut self, view: &View, exemption: Option<Exemption>) {
+        let now = view.run.now();
+        if let Some(ready) = view.run.ready().filter(|_| view.run.settling().is_none()) {
+            let is_first_step = self.exemption_in_steps.is_none() && now <= ready + FIRST_STEP_TIME;
+            self.was_fine_in_steps |= exemption.is_none() && !is_first_step;
+            self.exemption_in_steps = exemption.or(self.exemption_in_steps);
+        }
+        self.was_fine |= exemption.is_none();
+        if self.current_exemption.map(|(current, _)| current) != exemption {
+            self.exempt_times = self.exempt_times(view);
+            self.current_exemption = exemption.map(|exemption| (exemption, now));
+        }
+    }
+
+    pub(crate) const fn was_fine(&self) -> bool {
+        self.was_fine
+    }
+
+    /// Returns the last exemption of a subject that was exempt from the first step to the last.
+    pub(crate) fn exempt_throughout(&self) -> Option<Exemption> {
+        self.exemption_in_steps.filter(|_| !self.was_fine_in_steps)
+    }
+
+    /// Returns for how long each exemption has applied between the network's readiness and its teardown.
+    pub(crate) fn exempt_times(&self, view: &View) -> BTreeMap<Exemption, Ms> {
+        let mut times = self.exempt_times.clone();
+        if let Some((exemption, since)) = self.current_exemption {
+            let end = view.run.closed().unwrap_or(view.run.now());
+            let time = times.entry(exemption).or_default();
+            *time = *time + end.since(since.max(view.run.ready().unwrap_or(end)));
+        }
+        times
+    }
+}
+
+/// The evaluations and the findings of all checks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ledger {
+    accounts: BTreeMap<CheckId, Account>,
+    findings: Findings,
+}
+
+/// The evaluations and the findings of one check.
+#[derive(Clone, Debug, Default)]
+struct Account {
+    tallies: BTreeMap<Subject, Tally>,
+    /// Indices into [`Findings::entries`].
+    findings: BTreeSet<usize>,
+}
+
+impl Ledger {
+    /// Collects the excuses that `record` shows, before the checks get it.
+    pub(crate) fn observe(&mut self, view: &View, record: &Record) {
+        self.findings.observe(view, record);
+    }
+
+    /// Records an evaluation of `check` on `subject`.
+    pub(crate) fn record(&mut self, view: &View, check: CheckId, subject: Subject, evaluation: Evaluation) {
+        match evaluation {
+            Evaluation::Fine => self.tally_mut(check, subject).add(view, None),
+            Evaluation::Exempt(exemption) => self.tally_mut(check, subject).add(view, Some(exemption)),
+            Evaluation::Violated(draft) => drop(self.report(view, check, *draft)),
+            Evaluation::StillViolated => {}
+        }
+    }
+
+    /// If `record` is the result of a status poll, records its evaluation: `evaluate` for a response, and for a failed
+    /// poll the exemption that accounts for it. Any other failed poll is a matter for the check `rpc`.
+    pub(crate) fn evaluate_poll(
+        &mut self,
+        view: &View,
+        check: CheckId,
+        record: &Record,
+        evaluate: impl FnOnce(NodeId, &Sample, &Self) -> Evaluation,
+    ) {
+        if let Some((i, sample)) = view.new_sample() {
+            let evaluation = evaluate(i, sample, self);
+            self.record(view, check, Some(i), evaluation);
+        } else if let Record::RpcFailure { node, .. } = record
+            && let Some(i) = view.nodes.id_of(node)
+            && let Some(exemption) = view.exemptions().of_rpc(i)
+        {
+            self.record(view, check, Some(i), Evaluation::Exempt(exemption));
+        }
+    }
+
+    /// Stores a finding that fails `check`, or that leaves it unchecked, unless the check is disabled. Returns the
+    /// finding's excuse.
+    pub(crate) fn report(&mut self, view: &View, check: CheckId, draft: DraftFinding) -> Option<Excuse> {
+        let is_disabled = check
+            .invariant()
+            .is_some_and(|invariant| view.run.is_disabled(invariant));
+        // A pod that was removed externally has its own finding, and explains the errors of faults and processes.
+        let follows_processes = matches!(check, CheckId::FAULTS | CheckId::Invariant(Invariant::Restarts));
+        if is_disabled || draft.class == Class::Infrastructure && follows_processes && self.findings.has_lost_pod(view)
+        {
+            return None;
+        }
+        let subject = draft.node;
+        let (index, excuse) = self.findings.add(view, draft)?;
+        self.accounts.entry(check).or_default().findings.insert(index);
+        self.tally_mut(check, subject).last_violation = Some((view.run.now(), excuse.is_some()));
+        excuse
+    }
+
+    /// Like [`Self::report`] for the expectation of a step. A safety violation that an invariant has already reported
+    /// is attributed to the step instead.
+    pub(crate) fn report_for_step(&mut self, view: &View, check: CheckId, draft: DraftFinding) -> Option<Excuse> {
+        if draft.class == Class::SafetyViolated
+            && let Some(index) = self.findings.assign_to_step(&draft)
+        {
+            self.accounts.entry(check).or_default().findings.insert(index);
+            return None;
+        }
+        self.report(view, check, draft)
+    }
+
+    /// Stores a finding about the run that belongs to no check, such as an error of the backend.
+    pub(crate) fn report_on_run(&mut self, view: &View, draft: DraftFinding) {
+        self.findings.add(view, draft);
+    }
+
+    /// Returns the start of the timeout of a lasting failure, such as a stall, that began at `began`; `None` if that
+    /// failure already has its finding. After an excused finding the timeout starts again, so that a failure that
+    /// outlasts its excuse is still reported.
+    pub(crate) fn timeout_start(&self, check: CheckId, subject: Subject, began: Ms) -> Option<Ms> {
+        match self.tally(check, subject).and_then(|tally| tally.last_violation) {
+            Some((at, is_excused)) if at > began => is_excused.then_some(at),
+            _ => Some(began),
+        }
+    }
+
+    /// Whether a finding reports that node `i` does not respond or has exited.
+    pub(crate) fn reports_down(&self, view: &View, i: NodeId) -> bool {
+        let is_down = |entry: &FindingEntry| {
+            entry.draft.node == Some(i) && matches!(entry.draft.symptom, Symptom::MissedDeadline { .. })
+        };
+        view.nodes.has_crashed(&view.run, i)
+            || view.nodes[i].polls().rpc_failure().is_some() && self.findings_of(CheckId::RPC).any(is_down)
+    }
+
+    pub(crate) fn tally(&self, check: CheckId, subject: Subject) -> Option<&Tally> {
+        self.accounts.get(&check)?.tallies.get(&subject)
+    }
+
+    fn tally_mut(&mut self, check: CheckId, subject: Subject) -> &mut Tally {
+        let account = self.accounts.entry(check).or_default();
+        account.tallies.entry(subject).or_default()
+    }
+
+    /// Returns the findings of one check, in order of detection.
+    pub(crate) fn findings_of(&self, check: CheckId) -> impl Iterator<Item = &FindingEntry> {
+        let indices = self
+            .accounts
+            .get(&check)
+            .into_iter()
+            .flat_map(|account| &account.findings);
+        indices.map(|index| &self.findings.entries()[*index])
+    }
+
+    pub(crate) const fn findings(&self) -> &Findings {
+        &self.findings
+    }
+
+    /// Returns the findings that were added since the last call.
+    pub(crate) fn take_new_findings(&mut self) -> Vec<FindingEntry> {
+        self.findings.take_new()
+    }
+}

@@ -1,0 +1,231 @@
+//! Which faults and steps exempt a node from which checks. A fault exempts only from the failures that it can cause.
+//!
+//! Every answer names its cause, which the [`Ledger`](crate::ledger::Ledger) adds up for the report.
+
+use trialnet_model::{Action, Invariant, Ms, Step};
+
+use crate::view::faults::track::FaultTrack;
+use crate::view::faults::{FaultId, Faults};
+use crate::view::nodes::{NodeId, Nodes};
+use crate::view::quorum::Quorum;
+use crate::view::run::Run;
+use crate::view::steps::Steps;
+
+/// The probability per block below which a delay is not accepted as the cause of a reorganization of final blocks.
+const NEGLIGIBLE_PROBABILITY: f64 = 1e-6;
+
+/// The reason why a check does not apply to a node at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Exemption {
+    /// This fault can cause the failure.
+    Fault(FaultId),
+    /// The step with this index can cause the failure.
+    Step(usize),
+    /// The step with this index declares that the quorum calculation is wrong for its faults.
+    Overruled(usize),
+    /// The node, or a node that the quorum needs, has not been started or is still catching up after its start.
+    LateStart,
+    /// The topology gives the node no route to a quorum, as for a seed node.
+    Topology,
+    /// The node's process has exited unexpectedly.
+    Crash,
+    /// An infrastructure error has occurred on the node.
+    InfraError,
+}
+
+/// Answers what accounts for each kind of failure of a node now. `None` means that the failure would be a finding.
+pub(crate) struct Exemptions<'a> {
+    pub(super) run: &'a Run,
+    pub(super) nodes: &'a Nodes,
+    pub(super) quorum: &'a Quorum,
+    pub(super) faults: &'a Faults,
+    pub(super) steps: &'a Steps,
+}
+
+impl Exemptions<'_> {
+    /// Returns the exemption from an exit that trialnet did not request, of one component of node `i` or of any. A
+    /// fault that terminates a component once accounts only for exits before its restart.
+    pub(crate) fn of_exit(&self, i: NodeId, component: Option<&str>) -> Option<Exemption> {
+        // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
+        // being reverted.
+        if self.nodes[i].data().is_starting_corrupted() {
+            return None;
+        }
+        let restarted = component.filter(|component| self.nodes[i].process().restarted().contains(*component));
+        let is_over = |tracked: &FaultTrack| restarted.is_some_and(|component| tracked.terminates_once(component));
+        self.find_declared(i, |tracked| tracked.impact().explains_exit && !is_over(tracked))
+            .or_else(|| self.of_kubernetes_restart(i))
+    }
+
+    /// Returns the exemption from a stop or a restart of a process of node `i`.
+    pub(crate) fn of_restart(&self, i: NodeId) -> Option<Exemption> {
+        if self.nodes[i].is_twin() {
+            return Some(Exemption::LateStart);
+        }
+        self.find_declared(i, FaultTrack::restarts_processes)
+            .or_else(|| self.of_kubernetes_restart(i))
+    }
+
+    /// Kubernetes may carry out an eviction that a step expects it to refuse, and may kill an attached pod whose
+    /// liveness probe fails under a pause.
+    fn of_kubernetes_restart(&self, i: NodeId) -> Option<Exemption> {
+        let is_attached = || self.run.plan().is_attached(self.nodes[i].name());
+        let pauses = |tracked: &FaultTrack| {
+            tracked.impact().pauses && tracked.may_be_in_effect(self.run.now()) && tracked.explains(i, self.run.now())
+        };
+        self.of_eviction(i)
+            .or_else(|| self.find(|tracked| pauses(tracked) && is_attached()))
+    }
+
+    fn of_eviction(&self, i: NodeId) -> Option<Exemption> {
+        self.steps.find_eviction(self.run, self.nodes, i).map(Exemption::Step)
+    }
+
+    /// Returns the exemption from failed requests to node `i`.
+    pub(crate) fn of_rpc(&self, i: NodeId) -> Option<Exemption> {
+        let node = &self.nodes[i];
+        let is_starting = !node.started() && !self.nodes.is_service(i) || node.join_by().is_some();
+        self.find_in_effect(|tracked| tracked.impact().explains_rpc_failure && tracked.explains(i, self.run.now()))
+            .or_else(|| self.of_eviction(i))
+            .or(is_starting.then_some(Exemption::LateStart))
+            .or(node.process().crashed().then_some(Exemption::Crash))
+            .or(node.has_infra_error().then_some(Exemption::InfraError))
+    }
+
+    /// Returns the exemption from a lag of any size on node `i`. A delay causes only [a bounded one](Self::find_delay).
+    pub(crate) fn of_lag(&self, i: NodeId) -> Option<Exemption> {
+        let node = &self.nodes[i];
+        // Under a partition, the node's side decides.
+        let stops = |tracked: &FaultTrack| {
+            let impact = tracked.impact();
+            impact.may_stop_following() && !impact.partitions && tracked.explains(i, self.run.now())
+                || tracked.dependents().contains(&i)
+        };
+        self.find_in_effect(stops)
+            .or_else(|| self.of_separation())
+            .or((node.is_twin()).then_some(Exemption::LateStart))
+            .or_else(|| self.of_missing_quorum(i))
+            .or(node.has_infra_error().then_some(Exemption::InfraError))
+    }
+
+    fn of_missing_quorum(&self, i: NodeId) -> Option<Exemption> {
+        if self.quorum.is_connected(i) {
+            return None;
+        }
+        let is_seed = self.run.plan().network.discovery.seed_nodes().contains(&i.index());
+        Some(match self.find_in_effect(|tracked| !tracked.impact().only_degrades()) {
+            _ if is_seed => Exemption::Topology,
+            Some(fault) if !self.nodes[i].is_absent() => fault,
+            _ => Exemption::LateStart,
+        })
+    }
+
+    /// Returns the latest fault that delays the links of node `i`, and the sum of all such delays.
+    pub(crate) fn find_delay(&self, i: NodeId) -> Option<(Exemption, Ms)> {
+        let delays = |tracked: &FaultTrack| tracked.impact().max_delay > Ms(0) && tracked.explains(i, self.run.now());
+        let latest = self.find_in_effect(delays)?;
+        let all = self.in_effect().filter(|tracked| delays(tracked));
+        Some((latest, all.fold(Ms(0), |sum, tracked| sum + tracked.impact().max_delay)))
+    }
+
+    /// Returns why the chain need not commit or finalize blocks, given that the quorum calculation says so.
+    pub(crate) fn explain_halt(&self) -> Exemption {
+        let may_halt = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().only_degrades();
+        let overruled = self.quorum.liveness().overruled_by.map(Exemption::Overruled);
+        overruled
+            .or_else(|| self.find_in_effect(may_halt))
+            .unwrap_or(Exemption::LateStart)
+    }
+
+    /// Returns why node `i` may be on a branch of any length that it will abandon: a fault from which the chain has
+    /// not recovered, or the node's start. None of its blocks becomes final meanwhile.
+    pub(crate) fn of_divergence(&self, i: NodeId) -> Option<Exemption> {
+        if !self.run.plan().network.consensus.can_diverge() {
+            return None;
+        }
+        // A node that is down or slow cannot make the others abandon their blocks.
+        let affects = |tracked: &FaultTrack| {
+            let impact = tracked.impact();
+            let is_local = impact.explains_exit || impact.pauses || impact.only_degrades() && !impact.on_links;
+            self.may_cause_branches(tracked) && (!is_local || tracked.targets().contains(&i))
+        };
+        self.find(affects)
+            .or_else(|| self.of_separation())
+            .or(self.nodes[i].join_by().map(|_| Exemption::LateStart))
+    }
+
+    /// Returns the fault that may have split a network whose nodes can diverge. Each side then has its own pace.
+    pub(crate) fn of_separation(&self) -> Option<Exemption> {
+        let network = &self.run.plan().network;
+        if !network.consensus.can_diverge() {
+            return None;
+        }
+        // Without a full mesh, a node that is down may be the only link between the others.
+        let is_linked = |a, b| network.links.contains(&(a, b)) || network.links.contains(&(b, a));
+        let is_mesh = || (0..network.nodes.len()).all(|a| (0..a).all(|b| is_linked(a, b)));
+        self.find(|tracked| self.may_cause_branches(tracked) && (tracked.impact().cuts_links || !is_mesh()))
+    }
+
+    /// Whether a fault from which the chain has not recovered can keep nodes on different branches beyond the finality
+    /// depth.
+    fn may_cause_branches(&self, tracked: &FaultTrack) -> bool {
+        let is_unrecovered =
+            tracked.planned().is_some() && tracked.skipped().is_none() && tracked.recovered().is_none();
+        is_unrecovered
+            && (tracked.impact().may_stop_following() || self.may_outlast_finality(tracked.impact().max_delay))
+    }
+
+    /// Two branches both grow only if each gets a block within the `delay` after the other. For one block, the
+    /// probability is about the ratio of the delay to the block time.
+    fn may_outlast_finality(&self, delay: Ms) -> bool {
+        let plan = self.run.plan();
+        // If only steps make blocks, they can follow each other at once.
+        if self.run.is_disabled(Invariant::MaxStall) {
+            return delay > Ms(0);
+        }
+        let per_block = delay.duration().div_duration_f64(plan.network.block_time.duration());
+        let depth = i32::try_from(plan.network.consensus.max_trailing_blocks(0)).unwrap_or(i32::MAX);
+        per_block.powi(depth) > NEGLIGIBLE_PROBABILITY
+    }
+
+    /// Returns the fault or step that has run the key of node `i` twice, or has tampered with the node's signing state.
+    /// Evidence can be committed long after it.
+    pub(crate) fn of_double_sign(&self, i: NodeId) -> Option<Exemption> {
+        let by_fault = |tracked: &FaultTrack| {
+            let resets_signing_state = tracked.fault().wipe && tracked.fault().keep.is_empty();
+            let is_unsafe = tracked.impact().duplicates_key || resets_signing_state;
+            is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&i)
+        };
+        let by_step = |step: &Step| {
+            let nodes = match &step.action {
+                Action::Snapshot(snapshot) if snapshot.resets_signing_state => &snapshot.nodes,
+                Action::CorruptFiles(corrupt) => &corrupt.nodes,
+                _ => return false,
+            };
+            self.steps[step.index].began().is_some() && nodes.contains(self.nodes[i].name())
+        };
+        self.find(by_fault)
+            .or_else(|| self.run.plan().steps.iter().position(by_step).map(Exemption::Step))
+    }
+
+    /// Returns the last fault of the plan that `accepts`.
+    fn find(&self, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
+        let found = self.faults.iter().rfind(|tracked| accepts(tracked))?;
+        Some(Exemption::Fault(found.id()))
+    }
+
+    /// Like [`Self::find`], among the declared faults that account for failures of node `i`.
+    fn find_declared(&self, i: NodeId, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
+        self.find(|tracked| tracked.is_declared() && accepts(tracked) && tracked.explains(i, self.run.now()))
+    }
+
+    /// Like [`Self::find`], among the faults that are active or whose targets are still catching up.
+    fn find_in_effect(&self, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
+        let found = self.in_effect().rfind(|tracked| accepts(tracked))?;
+        Some(Exemption::Fault(found.id()))
+    }
+
+    fn in_effect(&self) -> impl DoubleEndedIterator<Item = &FaultTrack> {
+        self.quorum.liveness().set.iter().map(|fault| &self.faults[*fault])
+    }
+}

@@ -1,0 +1,101 @@
+//! Detects when the [`Quorum`](super::Quorum) must be computed again, by comparing its inputs with the previous ones.
+//!
+//! The calculation is too slow to run for every record. The unit tests do run it every time, and fail if its result
+//! changes while these inputs do not.
+
+use std::sync::Arc;
+
+use crate::view::calculator::Calculator;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::{NodeId, NodeTrack};
+use crate::view::run::Run;
+
+/// The state from which the quorum was last computed.
+#[derive(Clone, Debug, Default)]
+pub(in crate::view) struct QuorumInputs {
+    nodes: Vec<NodeInput>,
+    faults: Vec<Option<FaultInput>>,
+    powers: Vec<u64>,
+    /// A step that is sent during the run may overrule the calculation.
+    step_count: usize,
+    /// The steps whose validator changes may halt the chain.
+    halting_steps: Vec<usize>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NodeInput {
+    started: bool,
+    is_absent: bool,
+    may_be_offline: bool,
+    max_peers: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FaultInput {
+    may_be_in_effect: bool,
+    is_certain: bool,
+    is_declared: bool,
+    is_reverted: bool,
+    is_dropped: bool,
+    targets: Arc<[NodeId]>,
+    released_count: usize,
+    max_unavailable: Option<usize>,
+}
+
+impl NodeInput {
+    fn of(node: &NodeTrack) -> Self {
+        Self {
+            started: node.started(),
+            is_absent: node.is_absent(),
+            may_be_offline: node.may_be_offline(),
+            max_peers: node.answers().max_peers(),
+        }
+    }
+}
+
+impl FaultInput {
+    /// Returns `None` if the fault has not begun.
+    fn of(run: &Run, tracked: &FaultTrack) -> Option<Self> {
+        tracked.planned()?;
+        Some(Self {
+            may_be_in_effect: tracked.may_be_in_effect(run.now()),
+            is_certain: tracked.is_certain(run.now()),
+            is_declared: tracked.is_declared(),
+            is_reverted: tracked.revert_verified().is_some(),
+            is_dropped: tracked.dropped().is_some(),
+            targets: Arc::clone(tracked.targets()),
+            released_count: tracked.released().len(),
+            max_unavailable: tracked.fault().max_unavailable,
+        })
+    }
+}
+
+impl QuorumInputs {
+    /// Reads the inputs again, and returns whether any has changed. Of the nodes, only those `updated` are read.
+    pub(in crate::view) fn update(&mut self, state: &Calculator<'_>, updated: &[NodeId]) -> bool {
+        if self.nodes.is_empty() {
+            self.nodes = state.nodes.iter().map(NodeInput::of).collect();
+        }
+        self.faults.resize(state.faults.iter().len(), None);
+        let mut has_changed = false;
+        for &i in updated {
+            has_changed |= replace(&mut self.nodes[i.index()], NodeInput::of(&state.nodes[i]));
+        }
+        for (input, tracked) in self.faults.iter_mut().zip(state.faults.iter()) {
+            has_changed |= replace(input, FaultInput::of(state.run, tracked));
+        }
+        if self.powers != state.chain.net().powers {
+            self.powers.clone_from(&state.chain.net().powers);
+            has_changed = true;
+        }
+        has_changed |= replace(&mut self.step_count, state.run.plan().steps.len());
+        has_changed |= replace(&mut self.halting_steps, state.memberships.halting_steps());
+        has_changed
+    }
+}
+
+/// Stores `current`, and returns whether it differs from the previous value.
+fn replace<T: PartialEq>(stored: &mut T, current: T) -> bool {
+    let previous = std::mem::replace(stored, current);
+    previous != *stored
+}
