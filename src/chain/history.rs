@@ -1,44 +1,46 @@
-//! Reads a node's past blocks and application states, and recognizes the heights that the node has pruned.
+//! Reads a node's past blocks and application states, and recognizes the heights that it has pruned or that have no
+//! block.
+//!
+//! Every chain has its own words for data that a node lacks, so only the set of heights that the node serves counts.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use trialnet_model::NodeName;
-
-use trialnet_model::record::{AuditRequest, Header, Query, Record};
+use trialnet_model::record::{AuditRequest, Header, Query, Record, RpcFailure};
 
 use crate::clock::Clock;
-use crate::rpc::{MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
+use crate::rpc::{BlockTxs, MAX_BODY, MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
 
-/// Parts of the error messages with which nodes say that they do not have some data, in lower case.
-const ABSENCE_MESSAGES: [&str; 10] = [
-    "prun",
-    "not found",
-    "could not find",
-    "unknown block",
-    "no block",
-    "lowest height",
-    "compacted",
-    "is not available",
-    "missing trie node",
-    "can't be greater than max height",
-];
-/// The HTTP statuses with which nodes say the same.
-const ABSENCE_STATUSES: [i64; 2] = [404, 410];
-/// After this many failed requests in a row, the audit leaves a node's remaining heights to its next round.
+/// After this many requests in a row without an answer, the audit leaves a node's remaining heights to its next round.
 const MAX_FAILURES: u32 = 3;
+/// The most absent heights in a row that are requested one by one.
+const MAX_ABSENT: usize = 64;
+/// How many neighboring heights a search tries one by one, because any of them may have no block.
+const NEIGHBORS: usize = 8;
+/// At how many evenly spaced heights a node must confirm that it has pruned a range.
+const PRUNING_SAMPLES: u64 = 16;
+/// A batch that takes longer is followed by a smaller one. This is a quarter of the timeout of a status poll.
+const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
 
-/// Whether a node says that it does not have the requested data, as opposed to failing.
-pub(crate) fn is_absence(error: &RpcError) -> bool {
-    let RpcError::Refused { code, message } = error else {
-        return false;
-    };
-    let message = message.to_lowercase();
-    ABSENCE_STATUSES.contains(code)
-        || *code != METHOD_NOT_FOUND && ABSENCE_MESSAGES.iter().any(|text| message.contains(text))
+/// Returns whether a node has answered without the requested data, as opposed to being unable to answer.
+#[must_use]
+pub fn is_absence(error: &RpcError) -> bool {
+    match error {
+        // 14 is gRPC's UNAVAILABLE. The HTTP statuses are those of a timeout, a rate limit and an unavailable server.
+        RpcError::Refused { code, .. } => !matches!(*code, METHOD_NOT_FOUND | 14 | 408 | 429 | 502..=504),
+        // Some nodes describe an error in a successful response.
+        RpcError::Failed { cause, .. } => {
+            *cause == RpcFailure::InvalidResponse && *error != RpcError::too_large(MAX_BODY)
+        }
+        RpcError::NotFinal(_) => false,
+    }
 }
 
-/// Returns whether a node has the header or the application state at `height`; `None` if the request fails.
-async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
+/// Returns whether a node has the header or the application state at `height`; `None` if it does not answer.
+pub async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
     let response = match query {
         Query::AppState => rpc.app_state(height).await.map(|hash| hash.is_some()),
         _ => rpc.headers(height, height).await.map(|headers| !headers.is_empty()),
@@ -46,21 +48,26 @@ async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
     response.map_or_else(|error| is_absence(&error).then_some(false), Some)
 }
 
-/// Returns the lowest height above `first` for which a node serves `query`, if the node has pruned `first`.
-///
-/// Pruning removes the oldest heights. A node that lacks its latest height too, or only some heights in between, or
-/// whose requests fail, has not been shown to prune, and the result is `None`.
-pub async fn find_pruning_boundary(rpc: &Rpc, query: Query, first: u64) -> Option<u64> {
-    let status = rpc.status().await.ok()?;
-    if serves(rpc, query, first).await? {
-        return None;
+/// Returns the highest of the last few `heights` that a node serves. The last blocks may not be executed yet.
+async fn find_latest_served(rpc: &Rpc, query: Query, heights: RangeInclusive<u64>) -> Option<u64> {
+    for height in heights.rev().take(NEIGHBORS) {
+        if serves(rpc, query, height).await? {
+            return Some(height);
+        }
     }
-    // The last block may not have been executed yet.
-    let mut high = status.height.saturating_sub(u64::from(query == Query::AppState));
-    if high <= first || !serves(rpc, query, high).await? {
-        return None;
+    None
+}
+
+/// Returns the first of `heights` if a node serves it, and otherwise a served one that follows an absent one. That is
+/// the lowest served one, unless the node lacks more than one range. `None` if none is found, or a request fails.
+pub(crate) async fn find_next_served(rpc: &Rpc, query: Query, heights: RangeInclusive<u64>) -> Option<u64> {
+    for height in heights.clone().take(NEIGHBORS) {
+        if serves(rpc, query, height).await? {
+            return Some(height);
+        }
     }
-    let mut low = first + 1;
+    let mut low = heights.start().checked_add(NEIGHBORS as u64)?;
+    let mut high = find_latest_served(rpc, query, low..=*heights.end()).await?;
     while low < high {
         let middle = low.midpoint(high);
         match serves(rpc, query, middle).await? {
@@ -68,13 +75,95 @@ pub async fn find_pruning_boundary(rpc: &Rpc, query: Query, first: u64) -> Optio
             false => low = middle + 1,
         }
     }
-    // A node that returns nothing only at times would mislead the search.
-    for pruned in [first, first.midpoint(high - 1), high - 1] {
-        if serves(rpc, query, pruned).await? {
-            return None;
+    Some(high)
+}
+
+/// Returns the lowest height above `first` for which a node serves `query`, if the node has pruned `first`.
+///
+/// Pruning removes the oldest heights. A node that lacks its latest heights too, or only some heights in between, or
+/// that does not answer, has not been shown to prune, and the result is `None`.
+pub async fn find_pruning_boundary(rpc: &Rpc, query: Query, first: u64) -> Option<u64> {
+    let mut highest = rpc.status().await.ok()?.height;
+    'search: loop {
+        let next = find_next_served(rpc, query, first..=highest).await;
+        let boundary = next.filter(|next| *next > first)?;
+        // The search may have ended at a later gap, or at a request that fails only at times.
+        let spacing = (boundary - first).div_ceil(PRUNING_SAMPLES);
+        let spaced = (0..PRUNING_SAMPLES).map(|sample| first + sample * spacing % (boundary - first));
+        for height in (first..boundary).rev().take(NEIGHBORS).chain(spaced) {
+            if serves(rpc, query, height).await? {
+                highest = height;
+                continue 'search;
+            }
+        }
+        // A node that has begun to reject all requests would seem to have pruned everything.
+        let latest = rpc.status().await.ok()?.height;
+        find_latest_served(rpc, query, boundary..=latest).await?;
+        return Some(boundary);
+    }
+}
+
+/// Returns the header at the first of `heights` for which a node has one.
+async fn find_header(rpc: &Rpc, heights: impl Iterator<Item = u64>) -> Option<Header> {
+    for height in heights.take(MAX_ABSENT) {
+        match rpc.headers(height, height).await.map(|mut headers| headers.pop()) {
+            Ok(Some(header)) => return Some(header),
+            Err(error) if !is_absence(&error) => return None,
+            _ => {}
         }
     }
-    Some(high)
+    None
+}
+
+/// Returns whether a node's blocks above and below `height` are child and parent; `None` if it lacks one of them.
+async fn is_skipped(rpc: &Rpc, height: u64) -> Option<bool> {
+    let latest = rpc.status().await.ok()?.height;
+    let above = find_header(rpc, height.checked_add(1)?..=latest).await?;
+    let below = find_header(rpc, (1..height).rev()).await?;
+    Some(above.parent == below.hash)
+}
+
+/// Lists the transactions at `height`. The list is empty if the parent links prove that the height has no block.
+///
+/// # Errors
+/// See [`RpcError`].
+pub async fn read_block_txs(rpc: &Rpc, height: u64) -> Result<BlockTxs, RpcError> {
+    match rpc.block_txs(height).await {
+        Err(error) if is_absence(&error) && is_skipped(rpc, height).await == Some(true) => Ok(BlockTxs::default()),
+        response => response,
+    }
+}
+
+/// How many items an audit requests from a node at once. The size starts at 1, and grows only while the node responds
+/// quickly, so that the status polls never wait for long behind the audit's requests.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchSize {
+    current: usize,
+    max: usize,
+}
+
+impl BatchSize {
+    /// Creates a size that never exceeds `max`.
+    #[must_use]
+    pub const fn up_to(max: usize) -> Self {
+        Self { current: 1, max }
+    }
+
+    /// Returns the next batch: the first of the `remaining` items.
+    #[must_use]
+    pub fn select<T>(self, remaining: &[T]) -> &[T] {
+        &remaining[..self.current.min(remaining.len())]
+    }
+
+    /// Chooses the size of the next batch from the time that the last one `took`.
+    pub fn adapt(&mut self, took: Duration) {
+        let size = if took > MAX_BATCH_TIME {
+            self.current / 2
+        } else {
+            self.current * 2
+        };
+        self.current = size.clamp(1, self.max);
+    }
 }
 
 /// Returns a record of each double sign that the block with this header proves. `validators` holds the node names by
@@ -108,46 +197,65 @@ pub struct Auditor<'a> {
 }
 
 impl Auditor<'_> {
-    /// Reads and records the requested heights, and the reason for those that cannot be read.
+    /// Reads and records the requested heights, one batch at a time. Also records the heights that the node has pruned,
+    /// and the first error for any other height.
     pub async fn read(&self, request: &AuditRequest) {
-        let AuditRequest {
-            node, query, heights, ..
-        } = request;
-        let mut remaining = heights.as_slice();
-        let mut failures = 0;
+        let (node, query) = (&request.node, request.query);
+        let mut remaining = request.heights.as_slice();
+        let mut batch = BatchSize::up_to(MAX_HEADERS as usize);
+        let (mut failures, mut absences) = (0, 0);
+        let mut may_be_pruned = true;
+        let mut first_error = None;
         while let Some(&height) = remaining.first()
             && failures < MAX_FAILURES
+            && absences < MAX_ABSENT
         {
+            let (began, heights) = (Instant::now(), batch.select(remaining));
             let result = match query {
                 Query::AppState => self.read_state(node, height).await,
-                _ => self.read_headers(node, remaining).await,
+                _ => self.read_headers(node, heights).await,
             };
-            failures = if result.is_ok() { 0 } else { failures + 1 };
-            let done = match result {
-                Ok(done) => done,
-                Err(error) => self.record_failure(request, height, &error).await,
-            };
-            remaining = &remaining[remaining.partition_point(|next| *next <= done.max(height))..];
+            let mut done = height;
+            match result {
+                Ok(last) => {
+                    (failures, absences, done) = (0, 0, last.max(height));
+                    batch.adapt(began.elapsed());
+                }
+                // Any of the heights may have caused the error.
+                Err(_) if query == Query::Headers && heights.len() > 1 => {
+                    batch = BatchSize::up_to(MAX_HEADERS as usize);
+                    continue;
+                }
+                Err(error) if is_absence(&error) => {
+                    absences += 1;
+                    if std::mem::take(&mut may_be_pruned)
+                        && let Some(below) = self.record_pruning(request).await
+                        && below > height
+                    {
+                        done = below - 1;
+                    } else {
+                        first_error.get_or_insert(error);
+                    }
+                }
+                Err(error) => {
+                    failures += 1;
+                    first_error.get_or_insert(error);
+                }
+            }
+            remaining = &remaining[remaining.partition_point(|next| *next <= done)..];
+        }
+        if let Some(error) = first_error {
+            let (node, detail) = (node.clone(), error.to_string());
+            (self.record)(Record::InvalidResponse { node, query, detail });
         }
     }
 
-    /// Records why `height` could not be read. Returns the last height to skip.
-    async fn record_failure(&self, request: &AuditRequest, height: u64, error: &RpcError) -> u64 {
-        let node = request.node.clone();
-        let query = request.query;
-        if is_absence(error)
-            && let Some(below) = find_pruning_boundary(self.rpc, query, request.first).await
-            && below > height
-        {
-            (self.record)(Record::Pruned { node, query, below });
-            return below - 1;
-        }
-        (self.record)(Record::InvalidResponse {
-            node,
-            query,
-            detail: error.to_string(),
-        });
-        height
+    /// If the node has pruned the oldest heights, records and returns the lowest one that it serves.
+    async fn record_pruning(&self, request: &AuditRequest) -> Option<u64> {
+        let (node, query) = (request.node.clone(), request.query);
+        let below = find_pruning_boundary(self.rpc, query, request.first).await?;
+        (self.record)(Record::Pruned { node, query, below });
+        Some(below)
     }
 
     /// Reads the headers of the consecutive heights at the start of `heights`. Returns the last height that was read.

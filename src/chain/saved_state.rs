@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::Plan;
 use trialnet_model::archive::{self, Selection, reject};
 use trialnet_model::confined::ConfinedDir;
+use trialnet_model::data::SavedHashes;
 use trialnet_model::spec::JobOutput;
 
 use crate::{Chain, HOME};
@@ -28,6 +29,9 @@ pub struct Manifest {
     pub plan: Plan,
     /// The nodes and services whose files are saved, each with its last height (0 for a service).
     pub heights: BTreeMap<String, u64>,
+    /// The hashes that the nodes have reported.
+    #[serde(default)]
+    pub hashes: SavedHashes,
     /// The secret from which all private keys derive.
     pub key_secret: [u8; 32],
     /// The Unix time, in seconds, at which the setup of the chain's first run began.

@@ -1,23 +1,26 @@
 //! The end of a run: the closing audit, the shutdown of the nodes, and the diagnosis of a failure.
 
-use futures::future::join_all;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use futures::future::{OptionFuture, join_all};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use trialnet_chain::clock::Clock;
-use trialnet_chain::history::{Auditor, find_pruning_boundary};
+use trialnet_chain::history::Auditor;
 use trialnet_chain::observe::find_frequent_error;
 use trialnet_judge::Judge;
-use trialnet_model::record::{AuditRequest, Phase, Query, Record};
+use trialnet_model::record::{AuditRequest, Phase, Record};
 use trialnet_model::{Ms, NodeName, STOP_GRACE};
 
 use crate::backend::ProcessOp;
 use crate::network::Network;
 use crate::prepare::validators;
 use crate::probe::poll_until;
-use crate::steps::{LOOKUP_TIMEOUT, Loads, is_lost};
+use crate::steps::{LOOKUP_TIMEOUT, Loads, MissingTxs};
 
-/// How many of the audit's requests are in flight at once.
-const CONCURRENT_READS: usize = 32;
+/// How many nodes the audit reads at once. Each gets one batch of requests at a time.
+const CONCURRENT_NODES: usize = 32;
 /// The first and the longest pause before the audit asks again for data that it could not read.
 const RETRY_PAUSES: (Ms, Ms) = (Ms(20), Ms(250));
 /// How long the record of an exit may follow the response to the request that stopped the process.
@@ -77,16 +80,24 @@ impl<'a> ClosingAudit<'a> {
                 sleep(pause.duration()).await;
                 pause = (pause * 2).min(RETRY_PAUSES.1);
             }
-            let read = |request: AuditRequest| {
+            let mut by_node: BTreeMap<NodeName, Vec<AuditRequest>> = BTreeMap::new();
+            for request in requests {
+                by_node.entry(request.node.clone()).or_default().push(request);
+            }
+            let read = |(node, requests): (NodeName, Vec<AuditRequest>)| {
                 let auditor = Auditor {
-                    rpc: &self.network.rpc[&request.node],
+                    rpc: &self.network.rpc[&node],
                     validators: &validators,
                     clock,
                     record: &record,
                 };
-                async move { auditor.read(&request).await }
+                async move {
+                    for request in requests {
+                        auditor.read(&request).await;
+                    }
+                }
             };
-            stream::iter(requests).for_each_concurrent(CONCURRENT_READS, read).await;
+            stream::iter(by_node).for_each_concurrent(CONCURRENT_NODES, read).await;
         }
     }
 
@@ -102,39 +113,71 @@ impl<'a> ClosingAudit<'a> {
         let Some(of_steps) = self.network.engine.query(of_steps).await else {
             return;
         };
-        let of_steps = of_steps
-            .into_iter()
-            .map(|(id, hash, height)| (id, vec![(hash, height)]));
-        for (id, commits) in Vec::from_iter(of_steps.chain(self.loads.commits_of(node))) {
-            self.recheck_commits(&id, node.clone(), commits).await;
+        let mut commits = of_steps;
+        for (id, of_load) in self.loads.commits_of(node) {
+            commits.extend(of_load.into_iter().map(|(hash, height)| (id.clone(), hash, height)));
+        }
+        for (id, recheck) in self.recheck_commits(node, commits).await {
+            self.network.engine.record(Record::CommitsRechecked {
+                id,
+                node: node.clone(),
+                confirmed: recheck.confirmed,
+                lost: recheck.lost.into_iter().rev().collect(),
+                unanswered: recheck.unanswered,
+            });
         }
     }
 
-    /// Asks `node` again for these transactions of the step `id`, except pruned ones, and records the result.
-    async fn recheck_commits(&self, id: &str, node: NodeName, txs: Vec<(String, u64)>) {
-        let rpc = &self.network.rpc[&node];
-        let mut unanswered = txs.len() as u64;
-        let mut confirmed = 0;
-        let mut lost = Vec::new();
-        for (hash, height) in txs {
-            match poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)).await {
-                Ok(Some(tx)) if tx.height == height => confirmed += 1,
-                Ok(None) if find_pruning_boundary(rpc, Query::Headers, height).await.is_some() => {}
-                Ok(None) if !is_lost(self.network, rpc, &hash, height).await => continue,
-                Ok(_) => lost.push((hash, height)),
-                Err(_) => break,
+    /// Asks `node` again for these commits, given as (step ID, hash, height). Returns the results by step ID.
+    async fn recheck_commits(
+        &self,
+        node: &NodeName,
+        mut commits: Vec<(String, String, u64)>,
+    ) -> BTreeMap<String, Recheck> {
+        let rpc = &self.network.rpc[node];
+        // Newest first, so that an index that expires meanwhile still lacks only the oldest transactions.
+        commits.sort_by_key(|(.., height)| Reverse(*height));
+        let mut results: BTreeMap<String, Recheck> = BTreeMap::new();
+        let mut missing = Vec::new();
+        let mut oldest_indexed = u64::MAX;
+        let mut is_answering = true;
+        for (id, hash, height) in commits {
+            let result = results.entry(id.clone()).or_default();
+            let lookup = is_answering.then(|| poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)));
+            match OptionFuture::from(lookup).await {
+                Some(Ok(Some(tx))) if tx.height == height => {
+                    result.confirmed += 1;
+                    oldest_indexed = height;
+                }
+                Some(Ok(Some(_))) => result.lost.push((hash, height)),
+                Some(Ok(None)) => missing.push((id, hash, height)),
+                Some(Err(_)) | None => {
+                    result.unanswered += 1;
+                    is_answering = false;
+                }
             }
-            unanswered -= 1;
         }
-        let id = id.to_owned();
-        self.network.engine.record(Record::CommitsRechecked {
-            id,
-            node,
-            confirmed,
-            lost,
-            unanswered,
-        });
+        let mut missing_txs = MissingTxs::new(self.network, node);
+        missing_txs.oldest_indexed = oldest_indexed;
+        for (id, hash, height) in missing {
+            let result = results.entry(id).or_default();
+            match missing_txs.is_lost(&hash, height).await {
+                Some(true) => result.lost.push((hash, height)),
+                Some(false) => {}
+                None => result.unanswered += 1,
+            }
+        }
+        results
     }
+}
+
+/// The results of looking up the transactions of one step again on one node.
+#[derive(Default)]
+struct Recheck {
+    confirmed: u64,
+    /// The hash and the former height of each lost transaction.
+    lost: Vec<(String, u64)>,
+    unanswered: u64,
 }
 
 /// Stops the nodes with SIGTERM, and then the services that they may need, so that the judge sees their exit

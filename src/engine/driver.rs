@@ -176,8 +176,9 @@ impl RunDriver {
                     .every_fault()
                     .any(|fault| fault.impact().discards_writes)
                 {
+                    // A node has `timeouts.settle` to execute a write that it does not return yet.
                     let _late = timeout(
-                        self.plan.timeouts.settle.duration(),
+                        (self.plan.timeouts.settle * 2).duration(),
                         Box::pin(ClosingAudit::new(network, &self.loads).audit_transactions()),
                     )
                     .await;
@@ -281,11 +282,7 @@ impl RunDriver {
             Ok(())
         };
         let sent_steps = SentSteps::new(runner.clone(), Arc::clone(&self.deployer), self.clock);
-        let steps = async {
-            try_join(own_steps, sent_steps.serve(inbox, &closed)).await?;
-            self.loads.end_whole_run_load();
-            Ok(())
-        };
+        let steps = try_join(own_steps, sent_steps.serve(inbox, &closed));
         let load = async {
             let Some(step) = self.plan.whole_run_load() else {
                 return Ok(());
@@ -299,11 +296,12 @@ impl RunDriver {
         tokio::select! {
             biased;
             ended = try_join(steps, load) => ended.map(drop),
-            () = deadline => Err(self.record_run_timeout(&runner)),
+            () = deadline => Err(self.record_run_timeout(&runner, closed.is_cancelled())),
         }
     }
 
-    fn record_run_timeout(&self, runner: &StepRunner) -> Abort {
+    /// Records that `timeouts.run` has expired. `own_steps_done` says whether the scenario's own steps have ended.
+    fn record_run_timeout(&self, runner: &StepRunner, own_steps_done: bool) -> Abort {
         // The network that runs the current step reports the timeout.
         if let Some(Stage::Step(step)) = self.coordinator.stage()
             && let Some(remote) = self.plan.steps[step].remote()
@@ -311,12 +309,14 @@ impl RunDriver {
             return Abort::Stopped(remote.network.clone());
         }
         let expected = format!("the last step ends within timeouts.run = {}", self.plan.timeouts.run);
-        let failure = StepFailure::unmet(
-            FindingCode::RunTimeout,
-            expected,
-            "the steps are still running; raise timeouts.run or shorten the steps",
-        )
-        .with_timeout(self.plan.timeouts.run);
+        // Validation does not limit how long a sent step takes, so the chain is not to blame for it.
+        let failure = if own_steps_done {
+            let observed = "a step that was sent to the run is still running; raise timeouts.run or shorten the step";
+            StepFailure::unevaluated(expected, observed)
+        } else {
+            let observed = "the steps are still running; raise timeouts.run or shorten the steps";
+            StepFailure::unmet(FindingCode::RunTimeout, expected, observed).with_timeout(self.plan.timeouts.run)
+        };
         runner.fail_current_step(failure);
         Abort::Recorded
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
@@ -40,6 +41,8 @@ pub(crate) struct Network {
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
+    /// The height up to which the nodes' transaction indexes have been shown to have expired.
+    pub(crate) expired_index: Arc<AtomicU64>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
 }
@@ -111,6 +114,7 @@ impl Network {
             targets,
             rpc,
             logs: Arc::new(logs),
+            expired_index: Arc::default(),
             over,
         })
     }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use trialnet_chain::saved_state::{MANIFEST, Manifest, SavedFiles, saved_paths, visit_saved_files};
 use trialnet_chain::{Chain, HOME};
+use trialnet_judge::Judge;
 use trialnet_model::Plan;
 use trialnet_model::archive::Selection;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
@@ -33,6 +34,7 @@ async fn describe_state(network: &Network) -> Option<Manifest> {
     });
     Some(Manifest {
         heights: heights.await,
+        hashes: network.engine.query(Judge::hashes_to_save).await,
         key_secret: plan.key_secret?.0,
         time: inputs.addresses().time,
         outputs: inputs.outputs.clone(),

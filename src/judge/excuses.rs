@@ -4,6 +4,7 @@
 //! or requests. A node's log never provides one. An excused finding is still reported, with its excuse, and the run
 //! cannot pass.
 
+mod held_syncs;
 mod restarts;
 pub(crate) mod starvation;
 
@@ -13,6 +14,7 @@ use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 
+use crate::excuses::held_syncs::find_held_sync;
 use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::Starvation;
 use crate::findings::{DraftFinding, Symptom};
@@ -38,6 +40,8 @@ pub(crate) enum Cause {
     FailedFault(usize),
     /// Kubernetes was late to restart a target of a fault.
     LateRestart,
+    /// Trialnet's file system held a node's sync for a trigger.
+    HeldSync,
     /// A service has exited.
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
@@ -62,9 +66,11 @@ impl Excuse {
     /// Returns the class of a finding with this excuse.
     pub(crate) const fn class(&self) -> Class {
         match self.cause {
-            Cause::Starvation | Cause::LateRestart | Cause::UnreadSigners | Cause::UndecidedBranch => {
-                Class::Inconclusive
-            }
+            Cause::Starvation
+            | Cause::LateRestart
+            | Cause::HeldSync
+            | Cause::UnreadSigners
+            | Cause::UndecidedBranch => Class::Inconclusive,
             Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
                 Class::Infrastructure
             }
@@ -106,7 +112,7 @@ impl Excuse {
         );
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
-            Cause::Starvation | Cause::LateRestart => blames_chain && is_deadline,
+            Cause::Starvation | Cause::LateRestart | Cause::HeldSync => blames_chain && is_deadline,
             // A node must survive the loss of its peers, so an exit is not excused.
             Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
@@ -229,7 +235,8 @@ impl Excuses {
             })
         });
         let (starvation, late_restart) = (self.starvation.find(view, draft), find_late_restart(view, draft));
-        let mut current = [starvation, late_restart, unread_signers, undecided_branch]
+        let held_sync = find_held_sync(view, draft);
+        let mut current = [starvation, late_restart, held_sync, unread_signers, undecided_branch]
             .into_iter()
             .flatten();
         self.find_listed(view, draft)

@@ -32,7 +32,7 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
     Finding {
         code: match entry.excuse.as_ref().map(|excuse| excuse.cause) {
             Some(Cause::Starvation) => FindingCode::EvidenceStarved,
-            Some(Cause::LateRestart | Cause::UnreadSigners) => FindingCode::EvidenceNotEvaluated,
+            Some(Cause::LateRestart | Cause::HeldSync | Cause::UnreadSigners) => FindingCode::EvidenceNotEvaluated,
             _ => draft.code,
         },
         class: entry.class(),

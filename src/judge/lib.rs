@@ -26,11 +26,13 @@ mod view;
 mod tests;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::data::SavedHashes;
 use trialnet_model::record::{AuditRequest, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::checks::Checks;
+use crate::checks::agreement::saved;
 use crate::checks::processes::may_follow_from_halt;
 pub use crate::expect::StepOutcome;
 use crate::explain::to_finding;
@@ -180,6 +182,12 @@ impl Judge {
         let is_down = |i: usize| self.findings.reports_down(&self.view, i);
         requests.retain(|request| !self.view.nodes.index_of(&request.node).is_some_and(is_down));
         requests
+    }
+
+    /// Returns the hashes to save with the network's state, so that a later run can compare its history with them.
+    #[must_use]
+    pub fn hashes_to_save(&self) -> SavedHashes {
+        saved::select_for_saving(&self.view, &self.checks.agreement.conflicts)
     }
 
     /// Whether a `never` expectation still waits for a reading from after the last step.

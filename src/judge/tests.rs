@@ -1,6 +1,7 @@
 //! Tests of the judge on small simulated networks: positive and negative cases for every finding, and general
 //! properties.
 
+mod absence;
 mod assertions;
 mod attached;
 mod causes;
@@ -37,6 +38,7 @@ mod recovery_rules;
 mod repeated_heights;
 mod rollouts;
 mod run_state;
+mod saved_state;
 mod services;
 mod starvation;
 mod topology;

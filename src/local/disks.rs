@@ -25,6 +25,13 @@ pub(super) struct DiskServer {
     faults: tokio::sync::Mutex<Vec<DiskFault>>,
 }
 
+impl DiskServer {
+    /// Returns the ID of the process, which leads its own process group.
+    pub(super) fn pid(&self) -> u32 {
+        self.helper.pid()
+    }
+}
+
 impl Local {
     /// If the node gets disk faults, makes its processes use its disk server, which is started on first use.
     pub(super) async fn attach_disk_server(&self, node: &mut NodeDef) -> Result<(), InfraError> {

@@ -257,6 +257,10 @@ impl Shared {
                     .map(|(component, (_, process))| (process.pid, (name.clone(), component.clone()))),
             );
         }
+        // A node that waits for its disk server is not ready to run, so only the server shows the lack of CPU time.
+        for (name, server) in lock(&self.disk_servers).iter() {
+            nodes.insert(server.pid(), (name.clone(), "disk server".to_owned()));
+        }
         for (group, wait) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
             let (node, component) = nodes[&group].clone();
             self.record(Record::CpuWait { node, component, wait });

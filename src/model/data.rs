@@ -16,10 +16,22 @@ pub struct Data {
     pub from: Option<PathBuf>,
     /// The nodes and services that start from the saved state, each with its last height (0 for a service).
     pub heights: BTreeMap<String, u64>,
+    /// The hashes of the saved state's history, which no node may contradict.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub hashes: SavedHashes,
     /// The archive to which the state is saved if the run passes.
     pub save: Option<PathBuf>,
     /// The directories that are copied into the homes of nodes, by group name.
     pub groups: BTreeMap<String, DataDirectory>,
+}
+
+/// A sample of the final hashes of a chain, each with its height, in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedHashes {
+    /// The block hashes.
+    pub blocks: Vec<(u64, String)>,
+    /// The hashes of the application state.
+    pub states: Vec<(u64, String)>,
 }
 
 /// A directory that is copied into a node's home before its first start.

@@ -133,7 +133,7 @@ misbehaviours! {
         "the RPC reports a height that is too low by the given number of blocks",
         "`height-regression=3@20` subtracts 3 from height 20 on. Reported as `safety/height-regression`.";
     ForgetTxs = "forget-txs", Value::None, Forbidden, false,
-        "the RPC no longer finds any transaction",
+        "the RPC no longer finds any transaction, by its hash or in its block",
         "Reported as `safety/tx-lost` if this node had reported the transaction of a `tx` step as committed.";
     WrongVersion = "wrong-version", Value::Token(Cow::Borrowed("0.0.0")), Forbidden, false,
         "the RPC reports a different version",

@@ -304,6 +304,13 @@ pub enum Record {
         /// The event that occurred, as text; `None` if the wait timed out.
         event: Option<String>,
     },
+    /// Trialnet's file system has begun to hold a node's sync for a trigger, or no longer holds one.
+    SyncHold {
+        /// The node whose sync and later writes wait.
+        node: NodeName,
+        /// Whether the sync is held, which lasts for at most [`crate::disk::MAX_SYNC_HOLD`].
+        is_held: bool,
+    },
     /// What the clients of a checked load, or its audit, have observed since the previous such record.
     Workload {
         /// The ID of the `load` step.
@@ -554,6 +561,7 @@ impl Record {
             | Self::LogsRead { .. }
             | Self::Step { .. }
             | Self::Trigger { .. }
+            | Self::SyncHold { .. }
             | Self::Workload { .. }
             | Self::Fault { .. }
             | Self::Upgrade { .. }
@@ -959,7 +967,7 @@ pub struct AuditRequest {
     pub node: NodeName,
     /// The kind of data: headers or application states.
     pub query: Query,
-    /// The first height of the run. A node that still serves it has pruned nothing.
+    /// The lowest height that the audit compares. A node that still serves it has pruned nothing.
     pub first: u64,
     /// The heights to read, in ascending order.
     pub heights: Vec<u64>,

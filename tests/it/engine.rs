@@ -3,6 +3,7 @@
 //!
 //! Every test runs in tokio's virtual time (`start_paused`), so its result does not depend on the load of the host.
 
+mod audit;
 mod blocks;
 mod commands;
 mod control;

@@ -160,6 +160,20 @@ pub enum NodeDefect {
     WithholdsTxs,
     /// The node follows the chain, but no block has its signature. Its power still counts toward the simulated quorum.
     NeverSigns,
+    /// The node has no block at the multiples of this number, and the next block's parent is the previous one.
+    SkipsHeights(u64),
+    /// The node answers with an error for the blocks and states from the first to the second height.
+    LacksBlocks(u64, u64),
+    /// The node returns a write only this many blocks after its commit.
+    ExecutesLate(u64),
+    /// The node has lost the writes of the blocks up to this height.
+    LosesWrites(u64),
+    /// The node finds a transaction by its hash only for this many blocks.
+    IndexExpires(u64),
+    /// The node cannot list the transactions of a block.
+    ListsNoTxs,
+    /// The node serves one request at a time, and takes this long for each, even if the client stops waiting.
+    SlowRpc(Ms),
 }
 
 /// A query of a simulated node.
@@ -219,6 +233,8 @@ impl Memory {
             defects: Vec::new(),
             grows: None,
             txs: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             signers: BTreeMap::new(),
             keys: Vec::new(),
             powers: Vec::new(),

@@ -3,13 +3,15 @@
 use std::ops::RangeInclusive;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep_until};
 use trialnet_chain::rpc::BlockTxs;
 use trialnet_chain::rpc::{
     Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
     ValidatorSet,
 };
+use trialnet_model::Ms;
 use trialnet_model::process::RunState;
 use trialnet_model::record::{Header, RpcFailure};
 
@@ -37,7 +39,32 @@ fn refused(message: &str) -> RpcError {
     }
 }
 
+fn absent(height: u64) -> RpcError {
+    RpcError::Refused {
+        code: 400,
+        message: format!("block {height} was cleaned up"),
+    }
+}
+
 impl Rpc {
+    fn is_skipped(&self, height: u64) -> bool {
+        let skips = |defect| matches!(defect, NodeDefect::SkipsHeights(every) if height.is_multiple_of(every));
+        height > 0 && self.memory.lock().defects(self.index).any(skips)
+    }
+
+    fn has_block(&self, height: u64) -> bool {
+        let lacks = |defect| matches!(defect, NodeDefect::LacksBlocks(from, to) if (from..=to).contains(&height));
+        !self.is_skipped(height) && !self.memory.lock().defects(self.index).any(lacks)
+    }
+
+    /// Returns how long the node takes for each request, if its RPC is slow.
+    fn request_time(&self) -> Option<Ms> {
+        self.memory.lock().defects(self.index).find_map(|defect| match defect {
+            NodeDefect::SlowRpc(time) => Some(time),
+            _ => None,
+        })
+    }
+
     /// Returns the node's height, or an error after the request timeout. Every request starts with this.
     async fn height(&self) -> Result<u64, RpcError> {
         self.connection.with_timeout(self.wait_for_height()).await
@@ -77,6 +104,15 @@ impl Rpc {
         if !matches!(state, Ok(RunState::Running)) {
             return Err(rpc_failure(RpcFailure::Broken, "the node has exited"));
         }
+        if let Some(time) = self.request_time() {
+            let served = {
+                let mut world = self.memory.lock();
+                let busy_until = world.busy_until.entry(self.index).or_insert_with(Instant::now);
+                *busy_until = Instant::now().max(*busy_until) + time.duration();
+                *busy_until
+            };
+            sleep_until(served).await;
+        }
         let (height, defects) = {
             let world = self.memory.lock();
             (
@@ -93,6 +129,7 @@ impl Rpc {
             _ => None,
         });
         let height = height.saturating_sub(back.sum());
+        let height = height - u64::from(self.is_skipped(height));
         Ok(if height < self.memory.lock().first { 0 } else { height })
     }
 
@@ -175,11 +212,21 @@ impl NodeClient for Rpc {
             let header = |height: u64| Header {
                 height,
                 hash: self.hash(height),
-                parent: self.hash(height - 1),
+                parent: self.hash(height - 1 - u64::from(self.is_skipped(height - 1))),
                 time: "2026-01-01T00:00:00Z".to_owned(),
                 has_evidence: false,
             };
-            Ok((first..=last).map(header).collect())
+            if first <= last && !self.has_block(first) {
+                return Err(absent(first));
+            }
+            let heights = Vec::from_iter((first..=last).take_while(|height| self.has_block(*height)));
+            if self.request_time().is_some() {
+                // Like the client of a chain definition, which requests each header separately.
+                for batch in heights.get(1..).unwrap_or_default().chunks(4) {
+                    try_join_all(batch.iter().map(|_| self.height())).await?;
+                }
+            }
+            Ok(heights.into_iter().map(header).collect())
         }
         .boxed()
     }
@@ -191,6 +238,9 @@ impl NodeClient for Rpc {
                     code: 404,
                     message: "no such state".to_owned(),
                 });
+            }
+            if !self.has_block(height) {
+                return Err(absent(height));
             }
             Ok(Some(self.state(height)))
         }
@@ -269,13 +319,17 @@ impl NodeClient for Rpc {
                 return Err(refused("endpoint is closed while node is catching up"));
             }
             let hash = hex::encode_upper(Sha256::digest(bytes));
+            let next = self.memory.lock().height + 1;
+            let next = next + u64::from(self.is_skipped(next));
             let mut world = self.memory.lock();
             if world.has(self.index, NodeDefect::RejectsTxs) {
                 return Err(refused("insufficient funds"));
             }
-            let next = world.height + 1;
             if !world.has(self.index, NodeDefect::WithholdsTxs) && world.txs.insert(hash.clone(), next).is_none() {
                 world.change_power(bytes);
+                if let Some((key, value)) = String::from_utf8_lossy(bytes).split_once('=') {
+                    world.writes.insert(key.to_owned(), (value.to_owned(), next));
+                }
             }
             Ok(hash)
         }
@@ -284,12 +338,17 @@ impl NodeClient for Rpc {
 
     fn block_txs(&self, height: u64) -> BoxFuture<'_, Result<BlockTxs, RpcError>> {
         async move {
-            self.height().await?;
+            if self.memory.lock().has(self.index, NodeDefect::ListsNoTxs) {
+                return Err(RpcError::unsupported("block_txs"));
+            }
+            if self.height().await? < height || !self.has_block(height) {
+                return Err(absent(height));
+            }
             let world = self.memory.lock();
             let txs = world
                 .txs
                 .iter()
-                .filter(|(_, at)| **at == height)
+                .filter(|(_, at)| **at == height && !world.has(self.index, NodeDefect::LosesTxs))
                 .map(|(hash, _)| hash.clone())
                 .collect();
             Ok(BlockTxs {
@@ -316,6 +375,10 @@ impl NodeClient for Rpc {
             let world = self.memory.lock();
             let forgotten = world.has(self.index, NodeDefect::LosesTxs);
             let known = world.txs.get(hash).filter(|at| **at <= height && !forgotten);
+            let known = known.filter(|at| {
+                let expires = |defect| matches!(defect, NodeDefect::IndexExpires(kept) if height - **at > kept);
+                !world.defects(self.index).any(expires)
+            });
             let fails = world.has(self.index, NodeDefect::FailsTxs);
             Ok(known.map(|at| Committed {
                 height: *at,
@@ -323,6 +386,26 @@ impl NodeClient for Rpc {
                 confirmations: height - at,
                 log: if fails { "no funds" } else { "" }.to_owned(),
             }))
+        }
+        .boxed()
+    }
+
+    fn read_key<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<String, RpcError>> {
+        async move {
+            let height = self.height().await?;
+            let world = self.memory.lock();
+            let is_readable = |at: u64| {
+                world.defects(self.index).all(|defect| match defect {
+                    NodeDefect::ExecutesLate(blocks) => at + blocks <= height,
+                    NodeDefect::LosesWrites(last) => at > last,
+                    _ => true,
+                })
+            };
+            let write = world
+                .writes
+                .get(key)
+                .filter(|(_, at)| *at <= height && is_readable(*at));
+            Ok(write.map(|(value, _)| value.clone()).unwrap_or_default())
         }
         .boxed()
     }

@@ -35,6 +35,10 @@ pub(crate) struct World {
     pub(crate) grows: Option<bool>,
     /// The height of each transaction, by hash.
     pub(crate) txs: BTreeMap<String, u64>,
+    /// The value of each key, and the height of the transaction that wrote it.
+    pub(crate) writes: BTreeMap<String, (String, u64)>,
+    /// When each node with a slow RPC will have served its queued requests.
+    pub(crate) busy_until: BTreeMap<usize, tokio::time::Instant>,
     /// The validators that signed each block, by height.
     pub(crate) signers: BTreeMap<u64, BTreeSet<usize>>,
     /// The public key and address of each node, in plan order; empty until set.

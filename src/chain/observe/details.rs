@@ -11,7 +11,7 @@ use trialnet_model::record::{Header, Query, Record, RpcFailure};
 use super::hash_history::HashHistory;
 use super::head::HeadBranch;
 use super::{Closed, Config, NodeView, QueryRecorder};
-use crate::history::{find_pruning_boundary, read_double_signs};
+use crate::history::{find_next_served, read_double_signs};
 use crate::rpc::{MAX_HEADERS, Rpc, RpcError};
 
 /// The polling interval for application states.
@@ -37,8 +37,8 @@ pub(super) struct Details {
     recorder: QueryRecorder,
     /// The most application states that are read per second.
     state_budget: u64,
-    /// When a search for heights that the node has pruned last found none.
-    last_pruning_search: Option<Instant>,
+    /// When a search for the header after an absent one last found none.
+    failed_search: Option<Instant>,
     rpc: Rpc,
     config: Arc<Config>,
     /// The height from which on the node's headers are fetched; `None` until [`Self::find_first`] has determined it.
@@ -67,7 +67,7 @@ impl Details {
         Self {
             recorder,
             state_budget: (STATE_BUDGET / nodes).clamp(2, MAX_STATES_PER_NODE),
-            last_pruning_search: None,
+            failed_search: None,
             rpc,
             first: config.initial_height,
             config,
@@ -225,7 +225,7 @@ impl Details {
             }
             let to = view.height.min(from.saturating_add(MAX_HEADERS - 1));
             let Some(last) = self.fetch_headers(from, to).await? else {
-                if self.skip_pruned(from).await {
+                if self.skip_absent(from, view).await {
                     continue;
                 }
                 return Ok(());
@@ -234,22 +234,24 @@ impl Details {
         }
         if let Some((from, to)) = self.older.take() {
             let from = from.max(view.earliest);
-            if from <= to && self.fetch_headers(from, to).await?.is_none() && !self.skip_pruned(from).await {
+            if from <= to && self.fetch_headers(from, to).await?.is_none() && !self.skip_absent(from, view).await {
                 self.older = Some((from, to));
             }
         }
         Ok(())
     }
 
-    /// If the node has pruned the header at `height`, continues with its oldest one. Returns whether it has.
-    async fn skip_pruned(&mut self, height: u64) -> bool {
-        if self.last_pruning_search.is_some_and(|at| at.elapsed() < SLOW_INTERVAL) {
+    /// If the node lacks the header at `height` but has later ones, continues with those. Returns whether it does. The
+    /// judge and the closing audit decide whether the height was pruned, skipped or lost.
+    async fn skip_absent(&mut self, height: u64, view: NodeView) -> bool {
+        if height >= view.height || self.failed_search.is_some_and(|at| at.elapsed() < SLOW_INTERVAL) {
             return false;
         }
-        let boundary = find_pruning_boundary(&self.rpc, Query::Headers, height).await;
-        self.last_pruning_search = boundary.is_none().then(Instant::now);
-        self.next = self.next.max(boundary.unwrap_or(0));
-        boundary.is_some()
+        let next = find_next_served(&self.rpc, Query::Headers, height..=view.height).await;
+        let next = next.filter(|next| *next > height);
+        self.failed_search = next.is_none().then(Instant::now);
+        self.next = self.next.max(next.unwrap_or(0));
+        next.is_some()
     }
 
     /// Fetches the headers `from..=to` and records the new or changed ones. Returns the last height received, if any.

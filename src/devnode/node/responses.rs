@@ -186,11 +186,12 @@ impl<'a> Responses<'a> {
     pub(super) fn block(&self, arguments: &Arguments) -> RpcResult {
         let block = self.requested_block(arguments)?.block;
         let previous = self.stored(block.header().height.0.saturating_sub(1)).ok();
+        let has_txs = !self.misbehaviours.is_active(Misbehaviour::ForgetTxs);
         Ok(json!({
             "block_id": { "hash": self.reported_hash(&block) },
             "block": {
                 "header": self.header_json(&block),
-                "data": { "txs": block.txs() },
+                "data": { "txs": if has_txs { block.txs() } else { &[] } },
                 "evidence": { "evidence": [] },
                 "last_commit": previous.map(|previous| self.commit_json(&previous)),
             },

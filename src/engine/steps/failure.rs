@@ -29,7 +29,7 @@ pub(crate) struct StepFailure {
 pub(super) enum Cause {
     /// Trialnet could not perform the action.
     Infra(InfraCode),
-    /// The chain did not do what the step requires.
+    /// The chain did not do what the step requires, or not before the run ended.
     Chain(FindingCode, Class),
 }
 
@@ -51,6 +51,15 @@ impl StepFailure {
     /// Creates the failure for an expectation that was not met.
     pub(crate) fn unmet(code: FindingCode, expected: String, observed: impl ToString) -> Self {
         Self::new(Cause::Chain(code, Class::ExpectationFailed), expected, observed)
+    }
+
+    /// Creates the failure of a step that was ended before it had a result.
+    pub(crate) fn unevaluated(expected: String, observed: impl ToString) -> Self {
+        Self::new(
+            Cause::Chain(FindingCode::EvidenceNotEvaluated, Class::Inconclusive),
+            expected,
+            observed,
+        )
     }
 
     /// Marks the failure as the expiry of `timeout`, if there is one. A slow host can explain only such a failure.

@@ -37,7 +37,7 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 /// A load in progress.
 struct Generator<'a> {
     network: &'a Arc<Network>,
-    /// Ends the load if it has no duration.
+    /// Ends the load, even before its duration is over.
     steps_done: &'a CancellationToken,
     transactions: &'static dyn Transactions,
     load: &'a Load,
@@ -58,17 +58,18 @@ pub(crate) struct Loads {
     trackers: Mutex<Vec<LoadTracker>>,
     /// The checked loads that have started and are not audited yet.
     checked: Mutex<Vec<Arc<CheckedLoad>>>,
-    /// Cancelled by [`Self::end_whole_run_load`].
+    /// Cancelled by [`Self::end_all`].
     steps_done: CancellationToken,
 }
 
 impl Loads {
-    /// Ends the load that has no duration. Call this when the chaos schedule and the steps have finished.
-    pub(crate) fn end_whole_run_load(&self) {
+    /// Ends the load that has no duration, and the background loads that were sent to the run. Call this when the chaos
+    /// schedule and all other steps have finished.
+    pub(super) fn end_all(&self) {
         self.steps_done.cancel();
     }
 
-    /// Runs a load step, until its duration is over or, if it has none, until all other steps have finished.
+    /// Runs a load step, until its duration is over or [`Self::end_all`] is called.
     pub(super) async fn run(&self, network: &Arc<Network>, load: &Load) {
         if let Some(workload) = network.chain.workload(&network.plan.network).filter(|_| load.checked) {
             let checked = Arc::new(CheckedLoad::new(network, load, workload).await);
@@ -133,14 +134,20 @@ impl Loads {
     }
 }
 
+/// Waits until the `planned` end of a load, if it has one, or until `steps_done` is cancelled.
+pub(super) async fn wait_for_load_end(planned: Option<Instant>, steps_done: &CancellationToken) {
+    match planned {
+        Some(end) => drop(steps_done.run_until_cancelled(sleep_until(end)).await),
+        None => steps_done.cancelled().await,
+    }
+}
+
 impl Generator<'_> {
     async fn wait_for_end(&self) {
-        let end = self.load.duration.map(|duration| self.start + duration.duration());
-        match end {
-            Some(end) => sleep_until(end).await,
-            None => self.steps_done.cancelled().await,
-        }
-        self.end.get_or_init(|| end.unwrap_or_else(Instant::now));
+        let planned = self.load.duration.map(|duration| self.start + duration.duration());
+        wait_for_load_end(planned, self.steps_done).await;
+        let now = Instant::now();
+        self.end.get_or_init(|| planned.map_or(now, |planned| planned.min(now)));
         self.ended.cancel();
     }
 

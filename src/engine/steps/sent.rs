@@ -32,7 +32,9 @@ pub(crate) struct SentSteps {
     runner: StepRunner,
     deployer: Arc<dyn Deployer>,
     clock: Clock,
+    /// The running steps and heals, except background loads.
     tasks: JoinSet<()>,
+    background_loads: JoinSet<()>,
 }
 
 impl SentSteps {
@@ -42,11 +44,12 @@ impl SentSteps {
             deployer,
             clock,
             tasks: JoinSet::new(),
+            background_loads: JoinSet::new(),
         }
     }
 
-    /// Serves requests until `closed` is cancelled, and then waits for the accepted steps. A failed step is a finding,
-    /// but does not end the run: its sender decides how to go on.
+    /// Serves requests until `closed` is cancelled, waits for the accepted steps, and then ends the loads that still run
+    /// in the background. A failed step is a finding, but does not end the run: its sender decides how to go on.
     pub(crate) async fn serve(
         mut self,
         mut inbox: mpsc::UnboundedReceiver<Request>,
@@ -58,6 +61,7 @@ impl SentSteps {
                 biased;
                 () = closed.cancelled() => break,
                 Some(ended) = self.tasks.join_next() => ended.map_err(panicked)?,
+                Some(ended) = self.background_loads.join_next() => ended.map_err(panicked)?,
                 Some(request) = inbox.recv() => self.handle(request).await,
             }
         }
@@ -65,6 +69,10 @@ impl SentSteps {
         // The scenario's own repetitions have ended by now.
         self.runner.repeated_faults.skip_remaining();
         while let Some(ended) = self.tasks.join_next().await {
+            ended.map_err(panicked)?;
+        }
+        self.runner.loads.end_all();
+        while let Some(ended) = self.background_loads.join_next().await {
             ended.map_err(panicked)?;
         }
         Ok(())
@@ -107,7 +115,11 @@ impl SentSteps {
         self.poll_for_step(&step);
         runner.current_step.store(index, Ordering::Relaxed);
         let (reply, result) = oneshot::channel();
-        self.tasks.spawn(Box::pin(run_and_report(runner, step, reply)));
+        let tasks = match step.action {
+            Action::Load(_) if step.background => &mut self.background_loads,
+            _ => &mut self.tasks,
+        };
+        tasks.spawn(Box::pin(run_and_report(runner, step, reply)));
         Ok(AcceptedStep { index, result })
     }
 

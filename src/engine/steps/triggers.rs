@@ -51,6 +51,10 @@ impl<'a> TriggerWait<'a> {
             .ok()
             .transpose()
             .map_err(failed)?;
+        if event.is_none() {
+            // A sync may have been held just before the timeout.
+            release_sync(self.network, self.trigger).await;
+        }
         let may_start = event.is_some() || optional;
         self.network.engine.record(Record::Trigger { step, event });
         if may_start {
@@ -124,6 +128,10 @@ impl<'a> TriggerWait<'a> {
         disks.control_disk(node, DiskCommand::HoldSync { nth, within }).await?;
         loop {
             if let Some(file) = disks.disk_activity(node).await?.held_sync {
+                self.network.engine.record(Record::SyncHold {
+                    node: node.clone(),
+                    is_held: true,
+                });
                 return Ok(format!("{node} is held in fsync {nth}, of {file}"));
             }
             sleep(SYNC_POLL_INTERVAL.duration()).await;
@@ -154,10 +162,7 @@ pub(super) async fn release_held_sync(network: &Network, step: &Step) {
     let Some(StartCondition::Trigger(trigger)) = &step.when else {
         return;
     };
-    let (TriggerEvent::Fsync(_), Ok(disks)) = (&trigger.event, network.ops.disks()) else {
-        return;
-    };
-    if let Action::Fault(fault) = &step.action
+    if let (TriggerEvent::Fsync(_), Action::Fault(fault)) = (&trigger.event, &step.action)
         && fault.impact().injection_time == Ms(0)
         && !fault.impact().misbehaves
     {
@@ -167,7 +172,16 @@ pub(super) async fn release_held_sync(network: &Network, step: &Step) {
             .wait_until(MAX_SYNC_HOLD, move |judge| judge.view().is_injected(&id))
             .await;
     }
-    if let Err(error) = disks.control_disk(&trigger.nodes[0], DiskCommand::ReleaseSync).await {
-        network.engine.record(error);
+    release_sync(network, trigger).await;
+}
+
+async fn release_sync(network: &Network, trigger: &Trigger) {
+    let (TriggerEvent::Fsync(_), Ok(disks)) = (&trigger.event, network.ops.disks()) else {
+        return;
+    };
+    let node = trigger.nodes[0].clone();
+    match disks.control_disk(&node, DiskCommand::ReleaseSync).await {
+        Ok(()) => network.engine.record(Record::SyncHold { node, is_held: false }),
+        Err(error) => network.engine.record(error),
     }
 }

@@ -1,4 +1,4 @@
-//! Classifies a transaction's result: whether it is final or lost, and whether trialnet or the chain caused a failure.
+//! Classifies a transaction's result: whether it is final, and whether trialnet or the chain caused a failure.
 
 use std::borrow::Cow;
 
@@ -22,14 +22,9 @@ pub(super) fn is_final(network: &Network, tx: &Committed) -> bool {
     tx.confirmations >= effects::finality_depth(&network.plan)
 }
 
-/// Returns whether a node that no longer finds the transaction `hash` of the block at `height` has lost it. A
-/// node's finalized height may go back after a crash, so the node first has to finalize that height again.
-pub(crate) async fn is_lost(network: &Network, rpc: &Rpc, hash: &str, height: u64) -> bool {
-    if !network.plan.network.reports_finalized() && !network.plan.network.may_lose_blocks() {
-        return true;
-    }
-    let final_height = read_final_height(network, rpc).await;
-    final_height.is_ok_and(|reached| reached >= height) && rpc.tx(hash).await == Ok(None)
+/// Shortens a transaction hash, regardless of its case and prefix.
+pub(super) fn digest(hash: &str) -> u64 {
+    trialnet_model::hash64(hash.trim_start_matches("0x").to_ascii_uppercase())
 }
 
 /// Returns the height of a node's latest final block.

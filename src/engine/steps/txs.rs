@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use trialnet_chain::history::find_pruning_boundary;
 use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::{Balances, ChainError, HOME, parse_messages, tx_bytes};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::command::Exit;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::record::{BalancesResult, Query, Record, RpcFailure, TxEvent};
+use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
 use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Plan, Tx, TxBody, effects};
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
+use super::missing_txs::MissingTxs;
 use super::revisions::Revisions;
 use super::tx_results::{
-    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_lost, is_malformed, record_tx_failure, send_and_detect_hang,
+    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_malformed, record_tx_failure, send_and_detect_hang,
     send_when_synced, with_advice, with_current_fees,
 };
 use crate::backend::unsupported;
@@ -215,6 +215,12 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         record_tx(&network, &id, TxEvent::Lookup { node, error });
     };
     let mut committed = None;
+    // When the process that last found the transaction was started.
+    let mut found_by = None;
+    let read_process_start = || {
+        let node = node.clone();
+        network.engine.query(move |judge| judge.view().process_started(&node))
+    };
     let mut unusable_since = None;
     let mut is_failing = false;
     loop {
@@ -232,7 +238,11 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
                 .wait_for(|judge| (!judge.view().may_be_separated()).then_some(()))
                 .await;
         }
+        let process = read_process_start().await;
         let found = rpc.tx(&hash).await;
+        if matches!(found, Ok(Some(_))) {
+            found_by = process;
+        }
         // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
         let unusable = found
             .as_ref()
@@ -263,13 +273,17 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
                 record_tx(&network, &id, TxEvent::Committed { node, height, code });
             }
             // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-            Ok(None) => {
-                if let Some(height) = committed
-                    && is_lost(&network, &rpc, &hash, height).await
-                    && find_pruning_boundary(&rpc, Query::Headers, height).await.is_none()
-                {
-                    committed = None;
-                    record_tx(&network, &id, TxEvent::Lost { node });
+            Ok(None) if let Some(height) = committed => {
+                let mut missing = MissingTxs::new(&network, &node);
+                missing.has_kept_running = found_by == read_process_start().await;
+                match missing.is_lost(&hash, height).await {
+                    Some(true) => {
+                        committed = None;
+                        record_tx(&network, &id, TxEvent::Lost { node });
+                    }
+                    // The node will not find it again. The closing audit examines it once more.
+                    Some(false) => return,
+                    None => {}
                 }
             }
             _ => {}

@@ -18,6 +18,7 @@ use trialnet_model::Load;
 
 use self::audit::Audit;
 use self::client::{Client, Shared};
+use super::load::wait_for_load_end;
 use crate::network::Network;
 
 /// The interval at which the clients' observations are recorded.
@@ -43,7 +44,7 @@ impl CheckedLoad {
         }
     }
 
-    /// Runs the clients for the load's duration or, if it has none, until `steps_done` is cancelled.
+    /// Runs the clients for the load's duration, or until `steps_done` is cancelled.
     pub(super) async fn run(&self, steps_done: &CancellationToken) {
         let Shared { load, network, .. } = &self.shared;
         let mut clients = self.clients.lock().await;
@@ -63,12 +64,8 @@ impl CheckedLoad {
                 self.shared.flush();
             }
         };
-        let end = async {
-            match load.duration {
-                Some(duration) => sleep(duration.duration()).await,
-                None => steps_done.cancelled().await,
-            }
-        };
+        let planned = load.duration.map(|duration| Instant::now() + duration.duration());
+        let end = wait_for_load_end(planned, steps_done);
         tokio::select! {
             _ = runs => {}
             () = record_periodically => {}

@@ -4,6 +4,8 @@
 
 mod audit;
 mod conflicts;
+pub(crate) mod saved;
+mod skipped;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
@@ -98,10 +100,13 @@ impl Check for Agreement {
             self.conflicts
                 .compare_hash(view, i, (height, &header.hash), Some(&header), findings);
             self.audit.mark_header_read(view, i, &header);
+            self.audit.skipped.add(i, &header, &self.conflicts.blocks);
+            saved::compare(view, i, Query::Headers, (height, &header.hash), findings);
         }
         while let Some((height, hash)) = pop_final(view, i, &mut self.pending_states) {
             self.conflicts.compare_state(view, i, height, &hash);
             self.audit.mark_read(i, Query::AppState, height);
+            saved::compare(view, i, Query::AppState, (height, &hash), findings);
         }
     }
 
@@ -155,7 +160,10 @@ impl Agreement {
         );
         let blocks = &self.conflicts.blocks;
         let holes = match first_height(view) {
-            first if first <= goal => goal - first + 1 - blocks.count_compared(first..=goal),
+            first if first <= goal => {
+                let uncompared = goal - first + 1 - blocks.count_compared(first..=goal);
+                uncompared.saturating_sub(self.audit.skipped.count(first, goal))
+            }
             _ => 0,
         };
         let compared = blocks.count_compared(..=view.settle.goal.map_or(u64::MAX, |_| goal));

@@ -122,6 +122,11 @@ fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<D
     let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified);
     let last_end = others.filter_map(|(_, track)| track.ended).chain(faults).max();
     let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.run.now).since(began));
+    // The end of the run also ends a load that was sent to it.
+    let lasted = match view.run.plan.is_sent(step) {
+        true => lasted.min(view.run.now.since(began)),
+        false => lasted,
+    };
     #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
     let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
     let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.index_of(name));

@@ -99,12 +99,16 @@ fn exit_draft(view: &View, i: usize) -> DraftFinding {
     let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
         _ if view.nodes.is_service(i) => FindingCode::Infra(InfraCode::ServiceExited),
         true => FindingCode::LivenessExit,
+        false if has_failed_on_saved_state(view, i, &exit) => FindingCode::LivenessExit,
         false => FindingCode::Infra(InfraCode::ExitAtStart),
     };
     // The dynamic loader exits with 127 if it cannot find a library.
     let expected = match view.nodes[i].exit_code {
         Some(127) if !view.chain.is_past_startup(&view.run, &view.nodes) => {
             "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
+        }
+        _ if code == FindingCode::LivenessExit && !view.chain.is_past_startup(&view.run, &view.nodes) => {
+            "the node starts from the saved state"
         }
         _ => "no unexpected exit",
     };
@@ -114,6 +118,18 @@ fn exit_draft(view: &View, i: usize) -> DraftFinding {
         None => expected.to_owned(),
     };
     DraftFinding::new(code, view.run.now, expected, exit)
+}
+
+/// Whether node `i`, which has exited during startup, was given a saved state, and the host was able to run it.
+fn has_failed_on_saved_state(view: &View, i: usize, exit: &str) -> bool {
+    // A shell or the dynamic loader exits with these codes before the node's program runs.
+    let has_run = !matches!(view.nodes[i].exit_code, Some(126 | 127));
+    starts_from_saved_state(view, i) && has_run && !exit.to_lowercase().contains("address already in use")
+}
+
+/// Whether node `i` starts with data that an earlier run of the chain has written.
+pub(super) fn starts_from_saved_state(view: &View, i: usize) -> bool {
+    view.run.plan.network.data.heights.contains_key(&view.nodes[i].name)
 }
 
 /// Whether a halt of the chain may have caused the `exit` of a service. The run then continues until the chain has

@@ -27,12 +27,20 @@ const SUPERVISOR_TIMEOUT: Ms = Ms::secs(60);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Responses {
     timers: BTreeMap<usize, FailureTimer>,
+    /// By node: when the last request for a header or an application state that it has answered was sent.
+    last_read: BTreeMap<usize, Ms>,
     /// The first chain ID that any node reported.
     chain_id: Option<String>,
 }
 
 impl Check for Responses {
     fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        if let Record::Headers { sent, .. } | Record::AppState { sent, .. } = record
+            && let Some(i) = view.nodes.observed_node(record)
+        {
+            let last_read = self.last_read.entry(i).or_default();
+            *last_read = (*last_read).max(*sent);
+        }
         let (Record::Sample(Sample { sent, .. }) | Record::RpcFailure { sent, .. }) = record else {
             return;
         };
@@ -104,6 +112,11 @@ impl Responses {
         // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
         let began = match streak.cause {
             RpcFailure::Opening => streak.unanswered_since,
+            // A poll may wait behind trialnet's other requests, or for a sync that trialnet holds.
+            RpcFailure::Timeout => {
+                let last_read = self.last_read.get(&i).copied().unwrap_or_default();
+                streak.since.max(last_read).max(node.held_sync.end)
+            }
             _ => streak.since,
         };
         let Some(since) = timer.start(began.max(ready)) else {

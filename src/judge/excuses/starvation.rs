@@ -224,7 +224,7 @@ impl NodeWaits {
 }
 
 /// Returns how much of `timeout` may be lost to an overloaded host before its expiry is not blamed on the chain.
-const fn tolerable_delay(timeout: Ms) -> Ms {
+pub(super) const fn tolerable_delay(timeout: Ms) -> Ms {
     Ms(timeout.0 / 5)
 }
 

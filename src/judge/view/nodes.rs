@@ -1,7 +1,7 @@
 //! Tracks the state of each node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 
 use trialnet_model::record::{Query, Record, RpcFailure, Sample};
 use trialnet_model::service::Service;
@@ -49,6 +49,11 @@ pub(crate) struct NodeTrack {
     pub(crate) alive: Option<bool>,
     /// When a process of the node was last started.
     pub(crate) process_started: Ms,
+    /// An upper bound for the chain's height at that time; 0 if the process was started with the network.
+    pub(crate) start_height: u64,
+    /// The last period in which trialnet held a sync of the node for a trigger. Its end is the latest possible one until
+    /// the sync is released.
+    pub(crate) held_sync: Range<Ms>,
     /// When the node's process last exited, if no poll had succeeded in the `MAX_GAP` before. Its last height is then
     /// unknown.
     pub(crate) exited_unobserved: Option<Ms>,
@@ -292,6 +297,7 @@ impl Nodes {
             | Record::Validators { node, .. }
             | Record::Node { node, .. }
             | Record::Supervisor { node, .. }
+            | Record::SyncHold { node, .. }
             | Record::Diagnosis { node, .. }
             | Record::Reading { node, .. }
             | Record::CpuWait { node, .. }

@@ -86,8 +86,13 @@ impl View {
         let settle = self.run.plan.timeouts.settle;
         let had_crashed = self.nodes[i].crashed;
         let is_service = self.nodes.is_service(i);
+        let start_height = self
+            .run
+            .ready
+            .map_or(0, |_| self.chain.highest_possible_height(&self.run));
         let node = &mut self.nodes[i];
         node.alive = Some(true);
+        node.start_height = start_height;
         node.process_started = self.run.now;
         if generation > 1 {
             node.restarted.insert(component.to_owned());

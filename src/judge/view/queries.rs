@@ -308,6 +308,20 @@ impl View {
             .is_some_and(|i| self.nodes[i].alive == Some(false))
     }
 
+    /// Returns when a process of the node was last started.
+    #[must_use]
+    pub fn process_started(&self, node: &str) -> Option<Ms> {
+        Some(self.nodes[self.nodes.index_of(node)?].process_started)
+    }
+
+    /// Whether the node's processes were all started before the chain reached `height`.
+    #[must_use]
+    pub fn has_run_since(&self, node: &str, height: u64) -> bool {
+        self.nodes
+            .index_of(node)
+            .is_some_and(|i| self.nodes[i].start_height < height)
+    }
+
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
     #[must_use]
     pub fn is_catching_up(&self, node: &str) -> bool {

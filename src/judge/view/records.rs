@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::disk::MAX_SYNC_HOLD;
 use trialnet_model::record::{
     FaultState, MembershipState, Phase, ProposalState, Query, Record, Sample, StepState, TimedRecord, UpgradeState,
 };
@@ -123,6 +124,8 @@ impl View {
                 node.supervisor_silent = !responds;
                 self.quorum.is_stale = true;
             }
+            Record::SyncHold { is_held: true, .. } => node.held_sync = self.run.now..self.run.now + MAX_SYNC_HOLD,
+            Record::SyncHold { is_held: false, .. } => node.held_sync.end = node.held_sync.end.min(self.run.now),
             Record::Diagnosis { round, error, .. } => {
                 node.round = *round;
                 node.frequent_error.clone_from(error);

@@ -97,7 +97,8 @@ finding_codes! {
     SafetyHashChange = "safety/hash-change",
         "a node changed the hash that it reports for a height",
         "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
-         stake, this is a reorganization of final blocks.";
+         stake, this is a reorganization of final blocks. With `data.from`, the hashes of the run that saved the state \
+         count too.";
     SafetyHeightRegression = "safety/height-regression",
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
@@ -121,7 +122,8 @@ finding_codes! {
          lost.";
     SafetyTxLost = "safety/tx-lost",
         "a committed transaction was lost",
-        "A node that reported the transaction as committed no longer has it, and no step removed the node's data.";
+        "A node that reported the transaction as committed no longer has it, and no step removed the node's data. A \
+         pruned block or an expired transaction index is not a loss.";
     SafetyEscrow = "safety/escrow",
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
@@ -169,7 +171,7 @@ finding_codes! {
     LivenessHang = "liveness/hang",
         "a node accepts requests but does not respond",
         "For more than three seconds, the node's RPC endpoint accepted connections but requests timed out. No \
-         declared fault explains it.";
+         declared fault explains it, the node returned no block meanwhile, and trialnet held none of its syncs.";
     LivenessInvalidResponse = "liveness/invalid-response",
         "a node reports an impossible validator set",
         "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
@@ -377,7 +379,8 @@ finding_codes! {
     EvidenceCoverage = "evidence/coverage",
         "a node's blocks could not be read or compared",
         "Every node must report the hash of each height of the run that it has not pruned, and share one of its last \
-         heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails.";
+         heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails. \
+         If the chain skips heights, that query needs `parent`.";
     EvidenceAppState = "evidence/app-state",
         "a node's application states could not be read or compared",
         "A node did not report the state of a height that it has not pruned, or no other node reported the same \

@@ -61,7 +61,8 @@ infra_codes! {
     ExitAtStart = "infra/exit-at-start", "a process exited during startup",
         "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
          binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
-         binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group.";
+         binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group. \
+         A node that cannot start from a saved state is reported as `liveness/exit` instead.";
     SavedState = "infra/saved-state", "the nodes' data could not be saved or read",
         "The message has the cause. Saving needs free space of more than twice the size of a node's data on its \
          volume. An archive that cannot be read must be saved again.";

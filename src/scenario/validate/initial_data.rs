@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::data::DataDirectory;
+use trialnet_model::data::{DataDirectory, SavedHashes};
 use trialnet_model::{Node, NodeName, Persistence, Plan};
 
 use super::checked::CheckedNetwork;
@@ -217,8 +217,9 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
 /// Makes `plan` continue the chain of a saved state.
 fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain) {
     let Manifest {
-        plan: saved,
+        plan: mut saved,
         mut heights,
+        hashes,
         ..
     } = manifest;
     let has_directory = |name: &str| {
@@ -246,14 +247,19 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         ..old.overrides
     };
     network.keys = old.keys;
-    // The run that saved the state has compared the earlier blocks.
+    // The run that saved the state has compared the earlier blocks, so only the saved hashes are audited.
     network.initial_height = None;
     network.preparation.senders = old
         .preparation
         .senders
         .saturating_sub(count_spare_senders(chain, &saved));
     network.data.from = Some(path);
+    if network.nodes.iter().any(|node| heights.contains_key(&node.name)) {
+        network.data.hashes = hashes;
+    }
     network.data.heights = heights;
+    // The manifest's hashes include these.
+    saved.network.data.hashes = SavedHashes::default();
     plan.saved_from = Some(Box::new(saved));
 }
 

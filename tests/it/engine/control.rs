@@ -98,6 +98,32 @@ async fn a_step_that_still_runs_is_awaited_by_finish_and_cannot_pass_after_an_in
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_end_of_a_run_ends_its_background_loads_and_blames_the_chain_for_no_other_step() {
+    let load = Action::Load(Load {
+        id: "l".to_owned(),
+        rate: 10.0,
+        duration: Some(Ms::secs(3600)),
+        nodes: vec!["validator-0".to_owned()],
+        ..Load::for_blocks()
+    });
+    for (action, verdict) in [
+        (load, Verdict::Passed),
+        (Action::Wait(Ms::secs(3600)), Verdict::Inconclusive),
+    ] {
+        for options in [session(), ControlOptions::default()] {
+            let plan = plan(vec![("", Action::Wait(Ms::secs(2)))]);
+            let ended = run_with_client(plan, options, async |control, _| {
+                let mut sent = to_sent(action.clone());
+                sent.step.background = true;
+                control.send(sent).await.unwrap();
+                control.finish();
+            });
+            ended.await.assert_verdict(verdict);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fault_can_be_sent_during_a_step_of_the_scenario() {
     let steps = vec![("", Action::Wait(Ms::secs(5))), ("", progress(2))];
     let ended = run_with_client(plan(steps), ControlOptions::default(), async |control, _| {

@@ -1,6 +1,7 @@
 //! A toy chain in a single file, which shows that a new chain needs only a `Chain`.
 
 use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions, parse_definition,
 };
@@ -10,7 +11,7 @@ use trialnet_model::spec::NodeSpec;
 use super::*;
 
 /// A chain whose nodes form a ring; each node dials the next.
-struct Toy;
+pub(super) struct Toy;
 
 static INFO: ChainInfo = ChainInfo {
     consensus: ConsensusModel::Bft,
@@ -48,6 +49,10 @@ impl Chain for Toy {
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
         Box::new(CometClient::new(connection))
+    }
+
+    fn workload(&self, _network: &Network) -> Option<Workload> {
+        Some(Workload::Writes)
     }
 
     fn capabilities(&self) -> ChainCapabilities {

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
+use trialnet_chain::history::read_block_txs;
 use trialnet_chain::rpc::{BlockTxs, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
 use trialnet_model::load::{BlockResults, Latencies};
@@ -18,7 +19,7 @@ use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
 use crate::network::{Network, RPC_TIMEOUT};
-use crate::steps::tx_results::POLL_INTERVAL;
+use crate::steps::tx_results::{POLL_INTERVAL, digest};
 
 /// How long an accepted transaction is remembered, because nodes may drop it silently.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -109,11 +110,6 @@ impl Uncommitted {
         let waiting = all.values().filter_map(|due| committed.checked_duration_since(*due));
         waiting.map(Into::into).collect()
     }
-}
-
-/// Shortens a transaction hash, regardless of its case and prefix.
-fn digest(hash: &str) -> u64 {
-    trialnet_model::hash64(hash.trim_start_matches("0x").to_ascii_uppercase())
 }
 
 /// Starts recording, for each new block, the transactions that the load `id` adds to the returned set.
@@ -263,7 +259,7 @@ impl BlockReader {
 
     async fn read_block(&mut self, height: u64) -> Option<BlockTxs> {
         loop {
-            match self.nodes.first()?.block_txs(height).await {
+            match read_block_txs(self.nodes.first()?, height).await {
                 Ok(block) => return Some(block),
                 Err(RpcError::Refused {
                     code: METHOD_NOT_FOUND, ..

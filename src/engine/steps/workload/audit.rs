@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use futures::{StreamExt as _, stream};
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
+use trialnet_chain::history::{BatchSize, read_block_txs};
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::sender;
 use trialnet_chain::workload::{Bank, Workload};
@@ -18,8 +18,10 @@ use crate::network::Network;
 use crate::probe::poll_until;
 use crate::steps::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
 
-/// How many keys are read from one node at once.
+/// The most keys that are read from one node at once.
 const CONCURRENT_READS: usize = 8;
+/// After this many unreadable keys, the remaining ones are not read. Each takes a whole timeout.
+const MAX_UNREADABLE: usize = 3;
 
 pub(super) struct Audit<'a> {
     shared: &'a Shared,
@@ -42,6 +44,11 @@ impl<'a> Audit<'a> {
     pub(super) async fn run(shared: &'a Shared, clients: &'a mut [Client], first_height: u64) {
         let network = &*shared.network;
         let nodes = network.engine.query(|judge| judge.view().following_nodes()).await;
+        if matches!(shared.workload, Workload::Writes)
+            && let Err(event) = look_up_unacknowledged(shared, clients, &nodes).await
+        {
+            shared.observe(event);
+        }
         if let Err(event) = wait_for_commit(shared, clients, &nodes).await {
             shared.observe(event);
         }
@@ -77,21 +84,27 @@ impl<'a> Audit<'a> {
         self.clients.iter().flat_map(|client| &client.acknowledged)
     }
 
+    /// Reads the acknowledged writes from a node. A node may execute a block long after its commit, so a write is lost
+    /// only if none of the missing ones appears for `timeouts.settle`.
     async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
+        let plan = &self.network.plan;
         let written = || Vec::from_iter(self.acknowledged().map(|(write, _)| *write));
-        let mut read = self.read_keys(&node, written()).await;
+        let mut read = self.read_keys(&node, &written()).await;
         if !read.missing.is_empty() {
             // The node may only be behind.
             let statuses = join_all(self.nodes.iter().map(|node| self.network.rpc[node].status())).await;
             let tip = statuses.into_iter().flatten().map(|status| status.height).max();
-            let tip = tip.unwrap_or(0);
-            if self.wait_for_height(&node, tip + 1).await.is_err() {
-                // The chain has halted.
-                self.wait_for_height(&node, tip).await?;
-            }
+            self.wait_for_height(&node, tip.unwrap_or(0)).await?;
+        }
+        let (mut fewest_missing, mut progressed) = (read.missing.len(), Instant::now());
+        while !read.missing.is_empty() && progressed.elapsed() <= plan.timeouts.settle.duration() {
+            sleep(plan.network.block_time.min(plan.timeouts.settle).duration()).await;
             // After an error, keys other than the missing ones are unconfirmed too.
             let unconfirmed = if read.error.is_some() { written() } else { read.missing };
-            read = self.read_keys(&node, unconfirmed).await;
+            read = self.read_keys(&node, &unconfirmed).await;
+            if read.missing.len() < fewest_missing {
+                (fewest_missing, progressed) = (read.missing.len(), Instant::now());
+            }
         }
         let ReadResult { missing, error } = read;
         if let Some(error) = error.filter(|_| missing.is_empty()) {
@@ -108,7 +121,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Reads the keys of `writes` from a node. Leaves the remaining keys unread after several errors.
-    async fn read_keys(&self, node: &NodeName, writes: Vec<Operation>) -> ReadResult {
+    async fn read_keys(&self, node: &NodeName, mut writes: &[Operation]) -> ReadResult {
         let read = |write| async move {
             let (key, value) = self.key_and_value(write);
             let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
@@ -116,16 +129,18 @@ impl<'a> Audit<'a> {
                 .map(|found| (found != value).then_some(write))
                 .map_err(|error| error.to_string())
         };
-        let mut results = stream::iter(writes).map(read).buffered(CONCURRENT_READS);
+        let mut size = BatchSize::up_to(CONCURRENT_READS);
         let (mut missing, mut errors) = (Vec::new(), Vec::new());
-        // Each error takes a whole timeout.
-        while errors.len() < CONCURRENT_READS
-            && let Some(result) = results.next().await
-        {
-            match result {
-                Ok(write) => missing.extend(write),
-                Err(error) => errors.push(error),
+        while !writes.is_empty() && errors.len() < MAX_UNREADABLE {
+            let (began, batch) = (Instant::now(), size.select(writes));
+            for result in join_all(batch.iter().copied().map(read)).await {
+                match result {
+                    Ok(write) => missing.extend(write),
+                    Err(error) => errors.push(error),
+                }
             }
+            size.adapt(began.elapsed());
+            writes = &writes[batch.len()..];
         }
         let error = errors.pop();
         ReadResult { missing, error }
@@ -175,7 +190,7 @@ impl<'a> Audit<'a> {
         }
         let mut executions = Vec::new();
         for height in from.max(self.network.plan.network.initial_height.unwrap_or(1))..=to {
-            let block = rpc.block_txs(height).await?;
+            let block = read_block_txs(rpc, height).await?;
             if block.txs.is_empty() {
                 continue;
             }
@@ -221,6 +236,26 @@ impl<'a> Audit<'a> {
 
 const fn subtract(minuend: u128, subtrahend: u128) -> Tokens {
     Tokens(minuend.wrapping_sub(subtrahend).cast_signed())
+}
+
+/// Asks the `running` nodes, until one has answered throughout, which of the unacknowledged writes have become final.
+async fn look_up_unacknowledged(
+    shared: &Shared,
+    clients: &mut [Client],
+    running: &[NodeName],
+) -> Result<(), WorkloadEvent> {
+    let mut result = Ok(());
+    'nodes: for node in running {
+        for client in &mut *clients {
+            if let Err(error) = client.look_up_all(shared, node).await {
+                let reason = format!("no node answered whether the accepted writes are committed; {node}: {error}");
+                result = Err(WorkloadEvent::Unread(None, reason));
+                continue 'nodes;
+            }
+        }
+        return Ok(());
+    }
+    result
 }
 
 /// Continues a load until it has an acknowledged operation, or `timeouts.settle` ends. If the load lasts for the whole

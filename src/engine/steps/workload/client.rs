@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use trialnet_chain::rpc::RpcError;
+use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
 use trialnet_model::record::{Record, RpcFailure};
@@ -12,10 +12,13 @@ use trialnet_model::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::{Load, NodeName};
 
 use crate::network::Network;
-use crate::steps::tx_results::{commits_on_send, is_final, is_rejection, read_final_height, with_current_fees};
+use crate::probe::poll_until;
+use crate::steps::tx_results::{
+    LOOKUP_TIMEOUT, commits_on_send, is_final, is_rejection, read_final_height, with_current_fees,
+};
 
-/// For how many uncommitted writes a client keeps asking.
-const MAX_PENDING_WRITES: usize = 8;
+/// How many of its newest unacknowledged writes a client looks up in each turn, and how many of the older ones.
+const LOOKUPS_PER_TURN: usize = 8;
 /// After how many turns without a result a client also reads the result of its transfer from the balances.
 const LOOKUP_TURNS: u64 = 8;
 
@@ -65,8 +68,10 @@ pub(super) struct Client {
     turns: u64,
     /// The turn in which the pending transfers were signed.
     signing_turn: u64,
-    /// The operations whose commit the client waits for, with their hashes.
+    /// The newest operations whose commit the client waits for, with their hashes.
     pending: VecDeque<(Operation, String)>,
+    /// The older ones, which the client looks up in rotation. A write may take long to become final, or be dropped.
+    backlog: VecDeque<(Operation, String)>,
     /// The acknowledged operations, each with a height at which it was committed, or 0 if none is known.
     pub(super) acknowledged: Vec<(Operation, u64)>,
     /// The height at or above which an operation must still succeed, in a final block or not. An operation that is
@@ -93,7 +98,7 @@ impl Client {
     }
 
     pub(super) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending.is_empty() || !self.backlog.is_empty()
     }
 
     /// Asks for the pending operations, and sends the next ones.
@@ -107,7 +112,7 @@ impl Client {
                     && self.turns > self.signing_turn + LOOKUP_TURNS
                     && let Some((operation, height)) = self.find_unindexed_transfer(shared, bank).await
                 {
-                    self.acknowledge(shared, operation, height);
+                    self.acknowledge(shared, self.node(shared, 0), operation, height);
                 }
                 if let Err(error) = self.send_transfers(shared, bank).await {
                     self.error = Some(error);
@@ -123,17 +128,43 @@ impl Client {
 
     async fn look_up_pending(&mut self, shared: &Shared) -> Result<(), RpcError> {
         let node = self.node(shared, 0);
+        for _ in 0..self.backlog.len().min(LOOKUPS_PER_TURN) {
+            let (write, hash) = self.backlog[0].clone();
+            self.backlog.rotate_left(1);
+            let found = find_final(&shared.network.rpc[node], &hash).await?;
+            self.on_lookup(shared, node, write, found);
+        }
         for (operation, hash) in self.pending.clone() {
             let found = shared.network.rpc[node].tx(&hash).await?;
-            let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
-            self.awaited_height.take_if(|awaited| height >= Some(*awaited));
-            match found.filter(|tx| is_final(&shared.network, tx)) {
-                Some(tx) if tx.code == 0 => self.acknowledge(shared, operation, tx.height),
-                Some(tx) => self.rejection = Some(format!("failed {}", tx.describe_failure())),
-                None => {}
-            }
+            self.on_lookup(shared, node, operation, found);
         }
         Ok(())
+    }
+
+    /// Asks `node` once for every operation that is not acknowledged yet.
+    ///
+    /// # Errors
+    /// The error of the first lookup that keeps failing.
+    pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<(), String> {
+        for (operation, hash) in Vec::from_iter(self.backlog.iter().chain(&self.pending).cloned()) {
+            let found = poll_until(LOOKUP_TIMEOUT, || find_final(&shared.network.rpc[node], &hash)).await;
+            self.on_lookup(shared, node, operation, found.map_err(|error| error.to_string())?);
+        }
+        Ok(())
+    }
+
+    /// Processes the response of `node` to the lookup of an operation.
+    fn on_lookup(&mut self, shared: &Shared, node: &NodeName, operation: Operation, found: Option<Committed>) {
+        let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
+        self.awaited_height.take_if(|awaited| height >= Some(*awaited));
+        match found.filter(|tx| is_final(&shared.network, tx)) {
+            Some(tx) if tx.code == 0 => self.acknowledge(shared, node, operation, tx.height),
+            Some(tx) => {
+                self.rejection = Some(format!("failed {}", tx.describe_failure()));
+                self.backlog.retain(|(other, _)| *other != operation);
+            }
+            None => {}
+        }
     }
 
     /// Returns the pending transfer that a node's final state shows, and the height of that state. A node that stops
@@ -154,10 +185,11 @@ impl Client {
         pending.find(|operation| u128::from(paid + operation.amount) == received)
     }
 
-    fn acknowledge(&mut self, shared: &Shared, operation: Operation, height: u64) {
+    fn acknowledge(&mut self, shared: &Shared, node: &NodeName, operation: Operation, height: u64) {
         self.pending.retain(|(other, _)| other.number != operation.number);
+        self.backlog.retain(|(other, _)| *other != operation);
         self.acknowledged.push((operation, height));
-        shared.observe(WorkloadEvent::Acknowledged(operation, self.node(shared, 0).clone()));
+        shared.observe(WorkloadEvent::Acknowledged(operation, node.clone()));
     }
 
     async fn send_write(&mut self, shared: &Shared) {
@@ -169,13 +201,13 @@ impl Client {
         match self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
             Some(_) if commits_on_send(&shared.network) => {
                 self.awaited_height = None;
-                self.acknowledge(shared, write, 0);
+                self.acknowledge(shared, self.node(shared, 0), write, 0);
             }
             Some(hash) => self.pending.push_back((write, hash)),
             None => {}
         }
-        if self.pending.len() > MAX_PENDING_WRITES {
-            self.pending.pop_front();
+        if self.pending.len() > LOOKUPS_PER_TURN {
+            self.backlog.extend(self.pending.pop_front());
         }
     }
 
@@ -236,6 +268,14 @@ impl Client {
             Ok(_) => self.was_accepted = true,
         }
         result.ok()
+    }
+}
+
+/// Looks up a transaction. One in a block that the node has not finalized yet counts as not found.
+async fn find_final(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
+    match rpc.tx(hash).await {
+        Err(RpcError::NotFinal(_)) => Ok(None),
+        found => found,
     }
 }
 

@@ -11,6 +11,8 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{AuditRequest, Header, Query};
 
 use crate::checks::agreement::conflicts::Conflicts;
+use crate::checks::agreement::saved;
+use crate::checks::agreement::skipped::SkippedHeights;
 use crate::findings::DraftFinding;
 use crate::obligations::{Proof, State, each_node};
 use crate::view::View;
@@ -57,6 +59,8 @@ pub(super) struct Audit {
     reported: BTreeMap<(usize, Query), Reported>,
     /// The last height that each audited node must report; `None` before the audit.
     last: Option<BTreeMap<(usize, Query), u64>>,
+    /// The heights that have no block, and therefore no application state.
+    pub(super) skipped: SkippedHeights,
 }
 
 /// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
@@ -166,7 +170,7 @@ impl Audit {
             AuditRequest {
                 node: view.nodes[i].name.clone(),
                 query,
-                first: first_height(view),
+                first: saved::audited_heights(view, query).fold(first_height(view), u64::min),
                 heights: heights.into_iter().collect(),
             }
         });
@@ -175,7 +179,10 @@ impl Audit {
 
     /// Returns the first heights up to `last` that node `i` must report and has never reported.
     fn unread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
-        let ranges = self.reported[&(i, query)].unread_ranges(first_height(view), last);
+        let mut ranges = self.reported[&(i, query)].unread_ranges(first_height(view), last);
+        for skipped in self.skipped.of(i) {
+            ranges.remove(skipped);
+        }
         ranges.into_iter().flatten().take(MAX_REQUESTED).collect()
     }
 
@@ -183,7 +190,10 @@ impl Audit {
     fn not_reread(&self, view: &View, i: usize, query: Query, last: u64) -> BTreeSet<u64> {
         let reported = &self.reported[&(i, query)];
         let mut heights = sample_heights(view, query, last);
+        heights.extend(saved::audited_heights(view, query).filter(|height| *height <= last));
         heights.retain(|height| *height >= reported.pruned_below && !reported.in_audit.contains(height));
+        let skipped = self.skipped.of(i);
+        heights.retain(|height| !skipped.contains(height));
         heights
     }
 
@@ -287,6 +297,9 @@ impl Audit {
         let sampled = sample_heights(view, query, last).len() as u64;
         if matches!(invariant, Invariant::HashChange | Invariant::AppState) && sampled <= last - first {
             extent = format!("{extent}, {sampled} of them read again");
+        }
+        if let skipped @ 1.. = self.skipped.count(first, last) {
+            extent = format!("{extent}, {skipped} without a block");
         }
         let pruning = Vec::from_iter(
             audited()

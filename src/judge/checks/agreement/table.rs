@@ -168,6 +168,19 @@ impl AgreementTable {
         row.members.contains(node).then_some(&*row.hash)
     }
 
+    /// Returns the highest height below `height` that `node` has reported, with its hash.
+    pub(crate) fn highest_below(&self, node: usize, height: u64) -> Option<(u64, &str)> {
+        let mut lower = self.rows.range(..height).rev();
+        lower.find_map(|(height, _)| Some((*height, self.hash_from(node, *height)?)))
+    }
+
+    /// Returns the heights up to `last` for which only one hash was reported, each with that hash, in ascending order.
+    pub(crate) fn undisputed(&self, last: u64) -> impl Iterator<Item = (u64, &str)> {
+        let rows = self.rows.range(..=last);
+        rows.filter(|(height, _)| !self.conflicts.contains_key(height))
+            .map(|(height, row)| (*height, &*row.hash))
+    }
+
     /// Returns the number of nodes that reported `height`.
     pub(crate) fn reporter_count(&self, height: u64) -> usize {
         self.rows.get(&height).map_or(0, |row| row.members.len())

@@ -1,0 +1,131 @@
+//! Decides whether a node that no longer finds a committed transaction has lost it, or has only dropped its index entry.
+
+use std::sync::atomic::Ordering;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+use trialnet_chain::history::{find_pruning_boundary, is_absence, serves};
+use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_judge::Judge;
+use trialnet_model::NodeName;
+use trialnet_model::record::Query;
+
+use super::tx_results::{LOOKUP_TIMEOUT, digest, read_final_height};
+use crate::network::Network;
+
+/// Examines the transactions that one node has reported as committed and no longer finds.
+pub(crate) struct MissingTxs<'a> {
+    network: &'a Network,
+    node: &'a NodeName,
+    rpc: &'a Rpc,
+    /// The height of the oldest transaction that the node is known to find.
+    pub(crate) oldest_indexed: u64,
+    /// Whether the node's current process is known to have found the transaction.
+    pub(crate) has_kept_running: bool,
+    /// The height up to which the node has been shown to have pruned its blocks.
+    pruned: u64,
+    /// The time by which the index entries of the other nodes must have expired too.
+    deadline: Instant,
+}
+
+impl<'a> MissingTxs<'a> {
+    pub(crate) fn new(network: &'a Network, node: &'a NodeName) -> Self {
+        Self {
+            network,
+            node,
+            rpc: &network.rpc[node],
+            oldest_indexed: u64::MAX,
+            has_kept_running: false,
+            pruned: 0,
+            deadline: Instant::now() + (LOOKUP_TIMEOUT + network.plan.network.block_time * 2).duration(),
+        }
+    }
+
+    /// Returns whether the node has lost the transaction `hash` of the block at `height`; `None` if that is unknown.
+    pub(crate) async fn is_lost(&mut self, hash: &str, height: u64) -> Option<bool> {
+        if height <= self.pruned || find_pruning_boundary(self.rpc, Query::Headers, height).await.is_some() {
+            self.pruned = self.pruned.max(height);
+            return Some(false);
+        }
+        if !self.is_missing_from_final_chain(hash, height).await {
+            return None;
+        }
+        match self.rpc.block_txs(height).await {
+            Ok(block) => Some(!block.txs.iter().any(|listed| digest(listed) == digest(hash))),
+            Err(RpcError::Refused {
+                code: METHOD_NOT_FOUND, ..
+            }) => {
+                let has_expired = self.has_expired(hash, height).await?;
+                if has_expired {
+                    self.network.expired_index.fetch_max(height, Ordering::Relaxed);
+                }
+                Some(!has_expired)
+            }
+            Err(error) => is_absence(&error).then_some(true),
+        }
+    }
+
+    /// A node's finalized height may go back after a crash, so the node first has to finalize `height` again.
+    async fn is_missing_from_final_chain(&self, hash: &str, height: u64) -> bool {
+        let network = &self.network.plan.network;
+        if !network.reports_finalized() && !network.may_lose_blocks() {
+            return true;
+        }
+        let final_height = read_final_height(self.network, self.rpc).await;
+        final_height.is_ok_and(|reached| reached >= height) && self.rpc.tx(hash).await == Ok(None)
+    }
+
+    /// Returns whether an index entry has expired, on a chain whose blocks do not list their transactions.
+    ///
+    /// Entries expire oldest first, on all nodes alike, and without a restart. The block remains, and `hash-change`
+    /// checks that it is the same one.
+    async fn has_expired(&self, hash: &str, height: u64) -> Option<bool> {
+        if self.oldest_indexed < height || !serves(self.rpc, Query::Headers, height).await? {
+            return Some(false);
+        }
+        if height <= self.network.expired_index.load(Ordering::Relaxed) {
+            return Some(true);
+        }
+        let node = self.node.clone();
+        let engine = &self.network.engine;
+        let own_height = engine.query(move |judge| judge.view().height(&node)).await;
+        loop {
+            let is_overdue = Instant::now() > self.deadline;
+            let witnesses = engine.query(move |judge| list_witnesses(judge, height)).await;
+            let lookups = witnesses.iter().map(|witness| self.network.rpc[&witness.node].tx(hash));
+            let lookups = join_all(lookups).await;
+            let (mut is_indexed, mut has_expired, mut is_unknown) = (false, self.has_kept_running, false);
+            for (witness, lookup) in witnesses.iter().zip(lookups) {
+                match lookup {
+                    // The entry of a node that stays behind is not old enough to expire.
+                    Ok(Some(_)) => is_indexed |= !is_overdue || witness.height >= own_height,
+                    Ok(None) => has_expired |= witness.has_kept_running,
+                    Err(_) => is_unknown = true,
+                }
+            }
+            match (is_indexed, is_overdue) {
+                (false, _) => return (!is_unknown).then_some(has_expired),
+                (true, true) => return Some(false),
+                (true, false) => sleep(self.network.plan.poll_interval().duration()).await,
+            }
+        }
+    }
+}
+
+/// A running node that has reached the block of a transaction.
+struct Witness {
+    node: NodeName,
+    height: Option<u64>,
+    /// Whether the node's process has run since before that block.
+    has_kept_running: bool,
+}
+
+fn list_witnesses(judge: &Judge, height: u64) -> Vec<Witness> {
+    let view = judge.view();
+    let witnesses = view.following_nodes().into_iter().map(|node| Witness {
+        height: view.height(&node),
+        has_kept_running: view.has_run_since(&node, height),
+        node,
+    });
+    witnesses.filter(|witness| witness.height >= Some(height)).collect()
+}

@@ -1,0 +1,112 @@
+//! Runs that start from the saved state of an earlier run.
+
+use trialnet_model::data::SavedHashes;
+
+use super::*;
+
+/// Returns a plan whose nodes start from the state of a run that took `time` milliseconds, and the last saved height.
+fn plan_after_run(time: u64) -> (Plan, u64) {
+    let mut plan = plan(4);
+    let mut earlier = Sim::up(&plan);
+    earlier.run(time);
+    assert_passed(&earlier.finish());
+    plan.network.initial_height = None;
+    plan.network.data.hashes = earlier.judge.hashes_to_save();
+    plan.network.data.heights = names(&[0, 1, 2, 3])
+        .into_iter()
+        .map(|node| (node, earlier.tip))
+        .collect();
+    (plan, earlier.tip)
+}
+
+/// Starts the nodes at the height `saved`. The observer reads no earlier block.
+fn resume(plan: &Plan, saved: u64) -> Sim {
+    let mut sim = Sim::begin(plan);
+    (sim.tip, sim.height) = (saved, vec![saved; 4]);
+    sim.ready();
+    sim
+}
+
+#[test]
+fn the_audit_compares_the_saved_hashes() {
+    let (plan, saved) = plan_after_run(1000);
+    assert_passed(&resume(&plan, saved).finish());
+
+    for height in [1, saved] {
+        let mut replaced = plan.clone();
+        replaced.network.data.hashes.blocks[height as usize - 1].1 = "X".to_owned();
+        let report = resume(&replaced, saved).finish();
+        assert_eq!(
+            summarize(&report.findings)[0],
+            format!("SafetyViolated safety/hash-change of 0 at {height}")
+        );
+    }
+
+    let mut replaced = plan;
+    replaced.network.data.hashes.states[2].1 = "X".to_owned();
+    let report = resume(&replaced, saved).finish();
+    assert_eq!(
+        summarize(&report.findings)[0],
+        "SafetyViolated safety/app-state of 0 at 3"
+    );
+}
+
+#[test]
+fn saved_heights_must_be_read_unless_they_are_pruned() {
+    let (plan, saved) = plan_after_run(1000);
+    for (is_pruned, verdict) in [(false, Verdict::Inconclusive), (true, Verdict::Passed)] {
+        let mut sim = resume(&plan, saved);
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(2000);
+        sim.mode[2] = Mode::Unpolled;
+        sim.audit();
+        sim.headers(2, saved + 1, sim.tip);
+        (1..sim.tip).for_each(|height| sim.state(2, height, &format!("S{height}")));
+        if is_pruned {
+            sim.push(Record::Pruned {
+                node: names(&[2]).concat(),
+                query: Query::Headers,
+                below: saved + 1,
+            });
+        }
+        assert_eq!(sim.tear_down().verdict, verdict);
+    }
+}
+
+#[test]
+fn a_long_history_is_sampled_and_passed_on() {
+    let mut plan = plan(4);
+    plan.network.data.hashes = SavedHashes {
+        blocks: (1..=1000).map(|height| (height, format!("B{height}"))).collect(),
+        states: Vec::new(),
+    };
+    let SavedHashes { blocks, .. } = resume(&plan, 1000).judge.hashes_to_save();
+    assert!(blocks.len() <= 400 && blocks.is_sorted());
+    assert_eq!((blocks[0].0, blocks[blocks.len() - 1].0), (1, 1002));
+}
+
+#[test]
+fn a_node_that_cannot_start_from_a_saved_state_fails_the_chain() {
+    let (mut plan, _) = plan_after_run(0);
+    plan.network.data.heights.remove("validator-3");
+    for (i, code, line, expected) in [
+        (0, 2, "panic: cannot load the store", "liveness/exit"),
+        (0, 127, "cannot open shared object file", "infra/exit-at-start"),
+        (0, 1, "bind: Address already in use", "infra/exit-at-start"),
+        (3, 2, "panic: this node has no saved data", "infra/exit-at-start"),
+    ] {
+        let mut sim = Sim::begin(&plan);
+        let exit = NodeEvent::Exited {
+            component: "node".to_owned(),
+            pid: 101,
+            generation: 1,
+            code: Some(code),
+            signal: None,
+            requested: false,
+            tail: vec![line.to_owned()],
+            cause: None,
+        };
+        sim.node(i, exit);
+        assert_eq!(sim.findings[0].code, expected, "{line}");
+    }
+}
