@@ -5,14 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use trialnet_model::NodeName;
 use trialnet_model::record::{AuditRequest, Header, Query, Record, RpcFailure};
 
 use crate::clock::Clock;
-use crate::rpc::{BlockTxs, MAX_BODY, MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
+use crate::rpc::{BatchSize, BlockTxs, MAX_BODY, MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
 
 /// After this many requests in a row without an answer, the audit leaves a node's remaining heights to its next round.
 const MAX_FAILURES: u32 = 3;
@@ -22,8 +21,6 @@ const MAX_ABSENT: usize = 64;
 const NEIGHBORS: usize = 8;
 /// At how many evenly spaced heights a node must confirm that it has pruned a range.
 const PRUNING_SAMPLES: u64 = 16;
-/// A batch that takes longer is followed by a smaller one. This is a quarter of the timeout of a status poll.
-const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// Returns whether a node has answered without the requested data, as opposed to being unable to answer.
 #[must_use]
@@ -131,38 +128,6 @@ pub async fn read_block_txs(rpc: &Rpc, height: u64) -> Result<BlockTxs, RpcError
     match rpc.block_txs(height).await {
         Err(error) if is_absence(&error) && is_skipped(rpc, height).await == Some(true) => Ok(BlockTxs::default()),
         response => response,
-    }
-}
-
-/// How many items an audit requests from a node at once. The size starts at 1, and grows only while the node responds
-/// quickly, so that the status polls never wait for long behind the audit's requests.
-#[derive(Clone, Copy, Debug)]
-pub struct BatchSize {
-    current: usize,
-    max: usize,
-}
-
-impl BatchSize {
-    /// Creates a size that never exceeds `max`.
-    #[must_use]
-    pub const fn up_to(max: usize) -> Self {
-        Self { current: 1, max }
-    }
-
-    /// Returns the next batch: the first of the `remaining` items.
-    #[must_use]
-    pub fn select<T>(self, remaining: &[T]) -> &[T] {
-        &remaining[..self.current.min(remaining.len())]
-    }
-
-    /// Chooses the size of the next batch from the time that the last one `took`.
-    pub fn adapt(&mut self, took: Duration) {
-        let size = if took > MAX_BATCH_TIME {
-            self.current / 2
-        } else {
-            self.current * 2
-        };
-        self.current = size.clamp(1, self.max);
     }
 }
 

@@ -4,6 +4,7 @@
 //! A malformed or hostile response causes at most an [`RpcError`]: body sizes are limited, redirects are not followed,
 //! and every request has a timeout.
 
+mod batch;
 mod beacon;
 mod comet;
 mod connection;
@@ -19,6 +20,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+pub use batch::BatchSize;
 pub use comet::CometClient;
 pub use connection::{Client, Connection, MAX_BODY, unix_http_client};
 pub use error::{METHOD_NOT_FOUND, RpcError};

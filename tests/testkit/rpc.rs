@@ -221,7 +221,7 @@ impl NodeClient for Rpc {
             }
             let heights = Vec::from_iter((first..=last).take_while(|height| self.has_block(*height)));
             if self.request_time().is_some() {
-                // Like the client of a chain definition, which requests each header separately.
+                // Like a client that requests each header separately, several at once.
                 for batch in heights.get(1..).unwrap_or_default().chunks(4) {
                     try_join_all(batch.iter().map(|_| self.height())).await?;
                 }

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use futures::{StreamExt as _, stream};
+use futures::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery};
 use trialnet_model::record::{Header, RpcFailure};
 
@@ -13,11 +14,11 @@ use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
     RpcError, Status, Validator, ValidatorSet,
 };
-use super::{BatchFuture, BlockTxs, ClientFactory, send_one_by_one};
+use super::{BatchFuture, BatchSize, BlockTxs, ClientFactory, send_one_by_one};
 use crate::RpcFuture;
 use crate::template::Variables;
 
-/// The number of blocks requested concurrently.
+/// The most blocks that are requested concurrently.
 const CONCURRENT_REQUESTS: usize = 4;
 
 /// A client that reads a node as a chain definition's [`Queries`] describe.
@@ -222,15 +223,20 @@ impl NodeClient for QueryClient {
                 let decode = move |found: &Value| parse_header(block, height, found);
                 self.look_up(&block.query, ("height", height.into()), decode)
             };
-            let mut responses = stream::iter(from..=to).map(fetch).buffered(CONCURRENT_REQUESTS);
+            let heights = Vec::from_iter(from..=to);
+            let mut size = BatchSize::up_to(CONCURRENT_REQUESTS);
             let mut headers = Vec::new();
-            while let Some(response) = responses.next().await {
-                match response {
-                    Ok(Some(header)) => headers.push(header),
-                    Err(error) if headers.is_empty() => return Err(error),
-                    // Headers after a gap are requested again later.
-                    Ok(None) | Err(_) => break,
+            while headers.len() < heights.len() {
+                let (began, batch) = (Instant::now(), size.select(&heights[headers.len()..]));
+                for response in join_all(batch.iter().copied().map(fetch)).await {
+                    match response {
+                        Ok(Some(header)) => headers.push(header),
+                        Err(error) if headers.is_empty() => return Err(error),
+                        // Headers after a gap are requested again later.
+                        Ok(None) | Err(_) => return Ok(headers),
+                    }
                 }
+                size.adapt(began.elapsed());
             }
             Ok(headers)
         })

@@ -1,4 +1,4 @@
-//! Decides whether a node that no longer finds a committed transaction has lost it, or has only dropped its index entry.
+//! Decides whether a node that no longer finds a committed transaction has lost it, or only its index entry.
 
 use std::sync::atomic::Ordering;
 

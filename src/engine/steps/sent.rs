@@ -48,8 +48,8 @@ impl SentSteps {
         }
     }
 
-    /// Serves requests until `closed` is cancelled, waits for the accepted steps, and then ends the loads that still run
-    /// in the background. A failed step is a finding, but does not end the run: its sender decides how to go on.
+    /// Serves requests until `closed` is cancelled, waits for the accepted steps, and then ends the loads that still
+    /// run in the background. A failed step is a finding, but does not end the run: its sender decides how to go on.
     pub(crate) async fn serve(
         mut self,
         mut inbox: mpsc::UnboundedReceiver<Request>,

@@ -51,8 +51,8 @@ pub(crate) struct NodeTrack {
     pub(crate) process_started: Ms,
     /// An upper bound for the chain's height at that time; 0 if the process was started with the network.
     pub(crate) start_height: u64,
-    /// The last period in which trialnet held a sync of the node for a trigger. Its end is the latest possible one until
-    /// the sync is released.
+    /// The last period in which trialnet held a sync of the node for a trigger. Its end is the latest possible one
+    /// until the sync is released.
     pub(crate) held_sync: Range<Ms>,
     /// When the node's process last exited, if no poll had succeeded in the `MAX_GAP` before. Its last height is then
     /// unknown.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use tokio::time::{Instant, interval, sleep};
-use trialnet_chain::history::{BatchSize, read_block_txs};
-use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::history::read_block_txs;
+use trialnet_chain::rpc::{BatchSize, Rpc, RpcError};
 use trialnet_chain::sender;
 use trialnet_chain::workload::{Bank, Workload};
 use trialnet_judge::Judge;
@@ -45,7 +45,7 @@ impl<'a> Audit<'a> {
         let network = &*shared.network;
         let nodes = network.engine.query(|judge| judge.view().following_nodes()).await;
         if matches!(shared.workload, Workload::Writes)
-            && let Err(event) = look_up_unacknowledged(shared, clients, &nodes).await
+            && let Err(event) = follow_unacknowledged(shared, clients, &nodes).await
         {
             shared.observe(event);
         }
@@ -238,22 +238,45 @@ const fn subtract(minuend: u128, subtrahend: u128) -> Tokens {
     Tokens(minuend.wrapping_sub(subtrahend).cast_signed())
 }
 
-/// Asks the `running` nodes, until one has answered throughout, which of the unacknowledged writes have become final.
-async fn look_up_unacknowledged(
+/// Looks up the unacknowledged writes until each is final or in no block, or the time to finalize them is over.
+async fn follow_unacknowledged(
     shared: &Shared,
     clients: &mut [Client],
     running: &[NodeName],
 ) -> Result<(), WorkloadEvent> {
-    let mut result = Ok(());
+    let Network { plan, engine, .. } = &*shared.network;
+    let deadline = Instant::now() + (plan.timeouts.settle + plan.network.block_time * finality_depth(plan)).duration();
+    while look_up_unacknowledged(shared, clients, running).await? && Instant::now() < deadline {
+        let height = shared.network.quorum_height().await;
+        let has_grown = move |judge: &Judge| judge.view().quorum_height() > height;
+        if !engine.wait_until(plan.invariants.max_stall, has_grown).await {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Asks the `running` nodes for the unacknowledged writes, until one node has answered for all of them. Returns whether
+/// any of them is in a block that is not final yet.
+async fn look_up_unacknowledged(
+    shared: &Shared,
+    clients: &mut [Client],
+    running: &[NodeName],
+) -> Result<bool, WorkloadEvent> {
+    let mut result = Ok(false);
     'nodes: for node in running {
+        let mut awaits_finality = false;
         for client in &mut *clients {
-            if let Err(error) = client.look_up_all(shared, node).await {
-                let reason = format!("no node answered whether the accepted writes are committed; {node}: {error}");
-                result = Err(WorkloadEvent::Unread(None, reason));
-                continue 'nodes;
+            match client.look_up_all(shared, node).await {
+                Ok(awaits) => awaits_finality |= awaits,
+                Err(error) => {
+                    let reason = format!("no node answered whether the accepted writes are committed; {node}: {error}");
+                    result = Err(WorkloadEvent::Unread(None, reason));
+                    continue 'nodes;
+                }
             }
         }
-        return Ok(());
+        return Ok(awaits_finality);
     }
     result
 }

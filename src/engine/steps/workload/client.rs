@@ -1,9 +1,10 @@
 //! A client of a checked load.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
-use trialnet_chain::rpc::{Committed, Rpc, RpcError};
+use trialnet_chain::rpc::{Committed, RpcError};
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
 use trialnet_model::record::{Record, RpcFailure};
@@ -131,8 +132,10 @@ impl Client {
         for _ in 0..self.backlog.len().min(LOOKUPS_PER_TURN) {
             let (write, hash) = self.backlog[0].clone();
             self.backlog.rotate_left(1);
-            let found = find_final(&shared.network.rpc[node], &hash).await?;
-            self.on_lookup(shared, node, write, found);
+            match shared.network.rpc[node].tx(&hash).await {
+                Err(RpcError::NotFinal(_)) => {}
+                found => self.on_lookup(shared, node, write, found?),
+            }
         }
         for (operation, hash) in self.pending.clone() {
             let found = shared.network.rpc[node].tx(&hash).await?;
@@ -141,16 +144,30 @@ impl Client {
         Ok(())
     }
 
-    /// Asks `node` once for every operation that is not acknowledged yet.
+    /// Asks `node` once for every operation that is not acknowledged yet. Returns whether any of them is in a block
+    /// that is not final.
     ///
     /// # Errors
     /// The error of the first lookup that keeps failing.
-    pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<(), String> {
+    pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<bool, String> {
+        let mut awaits_finality = false;
         for (operation, hash) in Vec::from_iter(self.backlog.iter().chain(&self.pending).cloned()) {
-            let found = poll_until(LOOKUP_TIMEOUT, || find_final(&shared.network.rpc[node], &hash)).await;
-            self.on_lookup(shared, node, operation, found.map_err(|error| error.to_string())?);
+            let look_up = || async {
+                match shared.network.rpc[node].tx(&hash).await {
+                    Err(RpcError::NotFinal(_)) => Ok(ControlFlow::Continue(())),
+                    Ok(Some(tx)) if !is_final(&shared.network, &tx) => Ok(ControlFlow::Continue(())),
+                    found => found.map(ControlFlow::Break),
+                }
+            };
+            match poll_until(LOOKUP_TIMEOUT, look_up)
+                .await
+                .map_err(|error| error.to_string())?
+            {
+                ControlFlow::Continue(()) => awaits_finality = true,
+                ControlFlow::Break(found) => self.on_lookup(shared, node, operation, found),
+            }
         }
-        Ok(())
+        Ok(awaits_finality)
     }
 
     /// Processes the response of `node` to the lookup of an operation.
@@ -268,14 +285,6 @@ impl Client {
             Ok(_) => self.was_accepted = true,
         }
         result.ok()
-    }
-}
-
-/// Looks up a transaction. One in a block that the node has not finalized yet counts as not found.
-async fn find_final(rpc: &Rpc, hash: &str) -> Result<Option<Committed>, RpcError> {
-    match rpc.tx(hash).await {
-        Err(RpcError::NotFinal(_)) => Ok(None),
-        found => found,
     }
 }
 
