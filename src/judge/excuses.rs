@@ -4,7 +4,6 @@
 //! or requests. A node's log never provides one. An excused finding is still reported, with its excuse, and the run
 //! cannot pass.
 
-mod held_syncs;
 mod restarts;
 pub(crate) mod starvation;
 
@@ -14,10 +13,10 @@ use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 
-use crate::excuses::held_syncs::find_held_sync;
 use crate::excuses::restarts::find_late_restart;
-use crate::excuses::starvation::Starvation;
+use crate::excuses::starvation::{Starvation, tolerable_delay};
 use crate::findings::{DraftFinding, Symptom};
+use crate::text::format_duration;
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::steps::has_expectation;
@@ -247,4 +246,25 @@ impl Excuses {
     pub(crate) fn find_listed(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         self.listed.iter().find(|excuse| excuse.covers(view, draft)).cloned()
     }
+}
+
+/// Returns an excuse if a missed deadline depends on a node that waited for trialnet for much of the timeout. A sync is
+/// normally held for milliseconds, which excuses nothing.
+fn find_held_sync(view: &View, draft: &DraftFinding) -> Option<Excuse> {
+    let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
+        return None;
+    };
+    let is_involved = |i: usize| draft.node.map_or(view.chain.net.powers[i] > 0, |node| node == i);
+    view.nodes.indices_where(is_involved).into_iter().find_map(|i| {
+        let node = &view.nodes[i];
+        let (from, until) = (node.held_sync.start.max(since), node.held_sync.end.min(view.run.now));
+        let held = until.since(from);
+        (held > tolerable_delay(timeout)).then(|| Excuse {
+            cause: Cause::HeldSync,
+            description: format!("trialnet held a sync of {} for {}", node.name, format_duration(held)),
+            nodes: vec![i],
+            from,
+            until: Some(until),
+        })
+    })
 }
