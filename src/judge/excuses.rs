@@ -14,8 +14,9 @@ use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 
 use crate::excuses::restarts::find_late_restart;
-use crate::excuses::starvation::Starvation;
+use crate::excuses::starvation::{Starvation, tolerable_delay};
 use crate::findings::{DraftFinding, Symptom};
+use crate::text::format_duration;
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::faults::FaultId;
@@ -40,6 +41,8 @@ pub(crate) enum Cause {
     FailedFault(FaultId),
     /// Kubernetes was late to restart a target of a fault.
     LateRestart,
+    /// Trialnet's file system held a node's sync for a trigger.
+    HeldSync,
     /// A service has exited.
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
@@ -64,9 +67,11 @@ impl Excuse {
     /// Returns the class of a finding with this excuse.
     pub(crate) const fn class(&self) -> Class {
         match self.cause {
-            Cause::Starvation | Cause::LateRestart | Cause::UnreadSigners | Cause::UndecidedBranch => {
-                Class::Inconclusive
-            }
+            Cause::Starvation
+            | Cause::LateRestart
+            | Cause::HeldSync
+            | Cause::UnreadSigners
+            | Cause::UndecidedBranch => Class::Inconclusive,
             Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
                 Class::Infrastructure
             }
@@ -106,7 +111,7 @@ impl Excuse {
         let is_recovery = matches!(dependency, Dependency::Recovery | Dependency::Upgrade);
         let is_concurrent = self.overlaps(draft.since, draft.detected);
         match self.cause {
-            Cause::Starvation | Cause::LateRestart => blames_chain && is_deadline,
+            Cause::Starvation | Cause::LateRestart | Cause::HeldSync => blames_chain && is_deadline,
             // A node must survive the loss of its peers, so an exit is not excused.
             Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
@@ -222,7 +227,8 @@ impl Excuses {
             })
         });
         let (starvation, late_restart) = (self.starvation.find(view, draft), find_late_restart(view, draft));
-        let mut current = [starvation, late_restart, unread_signers, undecided_branch]
+        let held_sync = find_held_sync(view, draft);
+        let mut current = [starvation, late_restart, held_sync, unread_signers, undecided_branch]
             .into_iter()
             .flatten();
         self.find_listed(view, draft)
@@ -233,4 +239,32 @@ impl Excuses {
     pub(crate) fn find_listed(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         self.listed.iter().find(|excuse| excuse.covers(view, draft)).cloned()
     }
+}
+
+/// Returns an excuse if a missed deadline depends on a node that waited for trialnet for much of the timeout. A sync is
+/// normally held for milliseconds, which excuses nothing.
+fn find_held_sync(view: &View, draft: &DraftFinding) -> Option<Excuse> {
+    let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
+        return None;
+    };
+    let is_involved = |i: NodeId| {
+        draft
+            .node
+            .map_or(view.chain.power(&view.nodes, i) > 0, |node| node == i)
+    };
+    view.nodes.ids_where(is_involved).into_iter().find_map(|i| {
+        let node = &view.nodes[i];
+        let (from, until) = (
+            node.process().held_sync().start.max(since),
+            node.process().held_sync().end.min(view.run.now()),
+        );
+        let held = until.since(from);
+        (held > tolerable_delay(timeout)).then(|| Excuse {
+            cause: Cause::HeldSync,
+            description: format!("trialnet held a sync of {} for {}", node.name(), format_duration(held)),
+            nodes: vec![i],
+            from,
+            until: Some(until),
+        })
+    })
 }

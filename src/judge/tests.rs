@@ -1,6 +1,7 @@
 //! Tests of the judge on small simulated networks: positive and negative cases for every finding, and general
 //! properties.
 
+mod absence;
 mod assertions;
 mod attached;
 mod causes;
@@ -39,6 +40,7 @@ mod recovery_rules;
 mod repeated_heights;
 mod rollouts;
 mod run_state;
+mod saved_state;
 mod services;
 mod starvation;
 mod topology;
@@ -660,6 +662,7 @@ impl Sim {
                     node: node.clone(),
                     confirmed: 1,
                     lost: Vec::new(),
+                    pruned: 0,
                     unanswered: 0,
                 });
             }

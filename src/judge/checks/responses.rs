@@ -142,6 +142,10 @@ fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
     // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
     let began = match streak.cause {
         RpcFailure::Opening => streak.unanswered_since,
+        // A poll may wait behind trialnet's other requests, or for a sync that trialnet holds.
+        RpcFailure::Timeout => (streak.since)
+            .max(node.answers().last_read())
+            .max(node.process().held_sync().end),
         _ => streak.since,
     };
     let Some(since) = ledger.timeout_start(CheckId::RPC, Some(i), began.max(ready)) else {

@@ -25,6 +25,8 @@ pub(super) struct Transactions {
     confirming: BTreeSet<NodeId>,
     /// The number of commits that were looked up again and found.
     confirmed: u64,
+    /// The number of commits that a node had pruned, or dropped from its index.
+    pruned: u64,
     /// The lookups of the audit that were not answered.
     unanswered: Vec<DraftFinding>,
 }
@@ -52,11 +54,13 @@ impl Check for Transactions {
                 node,
                 confirmed,
                 lost,
+                pruned,
                 unanswered,
             } => {
                 let Some(i) = view.nodes.id_of(node) else { return };
                 self.audited.insert((id.clone(), i));
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
+                self.pruned = self.pruned.saturating_add(*pruned);
                 let wiped_height = view.nodes[i].data().wiped_height();
                 let lost = Vec::from_iter(lost.iter().filter(|(_, height)| *height > wiped_height));
                 if let Some((hash, height)) = lost.first() {
@@ -94,13 +98,20 @@ impl Check for Transactions {
                 Obligation::unchecked(draft.clone())
             } else if let Some((id, _)) = view.txs.by_id().iter().find(is_unaudited) {
                 Obligation::unchecked(unanswered_draft(view, id, i, 1))
-            } else if !self.confirming.contains(&i) && view.nodes[i].data().wiped_height() > 0 {
+            } else if self.confirming.contains(&i) {
+                Obligation::Evaluated
+            } else if view.nodes[i].data().wiped_height() > 0 {
                 Obligation::waived("a step has removed its data")
+            } else if self.pruned > 0 {
+                Obligation::waived("the node has pruned the transactions, or no longer indexes them")
             } else {
                 Obligation::Evaluated
             }
         };
-        let extent = format!("{} looked up again", trialnet_model::count(self.confirmed, "commit"));
+        let mut extent = format!("{} looked up again", trialnet_model::count(self.confirmed, "commit"));
+        if self.pruned > 0 {
+            extent = format!("{extent} ({} more pruned or no longer indexed)", self.pruned);
+        }
         // The transactions of a load are looked up only on the nodes that they were sent to.
         let has_commits = |i: NodeId| {
             self.audited.iter().any(|(_, node)| *node == i)

@@ -9,6 +9,7 @@ fn recheck(sim: &mut Sim, lost: &[u64], unanswered: u64) {
         node: names(&[2]).concat(),
         confirmed: 5,
         lost,
+        pruned: 0,
         unanswered,
     });
 }

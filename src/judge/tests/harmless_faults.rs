@@ -136,6 +136,7 @@ const FAILURES: &[Failure] = &[
                 node: name(i),
                 confirmed: 0,
                 lost: vec![("T".to_owned(), 2)],
+                pruned: 0,
                 unanswered: 0,
             });
         },

@@ -262,6 +262,7 @@ fn a_load_is_described_by_what_has_happened_to_its_transactions() {
             node,
             confirmed: 3,
             lost: Vec::new(),
+            pruned: 0,
             unanswered: 0,
         });
     }

@@ -185,6 +185,7 @@ fn only_a_deep_reorg_after_a_partition_may_drop_a_confirmed_transaction() {
             node: names(&[2]).concat(),
             confirmed: 0,
             lost: vec![("HASH".to_owned(), sim.tip + 1 - depth)],
+            pruned: 0,
             unanswered: 0,
         });
         assert_eq!(

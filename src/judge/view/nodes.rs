@@ -346,6 +346,7 @@ impl Nodes {
             | Record::Validators { node, .. }
             | Record::Node { node, .. }
             | Record::Supervisor { node, .. }
+            | Record::SyncHold { node, .. }
             | Record::Diagnosis { node, .. }
             | Record::Reading { node, .. }
             | Record::CpuWait { node, .. }

@@ -87,10 +87,14 @@ impl View {
         // The crash already has a finding.
         let is_new = !is_expected && !node.process().crashed();
         let joins = !self.nodes.is_service(i) && !node.is_twin() && (!node.started() || by_step);
+        let height = self
+            .run
+            .ready()
+            .map_or(0, |_| self.chain.highest_possible_height(&self.run));
 
         self.nodes
             .process_mut(i)
-            .on_started(self.run.now(), component, generation);
+            .on_started(self.run.now(), height, component, generation);
         self.nodes.data_mut(i).on_process_started();
         if joins {
             self.nodes.begin_joining(&self.run, i);

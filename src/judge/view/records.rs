@@ -57,6 +57,7 @@ impl View {
                 self.on_validator_set(i, powers);
             }
             Record::Node { event, .. } => self.on_node_event(i, event),
+            Record::SyncHold { is_held, .. } => self.nodes.process_mut(i).on_sync_hold(self.run.now(), *is_held),
             Record::Supervisor { responds, .. } => self.nodes.process_mut(i).on_supervisor_status(*responds),
             _ => {}
         }

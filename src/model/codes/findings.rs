@@ -127,7 +127,8 @@ finding_codes! {
     SafetyHashChange = "safety/hash-change", Nothing,
         "a node changed the hash that it reports for a height",
         "A committed block was replaced on this node, or the node misreports its blocks. On Clique and with proof of \
-         stake, this is a reorganization of final blocks.";
+         stake, this is a reorganization of final blocks. With `data.from`, the hashes of the run that saved the state \
+         count too.";
     SafetyHeightRegression = "safety/height-regression", Nothing,
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
@@ -151,7 +152,8 @@ finding_codes! {
          lost.";
     SafetyTxLost = "safety/tx-lost", Nothing,
         "a committed transaction was lost",
-        "A node that reported the transaction as committed no longer has it, and no step removed the node's data.";
+        "A node that reported the transaction as committed no longer has it, and no step removed the node's data. A \
+         pruned block or an expired transaction index is not a loss.";
     SafetyEscrow = "safety/escrow", Nothing,
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
@@ -199,7 +201,7 @@ finding_codes! {
     LivenessHang = "liveness/hang", Node,
         "a node accepts requests but does not respond",
         "For more than three seconds, the node's RPC endpoint accepted connections but requests timed out. No \
-         declared fault explains it.";
+         declared fault explains it, the node returned no block meanwhile, and trialnet held none of its syncs.";
     LivenessInvalidResponse = "liveness/invalid-response", Network,
         "a node reports an impossible validator set",
         "For more than three seconds, the node reported a validator set that is empty or has no voting power, and no \
@@ -408,7 +410,8 @@ finding_codes! {
     EvidenceCoverage = "evidence/coverage", Nothing,
         "a node's blocks could not be read or compared",
         "Every node must report the hash of each height of the run that it has not pruned, and share one of its last \
-         heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails.";
+         heights with another node. Otherwise a fork could go undetected. Check why the node's block query fails. \
+         If the chain skips heights, that query needs `parent`.";
     EvidenceAppState = "evidence/app-state", Nothing,
         "a node's application states could not be read or compared",
         "A node did not report the state of a height that it has not pruned, or no other node reported the same \

@@ -42,6 +42,7 @@ fn recheck(sim: &mut Sim, lost_at: Option<u64>, unanswered: u64) {
         node: names(&[2]).concat(),
         confirmed: 0,
         lost: Vec::from_iter(lost_at.map(|height| ("AB".to_owned(), height))),
+        pruned: 0,
         unanswered,
     });
 }
@@ -178,4 +179,25 @@ fn an_unanswered_lookup_leaves_only_its_node_unchecked() {
     let mut sim = settled(&plan(4), 0);
     recheck(&mut sim, None, 1);
     assert_eq!(states(&sim.tear_down(), "transactions"), [(Unchecked, 1)]);
+}
+
+#[test]
+fn commits_that_a_node_has_pruned_are_listed_and_do_not_count_as_checked() {
+    let mut sim = settled(&plan(4), 0);
+    for (node, confirmed) in [(1, 1), (2, 0)] {
+        sim.push(Record::CommitsRechecked {
+            id: "l".to_owned(),
+            node: names(&[node]).concat(),
+            confirmed,
+            lost: Vec::new(),
+            pruned: 2,
+            unanswered: 0,
+        });
+    }
+    let report = sim.tear_down();
+    assert_eq!(states(&report, "transactions"), [(Waived, 1), (Held, 1)]);
+    assert_eq!(
+        extent(&report, "transactions"),
+        "1 commit looked up again (4 more pruned or no longer indexed)"
+    );
 }

@@ -30,6 +30,8 @@ pub(crate) struct Answers {
     invalid_responses: BTreeMap<Query, String>,
     /// When the last successful request for the peers and for the validators was sent, and when it was answered.
     answered: BTreeMap<Query, (Ms, Ms)>,
+    /// When the last answered request for a header or an application state was sent.
+    last_read: Ms,
     peers: Option<u64>,
     /// The highest peer count so far.
     max_peers: Option<u64>,
@@ -50,6 +52,10 @@ impl Answers {
 
     pub(crate) const fn answered(&self) -> &BTreeMap<Query, (Ms, Ms)> {
         &self.answered
+    }
+
+    pub(crate) const fn last_read(&self) -> Ms {
+        self.last_read
     }
 
     pub(crate) const fn peers(&self) -> Option<u64> {
@@ -82,10 +88,12 @@ impl Answers {
             Record::InvalidResponse { query, detail, .. } => {
                 self.invalid_responses.insert(*query, detail.clone());
             }
-            Record::Headers { .. } => {
+            Record::Headers { sent, .. } => {
+                self.last_read = self.last_read.max(*sent);
                 self.invalid_responses.remove(&Query::Headers);
             }
-            Record::AppState { .. } => {
+            Record::AppState { sent, .. } => {
+                self.last_read = self.last_read.max(*sent);
                 self.invalid_responses.remove(&Query::AppState);
             }
             Record::Peers { count, sent, .. } => {

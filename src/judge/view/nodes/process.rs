@@ -1,8 +1,10 @@
 //! The starts and exits of a node's processes.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use trialnet_model::Ms;
+use trialnet_model::disk::MAX_SYNC_HOLD;
 
 /// What the backend has reported about the processes of one node or service.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +13,11 @@ pub(crate) struct Process {
     alive: Option<bool>,
     /// When a process was last started.
     started_at: Ms,
+    /// An upper bound for the chain's height at that time; 0 if the process was started with the network.
+    start_height: u64,
+    /// The last period in which trialnet held a sync of the node for a trigger. Its end is the latest possible one
+    /// until the sync is released.
+    held_sync: Range<Ms>,
     /// When the process last exited, if no poll had succeeded shortly before. The node's last height is then unknown.
     exited_unobserved: Option<Ms>,
     /// Whether the process exited unexpectedly. The node's RPC failures are then not a separate finding.
@@ -34,6 +41,14 @@ impl Process {
 
     pub(crate) const fn started_at(&self) -> Ms {
         self.started_at
+    }
+
+    pub(crate) const fn start_height(&self) -> u64 {
+        self.start_height
+    }
+
+    pub(crate) const fn held_sync(&self) -> &Range<Ms> {
+        &self.held_sync
     }
 
     pub(crate) const fn exited_unobserved(&self) -> Option<Ms> {
@@ -65,8 +80,9 @@ impl Process {
         self.supervisor_silent && self.alive == Some(true)
     }
 
-    /// Records that a component has been started for the `generation`-th time.
-    pub(in crate::view) fn on_started(&mut self, now: Ms, component: &str, generation: u32) {
+    /// Records that a component has been started for the `generation`-th time, with the chain at most at `height`.
+    pub(in crate::view) fn on_started(&mut self, now: Ms, height: u64, component: &str, generation: u32) {
+        self.start_height = height;
         self.alive = Some(true);
         self.started_at = now;
         self.crashed = false;
@@ -100,6 +116,14 @@ impl Process {
     /// Forgets the earlier restarts of the components that trialnet now `terminates`.
     pub(in crate::view) fn forget_restarts(&mut self, terminates: impl Fn(&str) -> bool) {
         self.restarted.retain(|component| !terminates(component));
+    }
+
+    pub(in crate::view) fn on_sync_hold(&mut self, now: Ms, is_held: bool) {
+        if is_held {
+            self.held_sync = now..now + MAX_SYNC_HOLD;
+        } else {
+            self.held_sync.end = self.held_sync.end.min(now);
+        }
     }
 
     pub(in crate::view) const fn on_supervisor_status(&mut self, responds: bool) {
