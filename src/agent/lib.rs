@@ -3,8 +3,9 @@
 //!
 //! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
-pub mod binary;
 #[cfg(target_os = "linux")]
+mod assertions;
+pub mod binary;
 mod clock;
 pub mod corrupt;
 pub mod cpu_wait;

@@ -6,11 +6,12 @@
 mod job;
 mod pod;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -19,10 +20,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
 use trialnet_model::Ms;
+use trialnet_model::assertions::PATTERNS;
 use trialnet_model::command::{Exec, ExecOutput, Exit, format_command};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::sync::lock;
 
 pub use self::pod::{JobRequest, JobSpec};
+use crate::assertions::{AssertionPipe, SHARED_MEMORY};
 use crate::process_group::{self, Signals};
 use crate::secrets;
 use crate::wire::{Connection, Helper};
@@ -192,6 +196,11 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     command.args(words.iter().skip(1)).process_group(0);
     let mask = secrets::set_env(command.as_std_mut(), &task.env)
         .context(InfraCode::Command, format!("cannot start `{name}`"))?;
+    let assertions = Arc::default();
+    let pipe = collect_assertions(command.as_std_mut(), &assertions, mask.clone()).context(
+        InfraCode::Command,
+        format!("cannot create a pipe for the assertions of `{name}`"),
+    )?;
     command.current_dir(&task.directory).stdin(Stdio::null());
     let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let failure = match task.aliases.is_empty() || task.aliases.iter().any(|alias| alias == name) {
@@ -215,7 +224,50 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         let message = format!("a process that `{name}` started still exists after SIGKILL");
         return Err(InfraError::new(InfraCode::Command, message));
     };
-    Ok(ExecOutput { exit, stdout, stderr })
+    drop(pipe);
+    let assertions = std::mem::take(&mut lock(&assertions).lines);
+    Ok(ExecOutput {
+        exit,
+        stdout,
+        stderr,
+        assertions,
+    })
+}
+
+/// The log lines for the assertions of a command.
+#[derive(Default)]
+struct Assertions {
+    lines: String,
+    /// The patterns among [`PATTERNS`] with which a line starts.
+    seen: BTreeSet<&'static str>,
+}
+
+impl Assertions {
+    /// Adds a line. Beyond [`MAX_OUTPUT`] bytes, only the first of each kind is kept, so that no violation is lost.
+    fn push(&mut self, line: &str) {
+        let pattern = PATTERNS.into_iter().find(|pattern| line.starts_with(pattern));
+        if pattern.is_some_and(|pattern| self.seen.insert(pattern)) || self.lines.len() < MAX_OUTPUT {
+            self.lines.extend([line, "\n"]);
+        }
+    }
+}
+
+/// If `command` reports assertions, gives it a pipe whose masked lines go to `assertions`.
+fn collect_assertions(
+    command: &mut std::process::Command,
+    assertions: &Arc<Mutex<Assertions>>,
+    mut mask: secrets::Mask,
+) -> io::Result<Option<AssertionPipe>> {
+    if !AssertionPipe::is_wanted_by(command) {
+        return Ok(None);
+    }
+    let dir = Some(PathBuf::from(SHARED_MEMORY)).filter(|dir| dir.is_dir());
+    let assertions = Arc::clone(assertions);
+    let collect = move |line: String| {
+        let masked = [mask.apply(line.as_bytes()), mask.apply(&[])].concat();
+        lock(&assertions).push(&String::from_utf8_lossy(&masked));
+    };
+    AssertionPipe::open(command, &dir.unwrap_or_else(std::env::temp_dir), collect).map(Some)
 }
 
 /// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
@@ -245,6 +297,16 @@ async fn kill_descendants() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_violation_is_kept_after_any_number_of_other_assertions() {
+        use trialnet_model::assertions::{FAILED, REACHED};
+        let mut assertions = Assertions::default();
+        for line in [&format!("{REACHED}{}", "x".repeat(MAX_OUTPUT)), REACHED, FAILED, FAILED] {
+            assertions.push(line);
+        }
+        assert_eq!(Vec::from_iter(assertions.lines.lines().skip(1)), [FAILED]);
+    }
 
     #[tokio::test]
     async fn only_the_end_of_a_long_output_is_kept() {

@@ -5,12 +5,9 @@ use std::io::{self, Read, Write};
 use std::process::Command;
 
 use tokio::sync::oneshot;
-use trialnet_model::secrets::{POD_PREFIX, reference, referenced_variables};
+use trialnet_model::secrets::{self, POD_PREFIX, Secrets, reference, referenced_variables};
 
 use crate::launch;
-
-/// The text that replaces a secret in the output of a process.
-const MASKED: &[u8] = b"***";
 
 /// Sets the variables of `env` on `command`, with the secrets that they refer to. Returns the mask for its output.
 ///
@@ -22,31 +19,26 @@ pub(crate) fn set_env(command: &mut Command, env: &BTreeMap<String, String>) -> 
     for (name, template) in env {
         let mut value = template.clone();
         for variable in referenced_variables(template) {
-            let secret = std::env::var(format!("{POD_PREFIX}{variable}")).or_else(|_| std::env::var(variable));
-            let secret = secret.map_err(|_| io::Error::other(format!("the secret {variable} is not set")))?;
+            let secret =
+                secrets::read(variable).ok_or_else(|| io::Error::other(format!("the secret {variable} is not set")))?;
             value = value.replace(&reference(variable), &secret);
-            secrets.push(secret);
+            secrets.push((variable, secret));
         }
         command.env(name, value);
     }
-    Ok(Mask::new(&secrets))
+    Ok(Mask::new(Secrets::new(secrets)))
 }
 
-/// Replaces secrets in a stream of bytes.
+/// Replaces the secrets in a stream of bytes with their references.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mask {
-    /// The longest first, because one secret may begin with another.
-    secrets: Vec<Vec<u8>>,
+    secrets: Secrets,
     /// The end of the stream so far, if it may be the beginning of a secret.
     pending: Vec<u8>,
 }
 
 impl Mask {
-    fn new(secrets: &[String]) -> Self {
-        // A value from a file often ends with a line break, which a program does not print.
-        let mut secrets = Vec::from_iter(secrets.iter().map(|secret| secret.trim().as_bytes().to_vec()));
-        secrets.retain(|secret| !secret.is_empty());
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    const fn new(secrets: Secrets) -> Self {
         Self {
             secrets,
             pending: Vec::new(),
@@ -66,13 +58,13 @@ impl Mask {
         let mut rest = &input[..];
         let mut output = Vec::new();
         while let [first, others @ ..] = rest {
-            let is_incomplete = |secret: &Vec<u8>| secret.len() > rest.len() && secret.starts_with(rest);
+            let is_incomplete = |(_, secret): (&[u8], &[u8])| secret.len() > rest.len() && secret.starts_with(rest);
             if !bytes.is_empty() && self.secrets.iter().any(is_incomplete) {
                 break;
             }
-            if let Some(after) = self.secrets.iter().find_map(|secret| rest.strip_prefix(&secret[..])) {
-                output.extend(MASKED);
-                rest = after;
+            if let Some((reference, secret)) = self.secrets.iter().find(|(_, secret)| rest.starts_with(secret)) {
+                output.extend(reference);
+                rest = &rest[secret.len()..];
             } else {
                 output.push(*first);
                 rest = others;
@@ -115,11 +107,12 @@ mod tests {
     fn secrets_are_masked_however_the_output_is_split() {
         let text = b"a token1234 b token c tok";
         for size in 1..=text.len() {
-            let mut mask = Mask::new(&["token\n", "token1234", ""].map(str::to_owned));
+            let secrets = [("A", "token\n"), ("B", "token1234"), ("C", "")];
+            let mut mask = Mask::new(Secrets::new(secrets.map(|(name, value)| (name, value.to_owned()))));
             let chunks = text.chunks(size).chain([&[][..]]);
             assert_eq!(
                 Vec::from_iter(chunks.flat_map(|chunk| mask.apply(chunk))),
-                b"a *** b *** c tok"
+                b"a <secret:B> b <secret:A> c tok"
             );
         }
     }

@@ -7,7 +7,6 @@
 //! One loop on the main thread owns all state and starts every child, because the parent-death signal is tied to the
 //! spawning thread. The link proxies and tunnels have their own thread, so that traffic never delays the loop.
 
-mod assertions;
 mod children;
 pub mod container;
 pub mod local;

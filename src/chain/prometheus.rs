@@ -5,6 +5,7 @@ mod syntax;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_model::number::Number;
 use trialnet_model::reading::{MAX_SERIES, MetricSelector, Reading};
 
 use self::syntax::{Sample, parse_name, parse_sample};
@@ -15,38 +16,43 @@ pub const METRICS: &str = "metrics";
 /// Returns the sum of the series in `page` that match the selector. If there is none, the reading lists similar ones.
 #[must_use]
 pub fn read_metric(page: &str, selector: &MetricSelector) -> Reading {
-    match select_samples(page, selector) {
-        Ok(samples) => Reading::Value(sum(&samples)),
-        Err(reason) => Reading::Missing(reason),
+    match read_samples(page, selector, false) {
+        Reading::NoSeries(reason) => Reading::Missing(reason),
+        reading => reading,
     }
 }
 
-/// Like [`read_metric`], but also returns each series of a counter, from which its increase is computed.
+/// Like [`read_metric`], but with the details from which an increase is computed: each series of a counter, and whether
+/// the metric has no series yet.
 #[must_use]
 pub fn read_series(page: &str, selector: &MetricSelector) -> Reading {
-    if !is_counter(page, &selector.name) {
-        return read_metric(page, selector);
-    }
-    match select_samples(page, selector) {
-        Ok(samples) if samples.len() > MAX_SERIES => Reading::too_many_series(),
-        Ok(samples) => Reading::Counters {
-            sum: sum(&samples),
-            series: samples
-                .iter()
-                .map(|(id, value)| (*id, value.to_string().into()))
-                .collect(),
+    read_samples(page, selector, is_counter(page, &selector.name))
+}
+
+fn read_samples(page: &str, selector: &MetricSelector, keeps_series: bool) -> Reading {
+    let samples = match select_samples(page, selector) {
+        Ok(samples) if samples.is_empty() => return explain_missing(page, &selector.name),
+        Ok(samples) => samples,
+        Err(reason) => return Reading::Missing(reason),
+    };
+    let total = sum(samples.values().flatten());
+    match keeps_series {
+        false => Reading::Value(total),
+        true if samples.len() > MAX_SERIES => Reading::too_many_series(),
+        true => Reading::Counters {
+            sum: total,
+            series: samples.iter().map(|(id, values)| (*id, sum(values))).collect(),
         },
-        Err(reason) => Reading::Missing(reason),
     }
 }
 
-fn sum(samples: &BTreeMap<u64, f64>) -> Value {
-    samples.values().sum::<f64>().to_string().into()
+fn sum<'a>(values: impl IntoIterator<Item = &'a &'a str>) -> Value {
+    Number::sum(values.into_iter().map(|value| Number::parse(value)))
 }
 
-/// Returns the value of each matching series by a digest of its labels, or the reason why there is no value.
-fn select_samples(page: &str, selector: &MetricSelector) -> Result<BTreeMap<u64, f64>, String> {
-    let mut samples = BTreeMap::new();
+/// Returns the values of each matching series by a digest of its labels, or the reason why they are unknown.
+fn select_samples<'a>(page: &'a str, selector: &MetricSelector) -> Result<BTreeMap<u64, Vec<&'a str>>, String> {
+    let mut samples: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for line in page.lines().filter(|line| parse_name(line) == Some(&selector.name)) {
         // Skipping the line would give a wrong sum.
         let Sample { labels, value, .. } = parse_sample(line).ok_or_else(|| format!("invalid sample `{line:.200}`"))?;
@@ -55,21 +61,22 @@ fn select_samples(page: &str, selector: &MetricSelector) -> Result<BTreeMap<u64,
             .iter()
             .all(|(name, wanted)| labels.get(name.as_str()) == Some(wanted))
         {
-            let id = trialnet_model::hash64(labels);
-            *samples.entry(id).or_default() += value;
+            samples.entry(trialnet_model::hash64(labels)).or_default().push(value);
         }
-    }
-    if samples.is_empty() {
-        return Err(describe_missing(page, &selector.name));
     }
     Ok(samples)
 }
 
-/// Lists the samples in `page` whose names are most like `wanted`.
-fn describe_missing(page: &str, wanted: &str) -> String {
+/// Returns the reading for a `page` without the `wanted` series. It lists the samples with the most similar names.
+fn explain_missing(page: &str, wanted: &str) -> Reading {
     let mut lines = Vec::from_iter(page.lines().filter_map(|line| Some((parse_sample(line)?.name, line))));
     if lines.is_empty() {
-        return format!("no metrics in the response `{:.80}`", page.trim());
+        let reason = format!("no metrics in the response `{:.80}`", page.trim());
+        // A program may have no series at all before its first event.
+        return match page.lines().all(|line| line.trim().is_empty() || line.starts_with('#')) {
+            true => Reading::NoSeries(reason),
+            false => Reading::Missing(reason),
+        };
     }
     // The most likely mistake is a missing or wrong namespace, followed by a typo.
     let unprefixed = wanted.split_once('_').map_or(wanted, |(_, rest)| rest);
@@ -77,7 +84,7 @@ fn describe_missing(page: &str, wanted: &str) -> String {
     lines.sort_by_cached_key(|(name, _)| (!name.contains(unprefixed), strsim::levenshtein(name, wanted)));
     let similar = lines.iter().take(3).filter_map(|(_, line)| parse_sample(line));
     let similar = Vec::from_iter(similar.map(|sample| format!("{:.200}", sample.describe_series())));
-    format!("no such series (similar: {})", similar.join(", "))
+    Reading::NoSeries(format!("no such series (similar: {})", similar.join(", ")))
 }
 
 /// Returns whether a metric only decreases when it is reset. Without a `TYPE` line for the name, its suffix decides.
@@ -120,6 +127,8 @@ app_open_count 0
         assert_eq!(read(PAGE, "app_peers", &[]), gauge("3.5"));
         assert_eq!(read(PAGE, "app_peers", &[("kind", "in")]), gauge("2"));
         assert_eq!(read(PAGE, "app_peers_max", &[]), gauge("inf"));
+        assert_eq!(read("a{b=\"1\"} 0.1\na{b=\"2\"} 0.2", "a", &[]), gauge("0.3"));
+        assert_eq!(read("a 9007199254740993", "a", &[]), gauge("9007199254740993"));
     }
 
     #[test]
@@ -136,7 +145,7 @@ app_open_count 0
     #[test]
     fn a_missing_metric_is_not_zero_and_lists_similar_ones() {
         let missing = |page, name, labels| match read(page, name, labels) {
-            Reading::Missing(reason) => reason,
+            Reading::NoSeries(reason) => reason,
             other => panic!("{other:?}"),
         };
         let similar = r#"no such series (similar: app_peers{chain="a",kind="in"}, app_peers_max, "#;
@@ -144,8 +153,11 @@ app_open_count 0
         assert!(
             missing(PAGE, "app_peers", &[("kind", "up")]).contains(r#"kind="in"}, app_peers{chain="a",kind="out"}"#)
         );
-        let page = missing("404 page not found\n", "app_peers", &[]);
-        assert_eq!(page, "no metrics in the response `404 page not found`");
+        assert!(missing("# TYPE app_peers gauge\n", "app_peers", &[]).starts_with("no metrics"));
+        assert_eq!(
+            read("404 page not found\n", "app_peers", &[]),
+            Reading::Missing("no metrics in the response `404 page not found`".into())
+        );
     }
 
     #[test]

@@ -10,12 +10,21 @@ use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::with_causes;
 
 use crate::backend::Nodes;
+use crate::dispatcher::EngineHandle;
+use crate::logs::record_assertions;
 
 /// Extends the endpoint `base`, so that a connection to it can send requests to any port of a node or service, and run
 /// commands in it. `variables` are the template variables for the queries of a chain definition.
-pub(crate) fn endpoint(nodes: &Arc<dyn Nodes>, node: &str, base: Endpoint, variables: Variables) -> Endpoint {
+pub(crate) fn endpoint(
+    nodes: &Arc<dyn Nodes>,
+    engine: &EngineHandle,
+    node: &str,
+    base: Endpoint,
+    variables: Variables,
+) -> Endpoint {
     let access = BackendAccess {
         nodes: Arc::clone(nodes),
+        engine: engine.clone(),
         node: node.to_owned(),
         variables,
     };
@@ -27,6 +36,7 @@ pub(crate) fn endpoint(nodes: &Arc<dyn Nodes>, node: &str, base: Endpoint, varia
 
 struct BackendAccess {
     nodes: Arc<dyn Nodes>,
+    engine: EngineHandle,
     node: NodeName,
     variables: Variables,
 }
@@ -41,7 +51,9 @@ impl NodeAccess for BackendAccess {
     fn exec<'a>(&'a self, component: &'a str, exec: &'a Exec) -> BoxFuture<'a, Result<ExecOutput, String>> {
         Box::pin(async move {
             let output = self.nodes.exec(&self.node, component, exec).await;
-            output.map_err(|error| with_causes(&error))
+            let output = output.map_err(|error| with_causes(&error))?;
+            record_assertions(&self.engine, &self.node, component, &output);
+            Ok(output)
         })
     }
 

@@ -132,7 +132,7 @@ mod tests {
             let output = ExecOutput {
                 exit: Exit::Code(0),
                 stdout: exec.args.concat(),
-                stderr: String::new(),
+                ..ExecOutput::default()
             };
             Box::pin(async { Ok(output) })
         }

@@ -119,7 +119,7 @@ impl Inspector {
             files: BTreeMap::new(),
             timeout,
         };
-        self.network.ops.nodes.exec(node, component, &exec).await
+        self.network.exec(node, component, &exec).await
     }
 
     fn components(&self, node: &str) -> impl Iterator<Item = &String> {

@@ -14,6 +14,7 @@ use trialnet_chain::Chain;
 use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_model::assertions;
+use trialnet_model::command::ExecOutput;
 use trialnet_model::record::Record;
 use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
@@ -24,6 +25,9 @@ use crate::dispatcher::EngineHandle;
 
 /// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
+
+/// How long the end of a run waits for the last lines of the logs that are searched only for fatal errors.
+const FATAL_SYNC_TIMEOUT: Ms = Ms::secs(5);
 
 /// The interval at which the logs are searched while a step waits for a line.
 const TRIGGER_INTERVAL: Ms = Ms(10);
@@ -58,10 +62,9 @@ impl Search {
         self.has_expectation = true;
         for source in &mut self.sources {
             self.nodes.insert(source.node.clone());
-            let texts = [assertions::REACHED, assertions::FAILED, assertions::INVALID];
             source
                 .patterns
-                .extend(texts.map(|text| LogPattern::Contains(text.to_owned())));
+                .extend(assertions::PATTERNS.map(|text| LogPattern::Contains(text.to_owned())));
         }
     }
 
@@ -69,7 +72,7 @@ impl Search {
     fn add_step(&mut self, step: &Step) -> Vec<Source> {
         let mut added = Vec::new();
         for source in &mut self.sources {
-            // A liveness finding quotes a fatal error if one was found. Only an upgrade needs the search to be complete.
+            // An upgrade waits for the line with which a node halts.
             if matches!(step.action, Action::Upgrade(_)) && !source.patterns.is_empty() {
                 self.nodes.insert(source.node.clone());
             }
@@ -102,6 +105,25 @@ fn expected_pattern<'a>(step: &'a Step, node: &NodeName) -> Option<&'a LogPatter
     }
 }
 
+/// Records the first assertion of each kind that a command has reported, as a line in the log of `node`.
+pub(crate) fn record_assertions(engine: &EngineHandle, node: &str, component: &str, output: &ExecOutput) {
+    for pattern in assertions::PATTERNS {
+        let text = match pattern {
+            assertions::OUTDATED_SDK => &output.stderr,
+            _ => &output.assertions,
+        };
+        if let Some(line) = text.lines().find(|line| line.contains(pattern)) {
+            engine.record(Record::Log {
+                node: node.to_owned(),
+                component: component.to_owned(),
+                pattern: pattern.to_owned(),
+                line: format!("{line:.400}"),
+                written: None,
+            });
+        }
+    }
+}
+
 impl Drop for Logs {
     fn drop(&mut self) {
         self.stop();
@@ -120,6 +142,7 @@ impl Logs {
     ) -> Self {
         let fatal = chain.definition(&plan.network).fatal_log_patterns;
         let fatal: BTreeSet<LogPattern> = fatal.into_iter().map(LogPattern::Contains).collect();
+        let secrets = plan.read_secrets();
         let mut search = Search::default();
         for spec in specs {
             search.sources.extend(spec.components.iter().map(|component| Source {
@@ -127,6 +150,7 @@ impl Logs {
                 component: component.name.clone(),
                 path: backend.log(&spec.name, &component.name),
                 patterns: fatal.iter().cloned().collect(),
+                secrets: secrets.clone(),
             }));
         }
         if plan.invariants.assertions {
@@ -230,6 +254,14 @@ impl Logs {
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let search = lock(&self.search).clone();
         let reading = async {
+            if step.is_none() {
+                // A fatal error may be in the last lines, but an unreachable log must not delay the others for long.
+                let others = search.sources.iter().filter(|source| !source.patterns.is_empty());
+                let others = BTreeSet::from_iter(others.map(|source| &source.node));
+                let others = others.into_iter().filter(|node| !search.nodes.contains(*node));
+                let syncing = join_all(others.map(|node| self.backend.sync_logs(node)));
+                drop(tokio::time::timeout(FATAL_SYNC_TIMEOUT.duration().min(timeout.duration() / 2), syncing).await);
+            }
             let synced = join_all(search.nodes.iter().map(|node| self.backend.sync_logs(node))).await;
             let mut gaps = Gaps::new();
             for reader in &search.readers {

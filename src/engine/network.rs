@@ -11,6 +11,7 @@ use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_judge::StepOutcome;
+use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::InfraError;
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::spec::Addresses;
@@ -20,7 +21,7 @@ use crate::access;
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
-use crate::logs::Logs;
+use crate::logs::{Logs, record_assertions};
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
 
@@ -66,7 +67,7 @@ impl Network {
         for (index, node) in plan.network.nodes.iter().map(|node| node.name.clone()).enumerate() {
             let of_node = variables.as_ref().map(|variables| variables.of_node(index));
             let base = ops.nodes.endpoint(&node, RPC)?;
-            let endpoint = access::endpoint(&ops.nodes, &node, base, of_node.unwrap_or_default());
+            let endpoint = access::endpoint(&ops.nodes, &engine, &node, base, of_node.unwrap_or_default());
             let client = factory.clone();
             rpc.insert(node.clone(), http.node(endpoint.clone(), client.clone(), RPC_TIMEOUT));
             targets.push(Target { node, endpoint, client });
@@ -74,9 +75,10 @@ impl Network {
         let services = plan.services.iter().map(|service| {
             // A service may have no port, and each request names its own.
             let base = SocketAddr::from(([127, 0, 0, 1], 0)).into();
-            let endpoint = access::endpoint(&ops.nodes, &service.name, base, Variables::default());
+            let endpoint = access::endpoint(&ops.nodes, &engine, &service.name, base, Variables::default());
             let probe = ServiceProbe {
                 ready: service.ready.clone(),
+                secrets: plan.read_secrets(),
                 connection: http.connect(endpoint, RPC_TIMEOUT),
                 variables: (NetworkVariables::new(chain, &plan, &addresses, &outputs).shared)
                     .with_service(&service.name),
@@ -113,6 +115,13 @@ impl Network {
             logs: Arc::new(logs),
             over,
         })
+    }
+
+    /// Runs a command in a component of a node or service, and records its assertions.
+    pub(crate) async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
+        let output = self.ops.nodes.exec(node, component, exec).await?;
+        record_assertions(&self.engine, node, component, &output);
+        Ok(output)
     }
 
     /// Returns this network with a plan that has more steps.

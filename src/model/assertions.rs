@@ -1,4 +1,4 @@
-//! Assertions in the local output format of the Antithesis SDK, and the log lines into which supervisors turn them.
+//! Assertions in the local output format of the Antithesis SDK, and the log lines into which trialnet turns them.
 //!
 //! The format is described at <https://antithesis.com/docs/using_antithesis/sdk/fallback/assert/>.
 
@@ -7,12 +7,12 @@ use serde_json::Value;
 
 /// The environment variable with the path of the file to which the SDK writes.
 pub const OUTPUT_VARIABLE: &str = "ANTITHESIS_SDK_LOCAL_OUTPUT";
-/// The value of [`OUTPUT_VARIABLE`] that the supervisor replaces with a file whose assertions it copies to the log.
-/// It is a path, so that a command which runs without a supervisor can still open it.
+/// The value of [`OUTPUT_VARIABLE`] that the supervisor and the command runner replace with a named pipe. It is a path,
+/// so that a process which neither of them starts can still open it.
 pub const OUTPUT_PLACEHOLDER: &str = "/dev/stdout";
 
 /// The start of every log line about an assertion.
-pub const PREFIX: &str = "trialnet: assertion ";
+const PREFIX: &str = "trialnet: assertion ";
 /// Precedes the message, location and details of a violated assertion.
 pub const FAILED: &str = "trialnet: assertion failed: ";
 /// Precedes the reason why assertions may be missing, such as a line that is not in the SDK's format.
@@ -21,6 +21,10 @@ pub const INVALID: &str = "trialnet: assertion invalid: ";
 pub const GOAL: &str = "trialnet: assertion is a goal: ";
 /// Precedes the message of an assertion that was evaluated and true.
 pub const REACHED: &str = "trialnet: assertion reached: ";
+/// A part of the line that the Go SDK before 0.8 logs if its output is a pipe. It then reports nothing.
+pub const OUTDATED_SDK: &str = "antithesis-sdk-go *] Failed to truncate file";
+/// The texts whose lines are recorded for the judge.
+pub const PATTERNS: [&str; 4] = [REACHED, FAILED, INVALID, OUTDATED_SDK];
 
 #[derive(Deserialize)]
 struct Line {
@@ -49,32 +53,32 @@ enum AssertType {
     Reachability,
 }
 
-/// Returns the log line for a line of the SDK's output; `None` for other events than assertions.
-#[must_use]
-pub fn to_log_line(json: &[u8]) -> Option<String> {
-    let assertion = match serde_json::from_slice::<Line>(json) {
-        Ok(line) => line.antithesis_assert?,
-        Err(error) => {
-            return Some(format!(
-                "{INVALID}{error}: {:.200}",
-                String::from_utf8_lossy(json).trim()
-            ));
-        }
-    };
+/// Returns the log lines for the assertions in a line of the SDK's output. An SDK may write the line break separately,
+/// so the events of concurrent processes can share a line.
+pub fn to_log_lines(json: &[u8]) -> impl Iterator<Item = String> {
+    let events = serde_json::Deserializer::from_slice(json).into_iter::<Line>();
+    events.filter_map(move |event| match event {
+        Ok(event) => event.antithesis_assert.as_ref().map(describe),
+        // The whole line is quoted, because a part of a secret would not be masked.
+        Err(error) => Some(format!("{INVALID}{error}: {}", String::from_utf8_lossy(json).trim())),
+    })
+}
+
+fn describe(assertion: &Assertion) -> String {
     let Assertion {
         condition,
         must_hit,
         location,
         details,
         ..
-    } = &assertion;
+    } = assertion;
     let message = assertion.message.replace(char::is_control, " ");
     let (is_true, is_required) = match assertion.assert_type {
         AssertType::Always => (*condition, true),
         AssertType::Sometimes => (*condition, false),
         AssertType::Reachability => (*must_hit, true),
     };
-    Some(if assertion.hit && is_true {
+    if assertion.hit && is_true {
         format!("{REACHED}{message}")
     } else if assertion.hit && is_required {
         let file = location["file"].as_str().unwrap_or("?");
@@ -86,7 +90,7 @@ pub fn to_log_line(json: &[u8]) -> Option<String> {
         format!("{GOAL}{message}")
     } else {
         format!("{PREFIX}declared: {message}")
-    })
+    }
 }
 
 #[cfg(test)]
@@ -110,11 +114,9 @@ mod tests {
             let json = serde_json::json!({ "antithesis_assert": {
                 "assert_type": kind, "hit": hit, "must_hit": must_hit, "condition": condition, "message": "m",
             }});
-            assert!(
-                to_log_line(json.to_string().as_bytes()).unwrap().starts_with(prefix),
-                "{json}"
-            );
+            let lines = Vec::from_iter(to_log_lines(json.to_string().as_bytes()));
+            assert!(lines.len() == 1 && lines[0].starts_with(prefix), "{json}: {lines:?}");
         }
-        assert_eq!(to_log_line(br#"{"antithesis_setup": {}}"#), None);
+        assert_eq!(to_log_lines(br#"{"antithesis_setup": {}}"#).count(), 0);
     }
 }

@@ -146,6 +146,9 @@ pub struct ExecOutput {
     pub stdout: String,
     /// The command's standard error, with invalid UTF-8 replaced.
     pub stderr: String,
+    /// One log line for each of the [assertions](crate::assertions) that the command has reported.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub assertions: String,
 }
 
 impl ExecOutput {
@@ -164,7 +167,12 @@ impl ExecOutput {
     /// Formats the command `args` and its output for a log file.
     #[must_use]
     pub fn to_log(&self, args: &[String]) -> String {
-        let parts = [&format!("$ {}", format_command(args)), &self.stdout, &self.stderr];
+        let parts = [
+            &format!("$ {}", format_command(args)),
+            &self.stdout,
+            &self.stderr,
+            &self.assertions,
+        ];
         let parts = parts.into_iter().filter(|text| !text.is_empty());
         parts.flat_map(|text| [text.trim_end(), "\n"]).collect()
     }

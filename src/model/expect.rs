@@ -281,7 +281,7 @@ crate::keywords! {
         MaxFinalityStall = "max-finality-stall",
         /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
         MaxLag = "max-lag",
-        /// Liveness: a node's process exits or restarts only if a step causes it.
+        /// Liveness: a node's process exits, restarts or logs a fatal error only if a step causes it.
         Restarts = "restarts",
         /// Liveness: a node neither crashes nor exits with an error code after SIGTERM.
         CleanShutdown = "clean-shutdown",

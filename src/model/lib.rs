@@ -30,6 +30,7 @@ pub mod load;
 pub mod membership;
 pub mod misbehave;
 pub mod networks;
+pub mod number;
 pub mod objects;
 pub mod oom;
 pub mod overrides;
@@ -92,6 +93,16 @@ pub fn list<T: AsRef<str>>(items: &[T], limit: usize) -> String {
     match items.len().saturating_sub(limit) {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// Shortens a value for a message to at most 200 characters. A shortened value ends with a digest of the whole, so that
+/// different values do not look equal.
+#[must_use]
+pub fn abbreviate(value: &str) -> String {
+    match value.chars().nth(200) {
+        None => value.to_owned(),
+        Some(_) => format!("{value:.140}… (digest {:016x})", hash64(value)),
     }
 }
 

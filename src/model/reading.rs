@@ -8,6 +8,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::number::{Number, would_round};
 use crate::query::Query;
 use crate::record::RpcFailure;
 use crate::{Action, Condition, Plan};
@@ -68,25 +69,23 @@ pub enum Reading {
         /// For each series, a digest of its labels and its value.
         series: Vec<(u64, Value)>,
     },
+    /// The node's metrics do not have a series whose increase is needed. Describes what they have instead.
+    NoSeries(String),
     /// The node responded without the value. Describes what it sent instead.
     Missing(String),
     /// The node did not respond, or the response exceeds a limit of trialnet. Holds the kind of failure and a message.
     Failed(RpcFailure, String),
 }
 
-/// Parses a JSON number, or a string with a decimal or `0x` number other than NaN. Returns the nearest floating-point
-/// number and its rounding error, so that comparing the pairs is exact for integers of up to 127 bits.
+/// Parses a JSON number, or a string that [`Number::parse`] accepts.
 #[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "the number is an integer")]
-pub fn parse_number(value: &Value) -> Option<(f64, i128)> {
-    let mut text = text_of(value);
-    if let Some(digits) = text.strip_prefix("0x").filter(|digits| !digits.is_empty()) {
-        let append = |sum: f64, digit: char| Some(sum.mul_add(16.0, digit.to_digit(16)?.into()));
-        let rounded = digits.chars().try_fold(0.0, append)?;
-        text = i128::from_str_radix(digits, 16).map_or(rounded.to_string(), |exact| exact.to_string());
-    }
-    let float = text.parse().ok().filter(|float: &f64| !float.is_nan())?;
-    Some((float, text.parse().map_or(0, |exact: i128| exact - float as i128)))
+pub fn parse_number(value: &Value) -> Option<Number> {
+    Number::parse(&text_of(value))
+}
+
+/// Returns whether a value is a number, or the string that stands for a number that JSON would round.
+fn is_number(value: &Value) -> bool {
+    value.is_number() || value.as_str().is_some_and(would_round)
 }
 
 /// Returns the content of a string, or the JSON text of any other value.
@@ -113,15 +112,15 @@ impl Predicate {
     pub fn test(&self, value: &Value) -> Option<bool> {
         let (number, mut holds) = (parse_number(value), true);
         if let Some(expected) = &self.equals {
-            // Two strings may be hashes or addresses, which must not be rounded.
-            let is_numeric = number.is_some() && (expected.is_number() || value.is_number());
+            // Two strings may be hashes, addresses, or versions such as 1.1 and 1.10.
+            let is_numeric = number.is_some() && (is_number(expected) || is_number(value));
             holds &= text_of(expected) == text_of(value) || is_numeric && parse_number(expected) == number;
         }
         if let Some(least) = &self.at_least {
-            holds &= number? >= parse_number(least)?;
+            holds &= *number.as_ref()? >= parse_number(least)?;
         }
         if let Some(most) = &self.at_most {
-            holds &= number? <= parse_number(most)?;
+            holds &= *number.as_ref()? <= parse_number(most)?;
         }
         if let Some(pattern) = &self.matches {
             holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());
@@ -173,55 +172,83 @@ impl Reading {
     pub const fn value(&self) -> Option<&Value> {
         match self {
             Self::Value(value) | Self::Counter(value) | Self::Counters { sum: value, .. } => Some(value),
-            Self::Missing(_) | Self::Failed(..) => None,
+            Self::NoSeries(_) | Self::Missing(_) | Self::Failed(..) => None,
         }
     }
 }
 
-/// Computes the increase of one node's metric since its first reading.
+/// Computes the increase of one node's metric since the first scrape that the node has answered with its metrics.
 ///
-/// Each series of a counter has its own resets. A series that appears later counts from zero, and one that disappears
-/// keeps its increase. The increase of a gauge is the difference of its sums.
+/// A series that was not in that scrape counts from zero, and one that disappears keeps its increase. Each series of a
+/// counter has its own resets. The increase of a gauge is the difference of its sums.
 #[derive(Clone, Debug, Default)]
 pub struct Increase {
-    series: BTreeMap<u64, Levels>,
+    series: BTreeMap<u64, Series>,
+    /// Whether a scrape has shown which series exist.
+    has_baseline: bool,
+    /// Whether the node has refused a connection since the last such scrape.
+    was_down: bool,
 }
 
-/// The latest value of a series, and the value from which its increase counts.
-#[derive(Clone, Copy, Debug)]
-struct Levels {
-    latest: f64,
-    baseline: f64,
+#[derive(Clone, Debug)]
+struct Series {
+    latest: Number,
+    /// The increase so far; `None` if it is undefined, because the series was infinite.
+    increase: Option<Number>,
+    /// Whether the series was gone after the node had been down, so that a counter has restarted from zero.
+    is_reset: bool,
+}
+
+impl Series {
+    fn starting_at(baseline: Number) -> Self {
+        Self {
+            latest: baseline,
+            increase: Some(Number::default()),
+            is_reset: false,
+        }
+    }
+
+    fn advance(&mut self, value: Number, is_counter: bool) {
+        if is_counter && (self.is_reset || value < self.latest) {
+            self.latest = Number::default();
+        }
+        let increase = self.increase.take().zip(value.checked_sub(&self.latest));
+        self.increase = increase.and_then(|(earlier, change)| earlier.checked_add(&change));
+        (self.latest, self.is_reset) = (value, false);
+    }
 }
 
 impl Increase {
-    /// Takes the next reading, and returns the increase as a [`Reading::Value`]. A reading without a number is returned
+    /// Takes the next reading, and returns the increase as a [`Reading::Value`]. [`Reading::NoSeries`] becomes
+    /// [`Reading::Missing`], because the name may be wrong, and any other reading without a number is returned
     /// unchanged. Returns [`Reading::too_many_series`] once the readings have had more than [`MAX_SERIES`] series.
     pub fn advance(&mut self, reading: &Reading) -> Reading {
-        let parse = |id: u64, value| parse_number(value).map(|(number, _)| (id, number));
-        let samples: Option<Vec<_>> = match reading {
+        let parse = |id: u64, value| Some((id, parse_number(value)?));
+        let samples: Option<BTreeMap<_, _>> = match reading {
             Reading::Counters { series, .. } => series.iter().map(|(id, value)| parse(*id, value)).collect(),
-            _ => reading.value().and_then(|sum| Some(vec![parse(0, sum)?])),
+            Reading::NoSeries(_) => Some(BTreeMap::new()),
+            _ => reading.value().and_then(|sum| Some([parse(0, sum)?].into())),
         };
+        self.was_down |= matches!(reading, Reading::Failed(RpcFailure::Refused, _));
         let Some(samples) = samples else { return reading.clone() };
         if self.series.len() > MAX_SERIES {
             return Reading::too_many_series();
         }
-        let is_first = self.series.is_empty();
-        let is_counter = !matches!(reading, Reading::Value(_));
-        for (id, value) in samples {
-            let levels = self.series.entry(id).or_insert(Levels {
-                latest: value,
-                baseline: if is_first { value } else { 0.0 },
-            });
-            if is_counter && value < levels.latest {
-                // The series has restarted from zero.
-                levels.baseline -= levels.latest;
+        if std::mem::take(&mut self.was_down) {
+            for (id, series) in &mut self.series {
+                series.is_reset |= !samples.contains_key(id);
             }
-            levels.latest = value;
         }
-        let increase: f64 = self.series.values().map(|levels| levels.latest - levels.baseline).sum();
-        Reading::Value(increase.to_string().into())
+        let is_first = !std::mem::replace(&mut self.has_baseline, true);
+        for (id, value) in samples {
+            let baseline = if is_first { value.clone() } else { Number::default() };
+            let series = self.series.entry(id).or_insert_with(|| Series::starting_at(baseline));
+            series.advance(value, !matches!(reading, Reading::Value(_)));
+        }
+        match reading {
+            Reading::NoSeries(reason) => Reading::Missing(reason.clone()),
+            _ => Reading::Value(Number::sum(self.series.values().map(|series| series.increase.clone()))),
+        }
     }
 }
 
@@ -278,6 +305,61 @@ mod tests {
         for value in [json!("NaN"), json!("0x"), json!(null), json!([1])] {
             assert_eq!(test(json!({ "at_most": 1 }), &value), None, "{value}");
         }
+    }
+
+    #[test]
+    fn decimals_are_compared_exactly() {
+        let value = json!("1.000000000000000001");
+        for (predicate, holds) in [
+            (json!({ "at_most": "1.000000000000000000" }), false),
+            (json!({ "equals": 1 }), false),
+            (json!({ "at_least": "1.000000000000000002" }), false),
+            (json!({ "at_least": 1, "at_most": "1000000000000000001e-18" }), true),
+            (json!({ "equals": "1.0000000000000000010" }), true),
+        ] {
+            assert_eq!(test(predicate.clone(), &value), Some(holds), "{predicate}");
+        }
+        assert_eq!(
+            test(json!({ "equals": 0.1 }), &json!("0.100000000000000000")),
+            Some(true)
+        );
+        assert_eq!(test(json!({ "equals": "1.10" }), &json!("1.1")), Some(false));
+    }
+
+    fn last_increase(readings: &[&Reading]) -> Reading {
+        let mut increase = Increase::default();
+        readings
+            .iter()
+            .map(|reading| increase.advance(reading))
+            .collect_vec()
+            .pop()
+            .unwrap()
+    }
+
+    #[test]
+    fn a_series_that_appears_or_returns_after_a_restart_rose_from_zero() {
+        let (absent, error) = (Reading::NoSeries("none".into()), Reading::Missing("HTTP 500".into()));
+        let down = Reading::Failed(RpcFailure::Refused, String::new());
+        let (five, gauge) = (Reading::Counter(json!(5)), Reading::Value(json!(5)));
+        for (readings, expected) in [
+            (&[&absent, &five][..], "5"),
+            (&[&absent, &gauge], "5"),
+            (&[&error, &five], "0"),
+            (&[&down, &five], "0"),
+            (&[&five, &absent, &five], "0"),
+            (&[&five, &down, &five], "0"),
+            (&[&five, &down, &absent, &five, &five], "5"),
+            (&[&gauge, &down, &absent, &gauge], "0"),
+        ] {
+            assert_eq!(last_increase(readings), Reading::Value(expected.into()), "{readings:?}");
+        }
+        assert_eq!(last_increase(&[&absent]), Reading::Missing("none".into()));
+    }
+
+    #[test]
+    fn the_increase_of_a_large_counter_is_exact() {
+        let [before, after] = ["9007199254740992", "9007199254740993"].map(|text| Reading::Counter(text.into()));
+        assert_eq!(last_increase(&[&before, &after]), Reading::Value("1".into()));
     }
 
     #[test]

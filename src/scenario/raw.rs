@@ -221,8 +221,8 @@ tables! {
         max_finality_stall: Ms,
         /// Invariants that are not checked. The run's result lists the disabled invariants.
         disabled: Vec<At<Invariant>>,
-        /// If true, nodes and services get `ANTITHESIS_SDK_LOCAL_OUTPUT`, and the assertions that they write to that
-        /// file must hold. Default: false.
+        /// If true, nodes, services and commands get `ANTITHESIS_SDK_LOCAL_OUTPUT`, and the assertions that they write
+        /// to that path must hold. Default: false.
         assertions: bool,
         /// If true, the steps continue after an invariant has failed. By default, the run ends at once.
         r#continue: bool,

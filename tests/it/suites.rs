@@ -44,12 +44,15 @@ fn a_secret_reaches_processes_but_no_file() {
     let dir = suite("chain = 'devnode'");
     let text = r#"
         params.token = { env = "API_TOKEN", secret = true }
-        steps = [{ run.command = "sh -c 'echo $API_TOKEN | tee got; false'" }]
+        steps = [
+            { expect.log = { nodes = "printer", matches = '^token a-very-\S+$', within = "1m" } },
+            { run.command = "sh -c 'echo $API_TOKEN | tee got; false'" },
+        ]
         [services.printer]
         binary = "sh"
         args = ["-c", "echo token $TOKEN; exec sleep 600"]
         env.TOKEN = "{{ params.token }}"
-        ready.log = 'token ***'
+        ready.log = 'token a-very'
     "#;
     assert!(!run(dir.path(), "secret", text, 100).contains(TOKEN));
     let found = Command::new("grep")
@@ -58,6 +61,32 @@ fn a_secret_reaches_processes_but_no_file() {
         .output()
         .unwrap();
     assert_eq!(String::from_utf8_lossy(&found.stdout), "got\n");
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn the_assertions_of_commands_and_of_a_launchers_child_are_read() {
+    let dir = suite("chain = 'devnode'");
+    let json = r#"{"antithesis_assert": {"assert_type": "always", "message": "m", "condition": false,
+        "hit": true, "must_hit": true}}"#;
+    let violate = r#"echo "$VIOLATION" >"$ANTITHESIS_SDK_LOCAL_OUTPUT""#;
+    let env = format!("env.VIOLATION = '{}'", json.replace('\n', ""));
+    let command = format!("command = ['sh', '-c', '{violate}'], {env}");
+    // The child reports only after its launcher has exited.
+    let child = format!("trap : TERM; echo up; while kill -0 $PPID; do sleep 0.05; done; {violate}");
+    let text = format!(
+        "invariants = {{ assertions = true, continue = true }}\n\
+         network.groups.full = {{ role = 'full' }}\n\
+         steps = [{{ run = {{ {command} }} }}, {{ run = {{ node = 'full-0', {command} }} }}]\n\
+         services.launcher = {{ binary = 'sh', args = ['-c', 'sh -c \"$0\"; :', '{child}'], ready.log = 'up', {env} }}"
+    );
+    run(dir.path(), "assertions", &text, 100);
+    let verdict = fs::read(dir.path().join("assertions/verdict.json")).unwrap();
+    let report: trialnet_model::verdict::Report = serde_json::from_slice(&verdict).unwrap();
+    let violations = report.findings.iter().filter(|found| found.code == "safety/assertion");
+    let mut nodes = Vec::from_iter(violations.filter_map(|found| found.node.as_deref()));
+    nodes.sort_unstable();
+    assert_eq!(nodes, ["full-0", "launcher", "validator-0"]);
 }
 
 #[test]

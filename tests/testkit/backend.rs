@@ -313,6 +313,7 @@ impl Nodes for Memory {
             },
             stdout: argument + "\n",
             stderr: if succeeds { "" } else { "Error: wrong height\n" }.to_owned(),
+            assertions: String::new(),
         })
     }
 

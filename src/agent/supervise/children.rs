@@ -1,7 +1,8 @@
 //! Reaps the supervisor's children, including the orphans that it has adopted.
 
-use std::collections::BTreeMap;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Command;
@@ -10,15 +11,17 @@ use nix::errno::Errno;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::assertions::AssertionCopier;
 use super::node::Exit;
+use crate::assertions::AssertionPipe;
 use crate::process_table;
 
 /// The source of the exits of all children of this process.
 pub(super) struct Children {
     signals: Signal,
-    /// The PIDs of the components' main processes that have not been reaped, each with its copier, if any.
-    leaders: BTreeMap<u32, Option<AssertionCopier>>,
+    /// The PIDs of the components' main processes that have not been reaped.
+    leaders: BTreeSet<u32>,
+    /// The pipe of each component that reports assertions, by the PID of its main process, which may have exited.
+    assertions: BTreeMap<u32, AssertionPipe>,
 }
 
 impl Children {
@@ -29,26 +32,37 @@ impl Children {
         nix::sys::prctl::set_child_subreaper(true)?;
         Ok(Self {
             signals: signal(SignalKind::child())?,
-            leaders: BTreeMap::new(),
+            leaders: BTreeSet::new(),
+            assertions: BTreeMap::new(),
         })
     }
 
     /// Starts the main process of a component, whose exit is then reported even if its status is unreadable. Its output
-    /// and its assertions go to `log`, the latter through a temporary file in `dir`.
+    /// and its assertions go to `log`, the latter through a named pipe in `dir`.
     pub(super) fn spawn_leader(&mut self, command: &mut Command, dir: &Path, log: OwnedFd) -> io::Result<u32> {
-        let copier = AssertionCopier::start(command, dir, &log)?;
+        let mut assertions = None;
+        if AssertionPipe::is_wanted_by(command) {
+            let mut log = File::from(log.try_clone()?);
+            // A full disk is reported by the check of the host.
+            let copy = move |line: String| drop(log.write_all((line + "\n").as_bytes()));
+            assertions = Some(AssertionPipe::open(command, dir, copy)?);
+        }
         let pid = command.stdout(log.try_clone()?).stderr(log).spawn()?.id();
-        self.leaders.insert(pid, copier);
+        self.leaders.insert(pid);
+        self.assertions.extend(assertions.map(|pipe| (pid, pipe)));
         Ok(pid)
+    }
+
+    /// Copies the remaining assertions of the component whose main process was `leader`, and removes its pipe.
+    pub(super) fn finish_assertions(&mut self, leader: u32) {
+        self.assertions.remove(&leader);
     }
 
     /// Waits until a child exits, and returns its PID. Cancel safe.
     pub(super) async fn next_exit(&mut self) -> (u32, Exit) {
         loop {
             if let Some((pid, exit)) = self.reap() {
-                if let Some(copier) = self.leaders.remove(&pid).flatten() {
-                    copier.finish();
-                }
+                self.leaders.remove(&pid);
                 return (pid, exit);
             }
             self.signals.recv().await;
@@ -64,7 +78,7 @@ impl Children {
                 // A signal that `nix` does not know has killed a child, whose PID is lost. It may be a component.
                 Err(Errno::EINVAL) => match self
                     .leaders
-                    .keys()
+                    .iter()
                     .find(|pid| process_table::process_status(**pid).is_none())
                 {
                     Some(pid) => return Some((*pid, Exit::default())),

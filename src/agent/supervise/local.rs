@@ -186,8 +186,8 @@ struct Host {
     setup: Setup,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
-    /// The logs that a thread writes in order to mask secrets, each with the signal that the thread has finished.
-    masked_logs: BTreeMap<PathBuf, tokio::sync::oneshot::Receiver<()>>,
+    /// For each main process whose log a thread writes in order to mask secrets, the signal that it has finished.
+    masked_logs: BTreeMap<u32, tokio::sync::oneshot::Receiver<()>>,
     children: Children,
     /// The connections that receive events.
     clients: Vec<Outbox>,
@@ -196,20 +196,21 @@ struct Host {
 impl Platform for Host {
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         let path = files::log_path(&self.setup.run_dir, &node.name, &component.name);
-        let spawn = || {
+        let mut spawn = || {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path.clone(), start);
             let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
             let mask = crate::secrets::set_env(command.env_clear(), &component.env)?;
-            let output: OwnedFd = if mask.is_empty() {
-                log.into()
+            let (output, copied): (OwnedFd, _) = if mask.is_empty() {
+                (log.into(), None)
             } else {
                 let (pipe, copied) = mask.pipe_to(log)?;
-                self.masked_logs.insert(path, copied);
-                pipe.into()
+                (pipe.into(), Some(copied))
             };
-            self.children
-                .spawn_leader(command.current_dir(&node.home), &self.setup.run_dir, output)
+            let command = command.current_dir(&node.home);
+            let pid = self.children.spawn_leader(command, &self.setup.run_dir, output)?;
+            self.masked_logs.extend(copied.map(|copied| (pid, copied)));
+            io::Result::Ok(pid)
         };
         let failure = format!("cannot start {}", component.binary.display());
         spawn().context(InfraCode::StartFailed, failure)
@@ -223,12 +224,16 @@ impl Platform for Host {
         process_table::members(&self.setup.run, groups)
     }
 
-    async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
-        let path = files::log_path(&self.setup.run_dir, node, component);
-        if let Some(copied) = self.masked_logs.remove(&path) {
+    async fn flush_output(&mut self, leader: u32) {
+        self.children.finish_assertions(leader);
+        if let Some(copied) = self.masked_logs.remove(&leader) {
             // A child of the process may keep the pipe open.
             drop(tokio::time::timeout(std::time::Duration::from_millis(500), copied).await);
         }
+    }
+
+    async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
+        let path = files::log_path(&self.setup.run_dir, node, component);
         // Report the exit even if the log is unreadable.
         ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
     }

@@ -410,6 +410,9 @@ impl Node {
                 );
                 result = Err(self.error(InfraCode::NodeState, message));
             }
+            if let Some(leader) = process.group() {
+                platform.flush_output(leader).await;
+            }
             // A launcher script that SIGTERM has terminated cannot report the exit of the node.
             let exit = process.orphan_error.filter(|_| exit.is_sigterm()).unwrap_or(exit);
             let log = match process.exit_requested && !exit.is_error() {

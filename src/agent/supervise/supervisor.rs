@@ -40,6 +40,10 @@ pub(super) trait Platform {
     /// Lists the live processes of all nodes, including every process in one of the process `groups`.
     fn members(&self, groups: &[u32]) -> Vec<Member>;
 
+    /// Passes the remaining output and assertions of a component to its log, once all of its processes have exited.
+    /// `leader` is the PID of its main process.
+    async fn flush_output(&mut self, leader: u32);
+
     /// Returns the last output of a component that has exited unexpectedly or with an error.
     async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;
 

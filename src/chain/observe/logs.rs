@@ -3,6 +3,8 @@
 //! One task samples the length of every file at a fixed interval, and another searches the files up to each sampled
 //! length in turn. A line gets the time of its sample, so its timestamp is accurate even if the search falls behind.
 //! Memory use is bounded, whatever the size of a file or the length of a line.
+//!
+//! The files have references in place of secrets. The search sees the values, and its records have the references.
 
 mod expressions;
 
@@ -18,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::reading::compile_regex;
 use trialnet_model::record::Record;
+use trialnet_model::secrets::Secrets;
 use trialnet_model::{LogPattern, Ms, NodeName};
 
 use self::expressions::{ExpressionSearch, MAX_LINE};
@@ -51,6 +54,8 @@ pub struct Source {
     pub path: PathBuf,
     /// The texts and regular expressions to search for.
     pub patterns: Vec<LogPattern>,
+    /// The secrets that may be masked in the file, and to which the texts among the patterns may refer.
+    pub secrets: Secrets,
 }
 
 impl Source {
@@ -243,9 +248,14 @@ struct Matches {
 
 impl Tail {
     fn new(source: Source) -> Self {
-        let mut tail = Self::default();
+        let mut tail = Self {
+            expressions: ExpressionSearch::new(source.secrets.clone()),
+            ..Self::default()
+        };
         for (name, pattern) in source.patterns.iter().map(|pattern| (pattern.to_string(), pattern)) {
             match pattern {
+                // Only whole lines can be unmasked.
+                LogPattern::Contains(text) if !source.secrets.is_empty() => tail.expressions.add_text(name, text),
                 LogPattern::Contains(text) => tail.finders.push((name, Finder::new(text).into_owned())),
                 LogPattern::Matches(text) => {
                     if let Ok(regex) = compile_regex(text) {
@@ -268,7 +278,7 @@ impl Tail {
             Some(error) => error.clone(),
             None if self.truncated => format!("{path} was truncated or removed"),
             None if self.expressions.has_gap => {
-                format!("{path} has a line of more than {MAX_LINE} bytes, which is too long for a regular expression")
+                format!("{path} has a line of more than {MAX_LINE} bytes, which is too long to be searched as a whole")
             }
             None => return None,
         };
@@ -422,6 +432,7 @@ mod tests {
                 LogPattern::Matches(r"^height=\d+\s*$".to_owned()),
                 LogPattern::Matches("^ERR .*hash".to_owned()),
             ],
+            secrets: Secrets::default(),
         }
     }
 
@@ -477,6 +488,27 @@ mod tests {
         assert_eq!(log.append(""), [""; 0], "the line may continue");
         assert_eq!(log.append("2\nheight=5\n"), ["height=42", "height=5"]);
         assert_eq!(log.append("height=6\n".repeat(50)).len(), MAX_MATCHES);
+    }
+
+    #[test]
+    fn a_line_is_searched_with_its_secrets_and_recorded_without_them() {
+        let secrets = [("TOKEN", "s3cr.t\n"), ("KEY", "first\nheight=7")];
+        let mut log = Log::new();
+        log.tail = Tail::new(Source {
+            patterns: vec![
+                LogPattern::Matches("Bearer [a-z0-9]+".to_owned()),
+                LogPattern::Matches(r"^height=\d$".to_owned()),
+                LogPattern::Contains("=<secret:TOKEN>".to_owned()),
+                LogPattern::Contains("secret".to_owned()),
+            ],
+            secrets: Secrets::new(secrets.map(|(name, value)| (name, value.to_owned()))),
+            ..source(log.file.path())
+        });
+        assert_eq!(log.append("Bearer <sec"), [""; 0]);
+        assert_eq!(log.append("ret:TOKEN>\n"), ["Bearer <secret:TOKEN>"]);
+        assert_eq!(log.append("key <secret:KEY>\n"), ["key <secret:KEY>"]);
+        let found = log.append("a=<secret:TOKEN>\nb=s3cr.t\nc=s3cr-t\n");
+        assert_eq!(found, ["a=<secret:TOKEN>", "b=<secret:TOKEN>"]);
     }
 
     #[test]

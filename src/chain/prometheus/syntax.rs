@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use nom::branch::alt;
 use nom::bytes::complete::is_not;
 use nom::character::complete::{anychar, char, none_of, space0, space1};
-use nom::combinator::{all_consuming, opt, rest, value};
+use nom::combinator::{all_consuming, opt, rest, value, verify};
 use nom::multi::{fold_many0, separated_list0};
 use nom::sequence::{delimited, preceded, separated_pair};
 use nom::{IResult, Parser as _};
@@ -17,7 +17,8 @@ use nom::{IResult, Parser as _};
 pub(super) struct Sample<'a> {
     pub(super) name: &'a str,
     pub(super) labels: BTreeMap<&'a str, String>,
-    pub(super) value: f64,
+    /// The text of a floating-point number.
+    pub(super) value: &'a str,
 }
 
 impl Sample<'_> {
@@ -50,8 +51,8 @@ fn name(input: &str) -> IResult<&str, &str> {
     delimited(space0, is_not(" \t{}=,\"#"), space0).parse(input)
 }
 
-fn number(input: &str) -> IResult<&str, f64> {
-    is_not(" \t").map_res(str::parse).parse(input)
+fn number(input: &str) -> IResult<&str, &str> {
+    verify(is_not(" \t"), |text: &str| text.parse::<f64>().is_ok()).parse(input)
 }
 
 fn labels(input: &str) -> IResult<&str, Vec<(&str, String)>> {

@@ -147,7 +147,7 @@ impl NodeClient for EthClient {
                 catching_up: syncing != Value::Bool(false),
                 version,
                 // Two networks may share a chain ID, but not a genesis hash.
-                chain: format!("{}-{:.8}", chain.0, genesis.hash.0.to_lowercase()),
+                chain: format!("{}-{}", chain.0, genesis.hash.0.to_lowercase()),
                 moniker,
             })
         })

@@ -1,5 +1,6 @@
 //! JSON-RPC messages, and parsers that limit the size of the values in a node's response.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -19,6 +20,34 @@ pub(super) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError>
     })
 }
 
+/// Puts quotation marks around each number in a JSON text for which `should_quote` is true.
+pub(super) fn quote_numbers(json: &[u8], should_quote: fn(&str) -> bool) -> Cow<'_, [u8]> {
+    let mut quoted = Vec::new();
+    let (mut copied, mut at, mut is_in_string) = (0, 0, false);
+    while let Some(byte) = json.get(at) {
+        let mut length = 1;
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => length = 2,
+            b'-' | b'0'..=b'9' if !is_in_string => {
+                let is_in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
+                length = json[at..].iter().take_while(is_in_number).count();
+                let number = &json[at..at + length];
+                if str::from_utf8(number).is_ok_and(should_quote) {
+                    quoted.extend([&json[copied..at], b"\"", number, b"\""].concat());
+                    copied = at + length;
+                }
+            }
+            _ => {}
+        }
+        at += length;
+    }
+    match copied {
+        0 => Cow::Borrowed(json),
+        _ => Cow::Owned([&quoted, &json[copied..]].concat()),
+    }
+}
+
 /// How many bytes of a response an error message quotes.
 pub(super) const QUOTED_BYTES: usize = 200;
 
@@ -33,9 +62,12 @@ pub(super) fn quote(body: &[u8]) -> String {
     }
 }
 
+/// The length of the longest hash that records and messages hold as it is.
+pub(super) const MAX_HASH: usize = 128;
+
 /// Converts a hex hash or address of at most 64 bytes to upper case, and rejects other text. Empty text is valid.
 pub(super) fn normalize_hex(mut text: String) -> Result<String, RpcError> {
-    if text.len() > 128 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if text.len() > MAX_HASH || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(RpcError::invalid_value(text, "a hash"));
     }
     text.make_ascii_uppercase();

@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery};
 use trialnet_model::record::{Header, RpcFailure};
 
 use super::beacon::BeaconClient;
-use super::json::{QUOTED_BYTES, normalize_hex, number, quote, truncate};
+use super::json::{MAX_HASH, QUOTED_BYTES, number, quote, truncate};
 use super::{
     AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
     RpcError, Status, Validator, ValidatorSet,
@@ -197,7 +198,7 @@ impl NodeClient for QueryClient {
     fn version(&self) -> Option<RpcFuture<'_, String>> {
         let query = self.queries.version.as_ref()?;
         Some(Box::pin(async {
-            Ok(self.query(Some(query), text).await?.unwrap_or_default())
+            Ok(truncate(self.query(Some(query), text).await?.unwrap_or_default()))
         }))
     }
 
@@ -403,7 +404,7 @@ impl NodeClient for QueryClient {
         Box::pin(async move {
             let found = match &self.queries.tx {
                 Some(tx) => self.find_tx(tx, id).await?,
-                None => self.builtin("tx")?.tx(&hash(&id.into())?).await?,
+                None => self.builtin("tx")?.tx(&normalize_hash(id)).await?,
             };
             if let Some(tx) = &found
                 && let Some(finalized) = self.query_finalized(tx.height + tx.confirmations).await?
@@ -460,20 +461,32 @@ fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
 
 fn text(value: &Value) -> Result<String, RpcError> {
     match value {
-        Value::String(text) => Ok(truncate(text.clone())),
+        Value::String(text) => Ok(text.clone()),
         Value::Number(number) => Ok(number.to_string()),
         _ => Err(RpcError::invalid_value(value, "a string")),
     }
 }
 
-/// Parses a block or state hash. Hex is normalized, so that different spellings do not look like a fork.
+/// Parses a block or state hash. One that is too long to store and show is replaced by its start and its digest.
 fn hash(value: &Value) -> Result<String, RpcError> {
     let text = text(value)?;
-    let digits = text.strip_prefix("0x").unwrap_or(&text);
     if text.is_empty() {
         return Err(RpcError::invalid_response("the response has an empty hash"));
     }
-    Ok(normalize_hex(digits.to_owned()).unwrap_or(text))
+    let hash = normalize_hash(&text);
+    match hash.len() {
+        ..=MAX_HASH => Ok(hash),
+        _ => Ok(format!("{hash:.16}…(SHA-256 {})", hex::encode(Sha256::digest(&hash)))),
+    }
+}
+
+/// Converts hex to upper case without `0x`, so that different spellings do not look like a fork.
+fn normalize_hash(text: &str) -> String {
+    let digits = text.strip_prefix("0x").unwrap_or(text);
+    match digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => digits.to_ascii_uppercase(),
+        false => text.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -3,16 +3,20 @@
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
 use serde_json::Value;
 use trialnet_model::command::{Exec, Exit};
+use trialnet_model::number::{significant_digits, would_round};
 use trialnet_model::query::{Operation, Request, Tls};
 use trialnet_model::record::RpcFailure;
 
 use super::connection::Received;
-use super::json::{self, parse_result, quote};
+use super::json::{self, parse_result, quote, quote_numbers};
 use super::{Connection, MAX_BODY, RpcError};
 use crate::template::{TemplateError, Variables};
 
 /// The template variable from which a request's `transform` reads the response.
 pub const RESPONSE: &str = "response";
+
+/// The most significant digits that are needed to print a 64-bit floating-point number.
+const FLOAT_DIGITS: usize = 17;
 
 /// A [`Request`] whose templates are rendered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,7 +100,7 @@ fn render_tls(tls: &Tls, variables: &Variables) -> Result<Tls, TemplateError> {
 
 impl Connection {
     /// Sends a request and returns its response, as [`Operation`] defines it. A response that is not JSON becomes a
-    /// string, without surrounding white space.
+    /// string, without surrounding white space. So does each number that a [`Value`] would round.
     ///
     /// # Errors
     /// [`RpcError::Refused`] for an HTTP, JSON-RPC or gRPC error, or a command that fails. [`RpcFailure::NotSent`] if
@@ -125,17 +129,18 @@ impl Connection {
         let mut extended = variables.clone();
         for (name, earlier) in &request.with {
             let received = self.receive(earlier, variables).await?;
-            extended = extended.with(name, &received.decode(|body| parse_response(earlier, body))?);
+            let response = received.decode(|body| parse_response(earlier, body, exceeds_float))?;
+            extended = extended.with(name, &response);
         }
         let received = self.receive(request, &extended).await?;
         received.decode(|body| {
-            let response = parse_response(request, body)?;
             let Some(template) = &request.transform else {
-                return decode(&response);
+                return decode(&parse_response(request, body, would_round)?);
             };
+            let response = parse_response(request, body, exceeds_float)?;
             let text = extended.with(RESPONSE, &response).render(template);
             let text = text.map_err(|error| RpcError::invalid_response(format!("`transform` failed: {error}")))?;
-            decode(&parse_text(text.as_bytes()))
+            decode(&parse_text(text.as_bytes(), would_round))
         })
     }
 
@@ -212,20 +217,46 @@ impl Connection {
     }
 }
 
-fn parse_response(request: &Request, body: &[u8]) -> Result<Value, RpcError> {
+/// Returns whether a number in a response is too precise to be a printed floating-point number. A template gets only
+/// such a number as a string, so that it can compute with the others.
+fn exceeds_float(number: &str) -> bool {
+    would_round(number) && significant_digits(number).len() > FLOAT_DIGITS
+}
+
+/// Parses a response. The numbers that `keeps_text` selects become strings.
+fn parse_response(request: &Request, body: &[u8], keeps_text: fn(&str) -> bool) -> Result<Value, RpcError> {
     match request.operation {
-        Operation::JsonRpc { .. } => parse_result(body),
-        _ => Ok(parse_text(body)),
+        Operation::JsonRpc { .. } => parse_result(&quote_numbers(body, keeps_text)),
+        _ => Ok(parse_text(body, keeps_text)),
     }
 }
 
 /// Parses a response as JSON, or else as a string.
-fn parse_text(body: &[u8]) -> Value {
+fn parse_text(body: &[u8], keeps_text: fn(&str) -> bool) -> Value {
     let text = || Value::from(String::from_utf8_lossy(body).trim());
-    match serde_json::from_slice::<Value>(body) {
+    match serde_json::from_slice::<Value>(&quote_numbers(body, keeps_text)) {
         // A version such as `1.10`, or a hash of decimal digits, would change as a floating-point number.
         Ok(value) if value.is_f64() && value.to_string().as_bytes() != body.trim_ascii() => text(),
         Ok(value) => value,
         Err(_) => text(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_number_in_a_response_is_rounded() {
+        let body = br#"{"a": [1.0000000000000001, 0.5, -1e400], "\"1e400": 1000000000000000000000001, "b": true}"#;
+        let exact = json!({
+            "a": ["1.0000000000000001", 0.5, "-1e400"], "\"1e400": "1000000000000000000000001", "b": true
+        });
+        assert_eq!(parse_text(body, would_round), exact);
+        assert_eq!(parse_text(b"at 1e400\n", would_round), "at 1e400");
+        let for_template = parse_text(b"[0.10000000000000001, 1.000000000000000001]", exceeds_float);
+        assert!(for_template[0].is_f64() && for_template[1] == "1.000000000000000001");
     }
 }

@@ -5,6 +5,7 @@ use trialnet_chain::template::Variables;
 use trialnet_model::process::START_MARKER;
 use trialnet_model::query::Request;
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
+use trialnet_model::secrets::Secrets;
 use trialnet_model::service::{Readiness, Service};
 
 use super::{ProbeFailure, Prober};
@@ -16,6 +17,8 @@ pub(crate) struct ServiceProbe {
     pub(crate) connection: Connection,
     /// The variables for the templates in a request.
     pub(crate) variables: Variables,
+    /// The secrets that may be masked in the service's log.
+    pub(crate) secrets: Secrets,
 }
 
 impl Prober {
@@ -37,7 +40,8 @@ impl Prober {
             Some(Readiness::Log(text)) => {
                 self.ops.nodes.sync_logs(name).await?;
                 let log = tokio::fs::read(self.ops.nodes.log(name, Service::COMPONENT)).await;
-                let log = String::from_utf8_lossy(log.as_deref().unwrap_or_default());
+                let log = probe.secrets.unmask(log.as_deref().unwrap_or_default());
+                let log = String::from_utf8_lossy(&log);
                 let mut current = log.lines().rev().take_while(|line| !line.contains(START_MARKER));
                 (!current.any(|line| line.contains(text))).then(|| format!("it has logged no line with \"{text}\""))
             }

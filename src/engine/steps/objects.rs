@@ -245,7 +245,7 @@ fn read_field(object: Option<&Value>, pointer: &str) -> (Reading, String) {
     };
     let text = match &reading {
         Reading::Missing(reason) | Reading::Failed(_, reason) => reason.clone(),
-        found => format!("{:.300}", found.value().map(Value::to_string).unwrap_or_default()),
+        found => trialnet_model::abbreviate(&found.value().map(Value::to_string).unwrap_or_default()),
     };
     (reading, text)
 }

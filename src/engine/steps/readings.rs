@@ -125,7 +125,7 @@ async fn scrape_all(connection: &Connection, metrics: Vec<&MetricSelector>) -> V
     let mut values = Vec::new();
     for group in Vec::from_iter(metrics.chunk_by(|one, next| one.endpoint == next.endpoint)) {
         let page = scrape(connection, group[0]).await.unwrap_or_default();
-        let numbers = (group.iter()).map(|metric| Some(parse_number(read_metric(&page, metric).value()?)?.0));
+        let numbers = (group.iter()).map(|metric| read_metric(&page, metric).value()?.as_str()?.parse::<f64>().ok());
         values.extend(numbers.map(|number| number.filter(|number| number.is_finite())));
     }
     values
@@ -142,20 +142,7 @@ pub(super) fn select_value(response: &Value, pointer: &str) -> Reading {
         let detail = format!("the value has more than {MAX_VALUE} bytes; select a part of it with `pointer`");
         return Reading::Failed(RpcFailure::InvalidResponse, detail);
     }
-    if is_rounded(value) {
-        let detail = "the value has a JSON number of more than 64 bits, which cannot be compared exactly";
-        return Reading::Failed(RpcFailure::InvalidResponse, detail.to_owned());
-    }
     Reading::Value(value.clone())
-}
-
-/// Returns whether a value contains a number so large that parsing may have rounded it.
-fn is_rounded(value: &Value) -> bool {
-    match value {
-        Value::Array(list) => list.iter().any(is_rounded),
-        Value::Object(table) => table.values().any(is_rounded),
-        _ => value.is_f64() && value.as_f64().is_some_and(|number| number.abs() >= 2_f64.powi(63)),
-    }
 }
 
 /// Renders the templates of a predicate, and checks the results.
@@ -186,14 +173,6 @@ mod tests {
             let expected = Reading::Missing(format!("nothing at {pointer} ({expected})"));
             assert_eq!(select_value(&response, pointer), expected);
         }
-    }
-
-    #[test]
-    fn a_rounded_number_is_not_compared() {
-        let response = serde_json::from_str(r#"{ "a": [1000000000000000000000001], "b": 18446744073709551615 }"#);
-        let response: Value = response.unwrap();
-        assert!(matches!(select_value(&response, "/a"), Reading::Failed(..)));
-        assert_eq!(select_value(&response, "/b"), Reading::Value(u64::MAX.into()));
     }
 
     #[test]

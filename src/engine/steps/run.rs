@@ -13,6 +13,7 @@ use trialnet_model::{Step, Window};
 use super::attempts::record_attempts;
 use super::failure::StepFailure;
 use crate::environment::Environment;
+use crate::logs::record_assertions;
 use crate::network::Network;
 
 /// Runs commands on the host or in a node, and saves their output.
@@ -68,6 +69,7 @@ impl Commands {
         };
         let on_host = matches!(run.place, Place::Host { .. });
         let mut env = self.environment.command_env(network, on_host, &run.rpc_node);
+        env.extend(network.plan.invariants.assertion_variable());
         // A command on the host would inherit these anyway. A reference makes the runner mask them.
         for variable in network.plan.secret_variables().iter().filter(|_| on_host) {
             env.insert(variable.clone(), trialnet_model::secrets::reference(variable));
@@ -97,8 +99,11 @@ impl Commands {
         exec: &Exec,
     ) -> Result<(Reading, String), StepFailure> {
         let output = match &run.place {
-            Place::Host { directory } => network.ops.nodes.exec_on_host(exec, directory).await,
-            Place::Node { node, component } => network.ops.nodes.exec(node, component, exec).await,
+            Place::Host { directory } => {
+                let output = network.ops.nodes.exec_on_host(exec, directory).await;
+                output.inspect(|output| record_assertions(&network.engine, &run.rpc_node, "", output))
+            }
+            Place::Node { node, component } => network.exec(node, component, exec).await,
         };
         let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
         let output = output.map_err(not_run)?;

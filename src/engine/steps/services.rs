@@ -73,7 +73,7 @@ impl Services {
                 files: BTreeMap::new(),
                 timeout: network.plan.timeouts.start,
             };
-            let output = network.ops.nodes.exec(name, Service::COMPONENT, &exec).await?;
+            let output = network.exec(name, Service::COMPONENT, &exec).await?;
             if output.exit != Exit::Code(0) {
                 let message = format!(
                     "the setup command `{}` {}{}",

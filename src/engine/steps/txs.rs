@@ -164,7 +164,7 @@ impl Transactions {
         let home = home.map(|home| home.to_string_lossy()).unwrap_or_default();
         let exec = encoder.encode_command(&tx.id, &list, &program, &home);
         let component = network.chain.layout(&network.plan.network).components.remove(0);
-        let output = network.ops.nodes.exec(&tx.node, &component, &exec).await?;
+        let output = network.exec(&tx.node, &component, &exec).await?;
         if output.exit != Exit::Code(0) {
             let exit = output.exit.describe(exec.timeout);
             let cause = output.explain();

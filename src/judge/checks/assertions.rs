@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::assertions::{FAILED, INVALID, PREFIX};
+use trialnet_model::assertions::{FAILED, INVALID, OUTDATED_SDK, PATTERNS};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 
@@ -27,7 +27,11 @@ impl Check for Assertions {
         else {
             return;
         };
-        let Some(i) = view.nodes.index_of(node).filter(|_| pattern.starts_with(PREFIX)) else {
+        let Some(i) = view
+            .nodes
+            .index_of(node)
+            .filter(|_| PATTERNS.contains(&pattern.as_str()))
+        else {
             return;
         };
         self.reporters.insert(i);
@@ -42,6 +46,9 @@ impl Check for Assertions {
             findings.add(view, draft.on_node(i));
         } else if pattern == INVALID {
             self.invalid.insert(i, format!("the assertions cannot be read: {text}"));
+        } else if pattern == OUTDATED_SDK {
+            let reason = "the Antithesis SDK for Go cannot write to a pipe; upgrade it to 0.8 or later";
+            self.invalid.insert(i, reason.to_owned());
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::reading::{Increase, Reading, ValueSource, text_of};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::{Condition, Ms};
+use trialnet_model::{Condition, Ms, abbreviate};
 
 use crate::expect::window::Observation;
 use crate::text::join_list;
@@ -75,7 +75,7 @@ impl Readings {
             let text = match self.last.get(i) {
                 None => "not polled yet".to_owned(),
                 Some((Reading::Missing(reason) | Reading::Failed(_, reason), _)) => reason.clone(),
-                Some((reading, _)) => format!("{:.200}", reading.value().map(text_of).unwrap_or_default()),
+                Some((reading, _)) => abbreviate(&reading.value().map(text_of).unwrap_or_default()),
             };
             groups.entry(text).or_default().push(view.nodes[*i].name.clone());
         }

@@ -1,6 +1,6 @@
 //! The assertions that nodes report.
 
-use trialnet_model::assertions::{FAILED, INVALID, REACHED};
+use trialnet_model::assertions::{FAILED, INVALID, OUTDATED_SDK, REACHED};
 
 use super::*;
 
@@ -16,6 +16,7 @@ fn assertions_need_a_report_a_complete_log_and_no_failure() {
         (Some(REACHED), false, None),
         (Some(FAILED), false, Some("safety/assertion")),
         (Some(INVALID), false, Some("evidence/not-evaluated")),
+        (Some(OUTDATED_SDK), false, Some("evidence/not-evaluated")),
         (Some(REACHED), true, Some("evidence/not-evaluated")),
         (None, false, Some("evidence/not-evaluated")),
     ] {

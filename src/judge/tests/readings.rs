@@ -159,6 +159,30 @@ fn a_decrease_is_a_reset_only_for_a_counter() {
 }
 
 #[test]
+fn a_counter_that_first_appears_in_a_window_rose_from_zero() {
+    let run = |window, first: u64| {
+        let increase = Condition::Value(ValueSource::Increase(selector()), reaches(1));
+        outcome(increase, window, |round: u64, _| match round < first {
+            true => Reading::NoSeries("no such series".to_owned()),
+            false => Reading::Counter(json!(5)),
+        })
+    };
+    assert_eq!(run(WITHIN, 2), "passed");
+    assert_eq!(run(Window::Never, 0), "passed");
+    assert_eq!(run(Window::Never, 2), "validator-0 expect/metric");
+    assert_eq!(run(Window::Never, u64::MAX), "validator-0 evidence/not-evaluated");
+}
+
+#[test]
+fn long_values_that_differ_only_at_their_end_are_shown_as_different() {
+    let mut sim = start(three_peers(), WITHIN);
+    poll(&mut sim, |_, i| {
+        Reading::Value(format!("{}{}", "a".repeat(500), i / 3).into())
+    });
+    assert_eq!(sim.findings[0].observed.matches("digest").count(), 2);
+}
+
+#[test]
 fn same_blames_the_minority_and_needs_a_value_from_every_node() {
     let run = |readings: [Reading; 4]| {
         let predicate = Predicate {

@@ -135,7 +135,7 @@ finding_codes! {
         "At the end of a checked load, trialnet adds up the transfers and fees in the final blocks, and compares each \
          test account on each node with the result. The `workload` records have both.";
     SafetyAssertion = "safety/assertion",
-        "an assertion in a node or a service failed",
+        "an assertion in a node, a service or a command failed",
         "With `invariants.assertions`, processes report assertions in the format of the Antithesis SDK. An `always` \
          assertion was false, or an `unreachable` one was reached. The process's log has the details.";
     SafetyDoubleSign = "safety/double-sign",
@@ -189,9 +189,10 @@ finding_codes! {
          the binary always exits with this code, add it to `clean_exit_codes` in the chain definition, or disable the \
          invariant `clean-shutdown`.";
     LivenessFatalError = "liveness/fatal-error",
-        "a node logged a fatal error before a deadline was missed",
-        "A line in the node's log matches one of the chain's fatal patterns, such as `CONSENSUS FAILURE`, and the node \
-         has made no progress since. The other findings show the consequences.";
+        "a node logged a fatal error",
+        "A line in the node's log matches one of the chain's fatal patterns, such as `CONSENSUS FAILURE`. That is a \
+         failure even if the node goes on, as it does behind a launcher that restarts it. Any other findings show the \
+         consequences. If the scenario provokes the line, expect it with `expect.log`.";
     LivenessNotRecovered = "liveness/not-recovered",
         "a node did not catch up in time",
         "All faults are reverted after the last step. Within `timeouts.settle`, every node must exceed the highest \

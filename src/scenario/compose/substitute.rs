@@ -138,6 +138,11 @@ impl Substitution<'_> {
             && !self.is_below(&["values", "patch", "config", "message", "set", "body"])
     }
 
+    /// Whether the current value is the text that an `expect.log` searches for.
+    fn is_logged_text(&self) -> bool {
+        self.keys.iter().rev().take(3).eq(["contains", "log", "expect"])
+    }
+
     /// Returns the value of an expression in braces; `None` unless it depends on parameters and on nothing else.
     fn evaluate(&mut self, expression: &str, at: &Span) -> Option<Value> {
         let inner = expression[2..expression.len() - 2].trim();
@@ -148,7 +153,7 @@ impl Substitution<'_> {
         let secret = inner
             .strip_prefix("params.")
             .and_then(|name| self.values.secret.get(name));
-        if let Some(variable) = secret.filter(|_| self.is_env()) {
+        if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text()) {
             return Some(secrets::reference(variable).into());
         }
         let is_template = self.is_below(&TEMPLATE_KEYS) || self.is_below(&TEXT_KEYS);
@@ -160,7 +165,9 @@ impl Substitution<'_> {
         let unknown = error.unknown.as_ref().map(|(name, _)| name);
         let (message, help) = match unknown.filter(|name| inner.contains(&format!("params.{name}"))) {
             Some(name) if self.values.secret.contains_key(name) => (
-                format!("the secret `{name}` can be used only in an `env` table, without filters"),
+                format!(
+                    "the secret `{name}` can be used only in an `env` table or `expect.log.contains`, without filters"
+                ),
                 format!(
                     "arguments and files are stored and shown; pass it as `env.NAME = \"{{{{ params.{name} }}}}\"`"
                 ),

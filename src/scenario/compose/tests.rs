@@ -140,7 +140,21 @@ fn a_secret_stays_out_of_the_plan_and_the_text() {
     );
     assert!(!format!("{run:?}").contains(&std::env::var("PATH").unwrap()));
     assert!(error_of(&format!("{declared}network.args = '{{{{ params.token }}}}'"), &[]).contains("only in an `env`"));
+    let never = "steps = [{ expect.log = { contains = '{{ params.token }}', never = true } }]";
+    let runs = load(BASE, &format!("{declared}{never}"), &[]).unwrap();
+    assert!(format!("{:?}", runs[0].plan.first().steps).contains(r#"Contains("<secret:PATH>")"#));
     assert!(error_of(declared, &[("token", "a")]).contains("cannot set the secret"));
+}
+
+#[test]
+fn a_long_decimal_keeps_its_digits() {
+    let own = "params.most = { type = 'float', default = 1.0 }\n\
+               steps = [{ expect.rpc = { request = '/a', at_least = 1.000_000_000_000_000_001, \
+               at_most = '{{ params.most }}' } }]";
+    let runs = load(BASE, own, &[("most", "1.000000000000000002")]).unwrap();
+    let plan = serde_json::to_string(runs[0].plan.first()).unwrap();
+    let bounds = r#""at_least":"1.000000000000000001","at_most":"1.000000000000000002""#;
+    assert!(plan.contains(bounds), "{plan}");
 }
 
 #[test]

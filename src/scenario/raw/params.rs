@@ -17,7 +17,7 @@ tables! {
         /// The environment variable that sets the parameter, unless it is empty.
         env: String,
         /// Whether the value must not be stored or shown. A secret is read only from `env`, can be used only in `env`
-        /// tables, and is masked in the output of the processes that get it. Default: false.
+        /// tables and `expect.log.contains`, and is masked in the output of the processes that get it. Default: false.
         secret: bool,
         /// The purpose of the parameter, which is shown if it has no value.
         description: String,
@@ -54,7 +54,8 @@ impl ParameterType {
     }
 
     pub(crate) fn accepts(self, value: &Value) -> bool {
-        Self::of(value) == Some(self) || self == Self::Float && value.is_number()
+        let is_number = value.is_number() || value.as_str().is_some_and(trialnet_model::number::would_round);
+        Self::of(value) == Some(self) || self == Self::Float && is_number
     }
 }
 

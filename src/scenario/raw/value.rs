@@ -6,6 +6,7 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::command::CommandLine;
 use trialnet_model::load::Threshold;
+use trialnet_model::number::would_round;
 
 use super::read::{At, Input, Read};
 use super::table::Definitions;
@@ -395,7 +396,7 @@ impl Read for PatchFields {
     }
 }
 
-/// Converts a TOML value to JSON.
+/// Converts a TOML value to JSON. A number that JSON would round becomes a string.
 pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
     match value {
         DeValue::String(text) => text.as_ref().into(),
@@ -403,6 +404,7 @@ pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
             |_| parse_u64(number).map_or_else(|| number.to_string().into(), Into::into),
             Into::into,
         ),
+        DeValue::Float(number) if would_round(number.as_str()) => number.as_str().into(),
         DeValue::Float(number) => number.as_str().parse::<f64>().map_or(Value::Null, Into::into),
         DeValue::Boolean(value) => (*value).into(),
         DeValue::Datetime(when) => when.to_string().into(),

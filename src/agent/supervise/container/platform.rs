@@ -15,6 +15,7 @@ use trialnet_model::record::NodeEvent;
 use super::output::{Log, Output};
 use super::state::State;
 use super::stressors::Stressors;
+use crate::assertions::SHARED_MEMORY;
 use crate::process_table::{self, Member, ProcessId};
 use crate::runner::{Runner, Task};
 use crate::supervise::children::Children;
@@ -181,10 +182,9 @@ impl Platform for Container {
             if !mask.is_empty() {
                 (writer, _) = mask.pipe_to(writer)?;
             }
-            // Unlike /tmp, /dev/shm is writable in every container.
             let pid = self
                 .children
-                .spawn_leader(&mut command, "/dev/shm".as_ref(), writer.into())?;
+                .spawn_leader(&mut command, SHARED_MEMORY.as_ref(), writer.into())?;
             self.output = Some(output);
             Ok(pid)
         };
@@ -223,6 +223,10 @@ impl Platform for Container {
             .filter(|&pid| !self.prober.pids.contains(&pid) && !self.stressors.pids.contains(&pid))
             .filter_map(member)
             .collect()
+    }
+
+    async fn flush_output(&mut self, leader: u32) {
+        self.children.finish_assertions(leader);
     }
 
     async fn exit_log(&mut self, _: &str, _: &str, exit: Exit) -> ExitLog {

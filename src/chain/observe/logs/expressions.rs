@@ -1,6 +1,8 @@
-//! Searches a log for regular expressions, which unlike texts need a whole line.
+//! Searches a log for regular expressions, which unlike texts need a whole line. So does any pattern in a log with
+//! masked secrets.
 
-use regex::bytes::Regex;
+use regex::bytes::{Regex, RegexBuilder};
+use trialnet_model::secrets::Secrets;
 
 use super::{MAX_MATCHES, OVERLAP, excerpt, strip_escapes};
 
@@ -21,6 +23,7 @@ struct Expression {
 #[derive(Default)]
 pub(super) struct ExpressionSearch {
     expressions: Vec<Expression>,
+    secrets: Secrets,
     /// The unfinished last line.
     line: Vec<u8>,
     /// Whether the start of `line` has been dropped.
@@ -30,6 +33,20 @@ pub(super) struct ExpressionSearch {
 }
 
 impl ExpressionSearch {
+    pub(super) fn new(secrets: Secrets) -> Self {
+        Self {
+            secrets,
+            ..Self::default()
+        }
+    }
+
+    /// Adds a search for a text, which may refer to secrets.
+    pub(super) fn add_text(&mut self, name: String, text: &str) {
+        let literal = regex::escape(&String::from_utf8_lossy(&self.secrets.unmask(text.as_bytes())));
+        let regex = RegexBuilder::new(&literal).size_limit(usize::MAX).build();
+        self.add(name, regex.expect("an escaped text is a valid expression"));
+    }
+
     pub(super) fn add(&mut self, name: String, regex: Regex) {
         self.expressions.push(Expression {
             name,
@@ -78,14 +95,25 @@ impl ExpressionSearch {
         if text.is_empty() || line.len() < start {
             return;
         }
-        for expression in &mut self.expressions {
-            if !expression.has_matched
-                && expression.excerpts.len() < MAX_MATCHES
-                && let Some(found) = expression.regex.find_at(line, start)
-                && (is_finished || matches_every_continuation(&expression.regex, line, start))
-            {
-                expression.has_matched = true;
-                expression.excerpts.push(excerpt(line, found.end()));
+        let unmasked = self.secrets.unmask(line);
+        // A secret may have several lines, each of which has its own start and end.
+        let has_lines = !self.secrets.is_empty() && unmasked.contains(&b'\n');
+        let inner_lines = has_lines.then(|| unmasked.split(|byte| *byte == b'\n'));
+        for line_as_written in std::iter::once(&*unmasked).chain(inner_lines.into_iter().flatten()) {
+            let start = start.min(line_as_written.len());
+            for expression in &mut self.expressions {
+                if !expression.has_matched
+                    && expression.excerpts.len() < MAX_MATCHES
+                    && let Some(found) = expression.regex.find_at(line_as_written, start)
+                    && (is_finished || matches_every_continuation(&expression.regex, line_as_written, start))
+                {
+                    expression.has_matched = true;
+                    // A process that did not get a secret from trialnet may still have printed it.
+                    let masked = self.secrets.mask(&unmasked);
+                    expression
+                        .excerpts
+                        .push(excerpt(&masked, found.end().min(masked.len())));
+                }
             }
         }
     }

@@ -93,7 +93,7 @@ async fn parses_geth_responses() {
     assert_eq!((status.height, status.earliest, status.catching_up), (6, 1, false));
     assert_eq!(status.hash, format!("{:064X}", 6));
     assert_eq!((&*status.version, &*status.moniker), ("1.13.15", "sealer-0"));
-    assert_eq!(status.chain, "4242-00000000");
+    assert_eq!(status.chain, format!("4242-{}", "0".repeat(64)));
     let headers = rpc.headers(5, 9).await.unwrap();
     assert_eq!(headers.len(), 2, "only the headers that the node has");
     assert_eq!((headers[1].height, &*headers[1].parent), (6, &*format!("{:064X}", 5)));

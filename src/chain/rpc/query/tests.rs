@@ -60,6 +60,7 @@ impl NodeAccess for Access {
             exit: Exit::Code(code),
             stdout,
             stderr: "warning".into(),
+            assertions: String::new(),
         };
         Box::pin(std::future::ready(match exec.args[0].as_str() {
             "echo" => Ok(output(0, format!("{}\n", exec.args[1]))),
@@ -380,4 +381,15 @@ async fn an_unavailable_server_or_a_missing_program_does_not_mean_that_a_key_is_
         let value = rpc(queries).await.read_key("a").await;
         assert_eq!(value == Ok(String::new()), is_missing, "{value:?}");
     }
+}
+
+#[test]
+fn long_hashes_and_ids_are_compared_in_full() {
+    let long = |start: &str, end: &str| Value::from(start.repeat(500) + end);
+    for start in ["ab", "z+"] {
+        let [one, other] = ["0", "1"].map(|end| hash(&long(start, end)).unwrap());
+        assert!(one != other && one.len() <= MAX_HASH, "{one}");
+        assert_ne!(text(&long(start, "0")), text(&long(start, "1")));
+    }
+    assert_eq!(hash(&long("ab", "")), hash(&format!("0x{}", "AB".repeat(500)).into()));
 }
