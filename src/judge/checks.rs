@@ -3,6 +3,7 @@
 pub(crate) mod agreement;
 mod assertions;
 mod escrow;
+mod fatal_lines;
 mod faults;
 mod lag;
 mod load;
@@ -53,6 +54,7 @@ impl Checks {
                 Box::new(rollouts::Rollouts),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),
+                Box::new(fatal_lines::FatalLines::default()),
             ],
             expectations: Expectations::default(),
             recovery: recovery::Recovery::default(),

@@ -1,5 +1,5 @@
 //! Says why a run failed: adds the state of the nodes and their fatal log lines to the findings, and puts the finding
-//! that is closest to the cause first. A fatal log line decides the verdict only if the network never becomes ready.
+//! that is closest to the cause first.
 
 use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};

@@ -173,8 +173,11 @@ impl Findings {
     /// Stores a finding with its excuse, unless its invariant is disabled. Returns the excuse.
     pub(crate) fn add(&mut self, view: &View, mut draft: DraftFinding) -> Option<Excuse> {
         let mut disabled = view.run.plan.invariants.disabled.iter();
-        let is_disabled =
-            draft.step.is_none() && disabled.any(|invariant| violations_of(*invariant).contains(&draft.code));
+        // A fatal error that has prevented the first block is a failure to start, which no scenario can allow.
+        let prevents_start = draft.code == FindingCode::LivenessFatalError && view.run.ready.is_none();
+        let is_disabled = draft.step.is_none()
+            && !prevents_start
+            && disabled.any(|invariant| violations_of(*invariant).contains(&draft.code));
         if is_disabled || self.follows_from_lost_control(view, &draft) {
             return None;
         }

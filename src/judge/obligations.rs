@@ -74,6 +74,7 @@ pub(crate) const fn violations_of(invariant: Invariant) -> &'static [FindingCode
         Invariant::Restarts => &[
             FindingCode::LivenessExit,
             FindingCode::LivenessRestart,
+            FindingCode::LivenessFatalError,
             FindingCode::Infra(InfraCode::ExitAtStart),
             FindingCode::Infra(InfraCode::ServiceExited),
         ],

@@ -16,6 +16,7 @@ mod excuse_scope;
 mod exhaustion;
 mod expectations;
 mod explanations;
+mod fatal_lines;
 mod fault_lifecycle;
 mod fault_scope;
 mod finality;
@@ -773,6 +774,13 @@ fn states(report: &Report, name: &str) -> Vec<(ObligationState, usize)> {
 
 fn extent<'a>(report: &'a Report, name: &str) -> &'a str {
     &report.checks.iter().find(|check| check.name == name).unwrap().extent
+}
+
+/// Returns a plan in which a fatal log line is no failure by itself, and only explains others.
+fn plan_without_restarts_check() -> Plan {
+    let mut plan = plan(4);
+    plan.invariants.disabled.insert(Invariant::Restarts);
+    plan
 }
 
 fn log_line(sim: &mut Sim, i: usize, pattern: &str, line: &str) {

@@ -584,7 +584,7 @@ fn a_finding_quotes_the_fatal_log_line() {
 #[test]
 fn a_stall_quotes_a_recent_fatal_log_line_of_any_node() {
     for (age, is_quoted) in [(0, true), (20_000, false)] {
-        let mut sim = Sim::up(&plan(4));
+        let mut sim = Sim::up(&plan_without_restarts_check());
         log_line(&mut sim, 1, "panic", "it is broken");
         sim.run(age);
         sim.live = false;

@@ -51,7 +51,7 @@ fn an_error_in_a_log_excuses_nothing() {
         if fails {
             assert_finding(&report, "liveness/stall", Class::LivenessFailed, None);
         } else {
-            assert_passed(&report);
+            assert_only_finding(&report, "liveness/fatal-error", Class::LivenessFailed, Some(1));
         }
     }
 }
@@ -62,7 +62,8 @@ fn an_error_that_the_node_has_recovered_from_excuses_nothing() {
     log_line(&mut sim, 1, "o space left on device", DISK_FULL);
     sim.run(8000);
     sim.exited(1, false);
-    assert_only_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+    assert_eq!(sim.codes(), ["liveness/fatal-error", "liveness/exit"]);
+    assert_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn a_diagnosis_begins_with_the_node_that_failed() {
 #[test]
 fn a_fatal_error_explains_a_stall_only_if_it_can_be_the_cause() {
     let first_code = |after_error: fn(&mut Sim)| {
-        let mut plan = plan(4);
+        let mut plan = plan_without_restarts_check();
         plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         log_line(&mut sim, 1, "panic", "panic: bad block");
@@ -151,7 +151,7 @@ fn a_fatal_error_explains_a_stall_only_if_it_can_be_the_cause() {
 }
 
 #[test]
-fn a_fatal_error_does_not_explain_an_excused_stall() {
+fn an_excused_stall_does_not_hide_a_fatal_error() {
     let mut sim = Sim::up(&plan(4));
     log_line(&mut sim, 1, "panic", "panic: bad block");
     sim.run(BLOCK);
@@ -161,13 +161,13 @@ fn a_fatal_error_does_not_explain_an_excused_stall() {
         interval: Ms(BLOCK),
     });
     sim.run(4000);
-    assert_eq!(ranked_codes(&mut sim), ["evidence/starved"]);
+    assert_eq!(ranked_codes(&mut sim), ["liveness/fatal-error", "evidence/starved"]);
 }
 
 #[test]
 fn a_fatal_error_explains_the_hang_of_its_own_node_only() {
     for (node, code) in [(2, "liveness/fatal-error"), (1, "liveness/hang")] {
-        let mut sim = Sim::up(&plan(4));
+        let mut sim = Sim::up(&plan_without_restarts_check());
         sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(4400);
         log_line(&mut sim, node, "panic", "panic: bad block");
@@ -230,7 +230,7 @@ fn a_fatal_error_that_prevents_the_first_block_is_a_failure_of_the_chain() {
         (false, "infra/start-timeout", Verdict::Infrastructure),
         (true, "infra/rpc", Verdict::Infrastructure),
     ] {
-        let mut sim = Sim::begin(&plan(4));
+        let mut sim = Sim::begin(&plan_without_restarts_check());
         sim.live = false;
         if panics {
             log_line(&mut sim, 1, "panic", "panic: first");

@@ -642,6 +642,27 @@ fn a_node_that_logs_the_halt_has_halted_once_the_chain_has_passed_it() {
 }
 
 #[test]
+fn only_the_halt_at_a_planned_height_is_no_fatal_error() {
+    for (line, codes) in [
+        ("halt at 12.", &[][..]),
+        ("halt at 13.", &[]),
+        ("halt at 99.", &["liveness/fatal-error"]),
+    ] {
+        let mut sim = at_halt_height();
+        sim.push(Record::Proposal {
+            id: "up".to_owned(),
+            plan: "v2".to_owned(),
+            height: 13,
+            state: ProposalState::Passed,
+        });
+        log_line(&mut sim, 1, "FAILURE", line);
+        log_line(&mut sim, 1, "stack", "the end of the same line, with its stack");
+        sim.push(Record::Phase(Phase::TearingDown));
+        assert_eq!(sim.codes(), codes);
+    }
+}
+
+#[test]
 fn a_node_has_reached_an_upgrade_one_block_before_it_or_when_it_logs_the_halt() {
     let mut sim = at_halt_height();
     log_line(&mut sim, 1, "FAILURE", "halt at 14.");

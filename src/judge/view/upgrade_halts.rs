@@ -77,6 +77,33 @@ impl UpgradeHalts<'_> {
         lines.any(|line| self.run.reports_halt(line, height))
     }
 
+    /// Whether a log line reports a halt at the height of one of the scenario's upgrades.
+    pub(crate) fn is_planned_halt(&self, line: &str) -> bool {
+        let configured = self.run.plan.upgrades().filter_map(|(_, upgrade)| upgrade.halt);
+        (configured.chain(self.proposed_heights())).any(|height| self.run.reports_halt(line, height))
+    }
+
+    /// Whether node `i` may have just halted for a proposal, in a plan that does not say how a node reports a halt. Its
+    /// last observed height may be up to `max_lag` lower, because polls can miss the last blocks.
+    pub(crate) fn may_halt_unrecognized(&self, i: usize) -> bool {
+        let has_messages = self
+            .run
+            .plan
+            .upgrades()
+            .any(|(_, upgrade)| !upgrade.halt_messages.is_empty());
+        let near = |height: u64| height.saturating_sub(self.run.plan.invariants.max_lag)..=height;
+        !has_messages
+            && self
+                .proposed_heights()
+                .any(|height| near(height).contains(&self.nodes[i].max_height))
+    }
+
+    /// Returns the heights of the upgrade proposals that have passed.
+    fn proposed_heights(&self) -> impl Iterator<Item = u64> {
+        let pending = self.upgrades.proposals.iter().map(|(_, height)| *height);
+        pending.chain(self.upgrades.reached.values().copied())
+    }
+
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
     /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
     pub(crate) fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {

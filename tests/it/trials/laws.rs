@@ -153,7 +153,7 @@ fn draw_degradation(rng: &mut SeededRng, correct: bool) -> (Request, Degradation
     (request, rng.one_of(allowed).unwrap())
 }
 
-/// Returns the records of one second with alarming log lines, spinning nodes, and a service that waits for a CPU.
+/// Returns the records of one second with spinning nodes, and a service that waits for a CPU.
 fn noise() -> Vec<Record> {
     let wait = |node: &str, used| Record::CpuWait {
         node: node.to_owned(),
@@ -164,11 +164,7 @@ fn noise() -> Vec<Record> {
             used_before: Ms(20),
         },
     };
-    let mut records = vec![
-        wait("indexer", 0),
-        error_line("validator-0", Resource::FileDescriptors),
-        error_line("validator-1", Resource::Disk),
-    ];
+    let mut records = vec![wait("indexer", 0)];
     records.extend((0..4).map(|node| wait(&format!("validator-{node}"), 400)));
     records
 }

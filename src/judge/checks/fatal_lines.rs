@@ -1,0 +1,152 @@
+//! A part of `restarts`: no node logs one of the chain's fatal errors, unless the scenario accounts for it.
+//!
+//! The line is the only sign of a crash if a launcher restarts the node. Otherwise it is usually followed by an exit or
+//! a stall, whose finding quotes it. A line therefore becomes a finding only when its node has made progress again or
+//! the steps are over, and only if no other finding is about that node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::crash::FATAL_LINE_LABEL;
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Condition, Invariant, LogPattern, Ms, Window, assertions};
+
+use crate::check::Check;
+use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
+use crate::obligations::Proof;
+use crate::view::View;
+use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::MAX_GAP;
+
+/// The most lines of one node that wait for a decision.
+const MAX_PENDING: usize = 100;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct FatalLines {
+    /// By node, the fatal lines that no fault accounts for and that have not been judged, each with its time.
+    pending: BTreeMap<usize, Vec<(Ms, String)>>,
+    /// By node, the components that have been started.
+    components: BTreeMap<usize, BTreeSet<String>>,
+}
+
+impl Check for FatalLines {
+    fn observe(&mut self, view: &View, record: &Record, findings: &mut Findings) {
+        self.track(view, record);
+        // The lines of the shutdown wait for the exit codes.
+        let is_over = match view.run.closed {
+            None => view.run.auditing.is_some() && !matches!(record, Record::Log { .. }),
+            Some(_) => matches!(record, Record::Phase(_) | Record::End),
+        };
+        self.pending.retain(|i, lines| {
+            let is_due = |(at, _): &mut (Ms, String)| is_over || view.nodes[*i].grew > *at + MAX_GAP;
+            let due = Vec::from_iter(lines.extract_if(.., is_due));
+            // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
+            let halts = due
+                .iter()
+                .filter(|(_, line)| view.upgrade_halts().is_planned_halt(line));
+            let halts = BTreeSet::from_iter(halts.map(|(at, _)| at));
+            for (at, line) in due.iter().filter(|(at, _)| !halts.contains(at)) {
+                judge_line(view, *i, *at, line, findings);
+            }
+            !lines.is_empty()
+        });
+    }
+
+    fn judges_teardown(&self) -> bool {
+        true
+    }
+
+    /// The findings fail the proof of [`super::processes::Restarts`].
+    fn proofs(&self, _: &View) -> Vec<Proof> {
+        Vec::new()
+    }
+}
+
+impl FatalLines {
+    fn track(&mut self, view: &View, record: &Record) {
+        let (Record::Node { node, .. } | Record::Log { node, .. }) = record else {
+            return;
+        };
+        let is_of_chain = |i: &usize| !view.nodes.is_service(*i) && !view.run.plan.is_twin(*i);
+        let Some(i) = view.nodes.index_of(node).filter(is_of_chain) else {
+            return;
+        };
+        match record {
+            Record::Node {
+                event: NodeEvent::Started { component, .. },
+                ..
+            } => {
+                self.components.entry(i).or_default().insert(component.clone());
+            }
+            Record::Log {
+                pattern, line, written, ..
+            } if !assertions::PATTERNS.contains(&pattern.as_str()) => {
+                let at = written.unwrap_or(view.run.now);
+                let searches = Vec::from_iter(log_expectations(view, i).filter(|(own, _)| own.to_string() == *pattern));
+                let is_accounted_for = !searches.is_empty()
+                    || self.is_caused_by_trialnet(view, i, at)
+                    || view.upgrade_halts().may_halt_unrecognized(i);
+                let lines = self.pending.entry(i).or_default();
+                if searches.iter().any(|(_, window)| *window != Window::Never) {
+                    lines.retain(|(_, other)| other != line);
+                } else if !is_accounted_for && lines.len() < MAX_PENDING {
+                    lines.push((at, line.clone()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a fault or the teardown had, at the time `at`, taken away something that a process of node `i` needs:
+    /// its disk, its pod, a service or another component. Stopping the process itself accounts for nothing.
+    fn is_caused_by_trialnet(&self, view: &View, i: usize, at: Ms) -> bool {
+        let has_several = self.components.get(&i).is_some_and(|components| components.len() > 1);
+        if view.run.closed.is_some_and(|closed| closed <= at) {
+            // An aborted run removes its network in no particular order, and with faults in place.
+            return has_several || view.run.auditing.is_none() || view.run.is_disabled(Invariant::CleanShutdown);
+        }
+        let applies = |tracked: &FaultTrack| {
+            let impact = tracked.impact;
+            let is_dependency = has_several || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
+            // A fault that explains a node which it does not target acts on a service that the node requires.
+            let is_cause = !tracked.targets.contains(&i) || impact.explains_exit && is_dependency;
+            let has_just_ended = tracked.revert_verified.is_some_and(|ended| at <= ended + MAX_GAP);
+            is_cause && tracked.explains(i, at) && (tracked.is_declared() || has_just_ended)
+        };
+        view.faults.iter().any(applies)
+    }
+}
+
+/// Returns the pattern and the window of each `expect.log` step that searches the log of node `i`.
+fn log_expectations(view: &View, i: usize) -> impl Iterator<Item = (&LogPattern, Window)> {
+    let expectations = (0..view.run.plan.steps.len()).filter_map(|step| view.run.expectation(step));
+    let name = &view.nodes[i].name;
+    expectations
+        .filter(move |expect| expect.nodes.as_ref().is_none_or(|nodes| nodes.contains(name)))
+        .filter_map(|expect| match &expect.condition {
+            Condition::Log(pattern) => Some((pattern, expect.window)),
+            _ => None,
+        })
+}
+
+/// Reports a fatal line of node `i`, unless the scenario expects it or another finding covers it.
+fn judge_line(view: &View, i: usize, at: Ms, line: &str, findings: &mut Findings) {
+    let is_expected = log_expectations(view, i).any(|(pattern, window)| {
+        window != Window::Never && matches!(pattern, LogPattern::Contains(text) if line.contains(text))
+    });
+    let covers =
+        |entry: &FindingEntry| entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == i);
+    // The finding of a network that never became ready quotes the line.
+    let is_covered = view.run.ready.is_none() || view.nodes[i].has_infra_error || findings.entries().iter().any(covers);
+    if is_expected || is_covered {
+        return;
+    }
+    let draft = DraftFinding::new(
+        FindingCode::LivenessFatalError,
+        at,
+        "no fatal error in the node's log",
+        format!("the node logged a fatal error{FATAL_LINE_LABEL}{line}"),
+    );
+    findings.add(view, draft.on_node(i).with_symptom(Symptom::Error));
+}

@@ -1,0 +1,108 @@
+//! A fatal log line is a failure even if the node goes on, as it does behind a launcher that restarts it.
+
+use super::*;
+
+const PANIC: &str = "panic: index out of range";
+
+fn log_panic(sim: &mut Sim) {
+    log_line(sim, 1, "panic: ", PANIC);
+}
+
+#[track_caller]
+fn assert_fatal_error(report: &Report) {
+    let finding = assert_only_finding(report, "liveness/fatal-error", Class::LivenessFailed, Some(1));
+    assert!(finding.observed.ends_with(PANIC), "{finding:?}");
+    assert!(states(report, "restarts").contains(&(ObligationState::Failed, 1)));
+}
+
+#[test]
+fn a_fatal_line_ends_the_run_once_its_node_makes_progress() {
+    let mut sim = Sim::up(&plan(4));
+    log_panic(&mut sim);
+    assert!(!sim.judge.should_stop());
+    sim.run(4000);
+    assert!(sim.judge.should_stop());
+    assert_fatal_error(&sim.tear_down());
+}
+
+#[test]
+fn a_fatal_line_just_before_the_end_is_a_failure_unless_restarts_are_allowed() {
+    let finish = |plan: &Plan| {
+        let mut sim = Sim::up(plan);
+        log_panic(&mut sim);
+        sim.finish()
+    };
+    assert_fatal_error(&finish(&plan(4)));
+    assert_passed(&finish(&plan_without_restarts_check()));
+}
+
+#[test]
+fn a_fatal_line_adds_nothing_to_the_exit_that_follows_it() {
+    let mut sim = Sim::up(&plan(4));
+    log_panic(&mut sim);
+    sim.exited(1, false);
+    assert_only_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+}
+
+#[test]
+fn a_fault_accounts_for_a_fatal_line_only_if_it_takes_away_what_the_process_needs() {
+    for (fault, target, has_sidecar, is_cause) in [
+        (sample::READ_ONLY, 1, false, true),
+        (sample::READ_ONLY, 2, false, false),
+        (sample::KILL, 1, false, false),
+        (sample::KILL, 1, true, true),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("f", fault.clone(), &[target], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        if has_sidecar {
+            let started = NodeEvent::Started {
+                component: "sidecar".to_owned(),
+                pid: 7,
+                generation: 1,
+                version: String::new(),
+            };
+            sim.node(1, started);
+        }
+        sim.kill(step, target);
+        log_panic(&mut sim);
+        sim.restart("f", target);
+        sim.run(4000);
+        let expected = if is_cause { &[][..] } else { &["liveness/fatal-error"] };
+        assert_eq!(sim.codes(), expected, "{fault:?} on {target}");
+    }
+}
+
+#[test]
+fn a_fatal_line_is_no_failure_on_a_node_that_is_expected_to_log_it() {
+    let within = Window::Within(Ms(1000));
+    for (pattern, node, window, is_expected) in [
+        (LogPattern::Contains("out of range".to_owned()), 1, within, true),
+        (LogPattern::Matches("out of .*".to_owned()), 1, within, true),
+        (LogPattern::Contains("panic: ".to_owned()), 2, Window::Never, false),
+    ] {
+        let mut plan = plan(4);
+        plan.with_expect(Condition::Log(pattern.clone()), Some(&[node]), window);
+        let mut sim = Sim::up(&plan);
+        log_panic(&mut sim);
+        log_line(&mut sim, 1, &pattern.to_string(), PANIC);
+        sim.run(4000);
+        assert_eq!(sim.codes().is_empty(), is_expected, "{pattern}");
+    }
+}
+
+#[test]
+fn a_proposal_without_an_upgrade_accounts_for_fatal_lines_only_at_its_height() {
+    for (distance, codes) in [(1, &[][..]), (1000, &["liveness/fatal-error"])] {
+        let mut sim = Sim::up(&plan(4));
+        sim.push(Record::Proposal {
+            id: "plan".to_owned(),
+            plan: "v2".to_owned(),
+            height: sim.tip + distance,
+            state: record::ProposalState::Passed,
+        });
+        log_panic(&mut sim);
+        sim.run(4000);
+        assert_eq!(sim.codes(), codes);
+    }
+}
