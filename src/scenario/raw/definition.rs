@@ -76,8 +76,8 @@ tables! {
         data_files: Vec<At<String>>,
         /// Length of an epoch, in slots of one `block_time`. Only with `consensus = "gasper"`. Default: 32.
         slots_per_epoch: u64,
-        /// Texts that mark a fatal error in a node's log. Such a line violates the invariant `restarts`, unless a fault,
-        /// an upgrade's halt or an `expect.log` accounts for it.
+        /// Texts that mark a fatal error in a node's log. Such a line violates the invariant `restarts`, unless a
+        /// fault, an upgrade's halt or an `expect.log` accounts for it.
         fatal_log_patterns: Vec<At<String>>,
         /// Exit codes that do not report an error when a node is stopped with SIGTERM, besides 0 and 143.
         clean_exit_codes: Vec<At<u64>>,
