@@ -3,6 +3,7 @@
 pub(crate) mod agreement;
 mod assertions;
 mod escrow;
+mod fatal_lines;
 mod faults;
 mod finality;
 mod lag;
@@ -50,6 +51,7 @@ impl Checks {
                 Box::new(assertions::Assertions::default()),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),
+                Box::new(fatal_lines::FatalLines::default()),
             ],
             expectations: Expectations::default(),
             recovery: recovery::Recovery::default(),

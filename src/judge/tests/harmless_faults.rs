@@ -185,11 +185,8 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[LivenessFatalError],
-        applies: |cell| !cell.can_halt_chain() && cell.own.only_degrades() && cell.is_connected,
-        provoke: |sim, i| {
-            sim.live = false;
-            log_line(sim, i, "panic", "panic: no");
-        },
+        applies: |cell| !cell.can_stop_node(),
+        provoke: |sim, i| log_line(sim, i, "panic", "panic: no"),
     },
     Failure {
         codes: &[LivenessFinality],
@@ -405,10 +402,7 @@ fn run_under_fault(plan: &Plan) -> (Sim, [Cell; 2]) {
 fn run_until_failure(mut sim: Sim, failure: &Failure, i: usize) -> Report {
     (failure.provoke)(&mut sim, i);
     let deadline = sim.at + DETECTION_TIME;
-    // The fatal error is derived from the stall when the report is written.
-    let is_awaited = |finding: &Finding| {
-        failure.codes.contains(&finding.code) || failure.codes == [LivenessFatalError] && finding.code == LivenessStall
-    };
+    let is_awaited = |finding: &Finding| failure.codes.contains(&finding.code);
     while sim.at < deadline && !sim.findings.iter().any(is_awaited) {
         advance(&mut sim);
     }

@@ -145,6 +145,12 @@ impl Upgrades {
         Some(next.fault().id.clone())
     }
 
+    /// Returns the heights of the upgrade proposals that have passed.
+    pub(super) fn proposed_heights(&self) -> impl Iterator<Item = u64> {
+        let pending = self.proposals.iter().map(|(_, height)| *height);
+        pending.chain(self.reached.values().copied())
+    }
+
     /// Records that the upgrade proposal of the step `id` has passed.
     pub(super) fn on_proposal_passed(&mut self, id: &str, height: u64) {
         self.proposals.push((id.to_owned(), height));
