@@ -109,11 +109,10 @@ impl<'a> ClosingAudit<'a> {
 
     async fn audit_transactions_of(&self, node: &NodeName) {
         let name = node.clone();
-        let of_steps = move |judge: &Judge| (!judge.view().has_exited(&name)).then(|| judge.view().commits_of(&name));
-        let Some(of_steps) = self.network.engine.query(of_steps).await else {
+        if self.network.engine.query(move |judge| judge.view().has_exited(&name)).await {
             return;
-        };
-        let mut commits = of_steps;
+        }
+        let mut commits = self.network.txs.commits_of(node);
         for (id, of_load) in self.loads.commits_of(node) {
             commits.extend(of_load.into_iter().map(|(hash, height)| (id.clone(), hash, height)));
         }

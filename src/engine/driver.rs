@@ -244,7 +244,8 @@ impl RunDriver {
             .is_none_or(trialnet_chain::Queries::can_find_tx)
         {
             // The transaction of the last step may still fail in its block.
-            let has_results = |judge: &Judge| !judge.view().has_pending_txs();
+            let txs = Arc::clone(&network.txs);
+            let has_results = move |_: &Judge| !txs.has_pending();
             engine.wait_until(self.plan.invariants.max_stall, has_results).await;
         }
         // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.

@@ -123,10 +123,7 @@ pub(crate) async fn follow_packet(
 /// Returns the state of the packet of the step `id`, and a description.
 async fn read_packet(network: &Network, environment: &Environment, id: &str) -> Result<(Reading, String), RpcError> {
     let (node, source_rpc) = find_highest_node(network).await?;
-    let commits = network
-        .engine
-        .query(move |judge: &Judge| judge.view().commits_of(&node))
-        .await;
+    let commits = network.txs.commits_of(&node);
     let commit = commits.into_iter().find(|(step, ..)| step == id);
     let transfer = network.plan.transfers().find(|(step, _)| *step == id);
     let (Some((_, hash, _)), Some((_, transfer))) = (commit, transfer) else {

@@ -25,6 +25,7 @@ mod outputs;
 mod prepare;
 mod probe;
 mod saved_state;
+mod sent_txs;
 mod signers;
 mod steps;
 

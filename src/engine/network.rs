@@ -25,6 +25,7 @@ use crate::faults::FaultController;
 use crate::logs::{Logs, record_assertions};
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
+use crate::sent_txs::SentTxs;
 
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
@@ -42,6 +43,7 @@ pub(crate) struct Network {
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
+    pub(crate) txs: Arc<SentTxs>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
     pub(crate) expired_index: Arc<AtomicU64>,
     /// Cancelled when the network is about to be removed.
@@ -116,6 +118,7 @@ impl Network {
             targets,
             rpc,
             logs: Arc::new(logs),
+            txs: Arc::default(),
             expired_index: Arc::default(),
             over,
         })

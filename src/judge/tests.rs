@@ -656,11 +656,11 @@ impl Sim {
                 }
             }
         }
-        for node in names(&Vec::from_iter(0..self.mode.len())) {
-            for (id, ..) in self.judge.view().commits_of(&node) {
+        for (id, tx) in self.judge.view().txs.by_id().clone() {
+            for node in self.judge.view().nodes.names(tx.committed().keys()) {
                 self.push(Record::CommitsRechecked {
-                    id,
-                    node: node.clone(),
+                    id: id.clone(),
+                    node,
                     confirmed: 1,
                     lost: Vec::new(),
                     pruned: 0,

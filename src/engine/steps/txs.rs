@@ -199,6 +199,7 @@ fn refused(tx: &Tx, refusal: Refusal) -> StepFailure {
 }
 
 fn record_tx(network: &Network, id: &str, event: TxEvent) {
+    network.txs.update(id, &event);
     let id = id.to_owned();
     network.engine.record(Record::Tx { id, event });
 }

@@ -274,7 +274,7 @@ impl Chain {
     /// were observed.
     ///
     /// The proof is a set of nodes, large enough to block a quorum, that were observed without a higher block. A node
-    /// whose process has exited or is paused counts as observed now.
+    /// whose process has exited counts as observed now, and so does a paused one if no node has a higher block.
     pub(crate) fn height_confirmed_until(&self, run: &Run, nodes: &Nodes, quorum: &Quorum, height: u64) -> Option<Ms> {
         let unchanged_until = |node: &NodeTrack| {
             let last = node.polls().last().map(|observed| observed.sent);
@@ -283,7 +283,7 @@ impl Chain {
             let process = node.process();
             let is_dead = process.alive() == Some(false) && !process.exited_unobserved().is_some_and(is_recent);
             let is_paused = process.alive() == Some(true) && quorum.safety().stopped.contains(&node.id());
-            let until = if is_dead || is_paused { Some(run.now()) } else { last };
+            let until = if is_dead || is_paused && height >= self.max_height { Some(run.now()) } else { last };
             until.filter(|_| node.polls().max_height() <= height)
         };
         // Keys that belong to no node are not observed, so their votes cannot be relied on.

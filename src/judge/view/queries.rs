@@ -1,4 +1,5 @@
-//! The engine's questions to the [`View`]. Nodes and faults are given by name.
+//! The engine's questions to the [`View`]: what the nodes were observed to do, and how far the judge has followed the
+//! engine's own actions. Nodes and faults are given by name.
 
 use std::collections::BTreeMap;
 
@@ -82,8 +83,7 @@ impl View {
 
     /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
     /// observed.
-    #[must_use]
-    pub fn stall_confirmed_until(&self) -> Option<Ms> {
+    pub(crate) fn stall_confirmed_until(&self) -> Option<Ms> {
         self.chain
             .height_confirmed_until(&self.run, &self.nodes, &self.quorum, self.chain.quorum_height())
     }
@@ -112,22 +112,10 @@ impl View {
         self.upgrades.upgraded_count(&self.run, id)
     }
 
-    /// Returns whether a node has accepted a transaction whose result no node has reported yet.
-    #[must_use]
-    pub fn has_pending_txs(&self) -> bool {
-        self.txs.has_pending()
-    }
-
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     #[must_use]
     pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {
         self.txs.stale_tx(&self.nodes, id, node)
-    }
-
-    /// Returns the commits that `node` has reported for `tx` steps, as (step ID, transaction hash, height).
-    #[must_use]
-    pub fn commits_of(&self, node: &str) -> Vec<(String, String, u64)> {
-        self.txs.commits_of(&self.nodes, node)
     }
 
     /// Whether every chaos fault so far has ended, and its targets have caught up or run out of time to do so.

@@ -128,11 +128,6 @@ impl Txs {
         }
     }
 
-    /// Returns whether a node has accepted a transaction whose result no node has reported yet.
-    pub(crate) fn has_pending(&self) -> bool {
-        (self.by_id.values()).any(|tx| !tx.hash.is_empty() && tx.committed.is_empty())
-    }
-
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     pub(crate) fn stale_tx(&self, nodes: &Nodes, id: &str, node: &str) -> Option<String> {
         let tx = self.by_id.get(id)?;
@@ -153,15 +148,6 @@ impl Txs {
             Some(_) if !tx.stale.contains(&i) => Some(Truth::Holds),
             _ => Some(Truth::Fails),
         }
-    }
-
-    /// Returns the commits that `node` has reported for `tx` steps, as (step ID, transaction hash, height).
-    pub(crate) fn commits_of(&self, nodes: &Nodes, node: &str) -> Vec<(String, String, u64)> {
-        let commit = |(id, tx): (&String, &TxTrack)| {
-            let (height, _) = tx.committed.get(&nodes.id_of(node)?)?;
-            Some((id.clone(), tx.hash.clone(), *height))
-        };
-        self.by_id.iter().filter_map(commit).collect()
     }
 
     pub(crate) fn describe(&self, nodes: &Nodes, of: &str, listed: &[NodeId]) -> String {

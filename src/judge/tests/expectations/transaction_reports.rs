@@ -22,18 +22,6 @@ fn commit(sim: &mut Sim, i: usize) {
 }
 
 #[test]
-fn a_transaction_is_pending_from_its_acceptance_to_its_first_commit() {
-    let mut sim = Sim::up(&plan(4));
-    accept(&mut sim);
-    assert!(sim.judge.view().has_pending_txs());
-    commit(&mut sim, 1);
-    let view = sim.judge.view();
-    assert!(!view.has_pending_txs());
-    assert_eq!(view.commits_of("validator-0"), []);
-    assert_eq!(view.commits_of("validator-1"), [("t".to_owned(), "AB".to_owned(), 2)]);
-}
-
-#[test]
 fn a_restarted_node_must_confirm_its_commit() {
     let mut sim = Sim::up(&plan_expecting_tx(Some(&[1])));
     accept(&mut sim);
