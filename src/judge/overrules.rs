@@ -5,6 +5,7 @@
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::codes::scenario::CONTRADICTION;
+use trialnet_model::timeline::{FaultTimeline, Point};
 use trialnet_model::{Action, Condition, Finality, Plan, Step};
 
 /// Whether the step expects the chain to commit or to finalize no blocks.
@@ -25,10 +26,10 @@ pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) 
         .steps
         .iter()
         .filter(|step| step.overrules_quorum() && expects_no_quorum(step));
-    let found = steps.find(|step| {
+    let found = steps.find(|step| match step.expected_halt() {
+        Some(cause) => is_active(cause),
         // A stall of finality does not name its fault.
-        let cause = step.expected_halt().or_else(|| unhealed_faults(plan, step).pop());
-        cause.is_some_and(&is_active)
+        None => unhealed_faults(plan, step).last().is_some_and(|cause| is_active(cause)),
     });
     let allows_stall = |step: &&Step| step.stalling_fault().is_some_and(&is_active);
     plan.steps.iter().find(allows_stall).or(found).map(|step| step.index)
@@ -42,7 +43,7 @@ pub(crate) fn find_declared_quorum(plan: &Plan, active: &[&str]) -> Option<usize
         .filter(|step| step.overrules_quorum() && !expects_no_quorum(step));
     let found = steps.find(|step| {
         let tolerated = unhealed_faults(plan, step);
-        active.iter().all(|id| tolerated.contains(id))
+        active.iter().all(|id| tolerated.iter().any(|other| other == id))
     });
     found.map(|step| step.index)
 }
@@ -55,23 +56,9 @@ pub(crate) fn describe_waiver(step: &Step) -> String {
     format!("during the faults of step {}, which allows `{code}`", step.index + 1)
 }
 
-/// Returns the IDs of the faults before `step` that no step has ended by then, in step order.
-fn unhealed_faults<'a>(plan: &'a Plan, step: &Step) -> Vec<&'a str> {
-    let mut faults = Vec::new();
-    // A step of the file has a lower index than any sent step, even if it runs later.
-    let has_same_source = |other: &&Step| plan.is_sent(other.index) == plan.is_sent(step.index);
-    for earlier in plan.steps.iter().take(step.index).filter(has_same_source) {
-        match &earlier.action {
-            Action::Fault(fault) => faults.push(fault),
-            Action::Heal { faults: healed } => faults.retain(|fault| !healed.contains(&fault.id)),
-            Action::Start { nodes } => faults.retain(|fault| {
-                !fault.impact().keeps_dead || fault.targets.nodes().iter().any(|node| !nodes.contains(node))
-            }),
-            Action::Expect(expect) if let Condition::Recovery { of } = &expect.condition => {
-                faults.retain(|fault| fault.id != *of);
-            }
-            _ => {}
-        }
-    }
-    faults.into_iter().map(|fault| fault.id.as_str()).collect()
+/// Returns the IDs of the faults that may be active when `step` starts, in step order.
+fn unhealed_faults(plan: &Plan, step: &Step) -> Vec<String> {
+    let timeline = FaultTimeline::before(plan, step);
+    let active = timeline.active_at(Point::before(step.index));
+    active.map(|lifetime| lifetime.fault.id.clone()).collect()
 }

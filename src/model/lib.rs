@@ -47,6 +47,7 @@ pub mod sent;
 pub mod service;
 pub mod spec;
 pub mod sync;
+pub mod timeline;
 pub mod topology;
 pub mod traffic;
 pub mod trigger;

@@ -1,8 +1,7 @@
 //! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a risky
 //! one gets a warning. Each message shows the quorum calculation that led to it.
 //!
-//! The analysis knows the order of the steps, but not their durations. A fault that ends by itself is therefore
-//! *possibly active* from the next step on, until a step heals it or expects its recovery. Each step is evaluated
+//! The [fault timeline](trialnet_model::timeline) says which faults are active at each step. Each step is evaluated
 //! twice: the best case has only the certainly active faults, and the worst case adds the possibly active ones. More
 //! faults never improve liveness, so the chain must halt if it halts in the best case, and must make progress if it
 //! does so in the worst case. Only those two results lead to errors; the judge decides the rest during the run.
@@ -24,11 +23,12 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::quorum::{ConsensusModel, Effect, evaluate};
+use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::upgrade::{Proposal, Upgrade};
 use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 
 pub(crate) use self::allow::read_allowed_codes;
-use self::outages::{Activity, Cause, Outage, Point};
+use self::outages::{Cause, Outage};
 use self::sums::{Outlook, QuorumSums};
 use crate::diag::Severity;
 
@@ -291,8 +291,9 @@ impl<'a> Analyzer<'a> {
         if !self.model_known {
             return;
         }
-        let is_own_batch =
-            |outage: &Outage<'_>| matches!(outage.cause, Cause::UpgradeBatch) && outage.begins.step == step.index;
+        let is_own_batch = |outage: &Outage<'_>| {
+            matches!(outage.cause, Cause::UpgradeBatch) && outage.interval.begins.step == step.index
+        };
         let outlook = self.best_outlook(step, |index| match upgrade.proposal {
             // The proposal also halts the nodes that the step does not upgrade.
             Some(_) => self

@@ -224,7 +224,7 @@ impl FaultController {
         };
         let restarted = state
             .desired()
-            .select(&fault.targets, |node| fault.keeps_down() && node.responds());
+            .select(&fault.targets, |node| fault.is_ended_by_start && node.responds());
         let mut crashes: FuturesUnordered<_> = restarted.into_iter().map(watch).collect();
         async move { crashes.next().await }
     }
@@ -296,7 +296,7 @@ impl FaultController {
             specs.retain(|spec| !state.present.contains(&spec.name));
             state.present.extend(nodes.iter().cloned());
             let mut ended = Vec::new();
-            for fault in state.active.iter_mut().filter(|fault| fault.keeps_down()) {
+            for fault in state.active.iter_mut().filter(|fault| fault.is_ended_by_start) {
                 let started = nodes.iter().filter(|node| fault.targets.contains(node));
                 fault.started.extend(started.cloned());
                 if fault.targets.iter().all(|target| fault.started.contains(target)) {

@@ -36,6 +36,8 @@ pub(super) struct ActiveFault {
     pub(super) impaired: Arc<[ImpairedLinks]>,
     /// Whether Kubernetes restarts the targets automatically.
     pub(super) auto_restarts: bool,
+    /// Whether the targets stay down until the revert or a `start` step.
+    pub(super) is_ended_by_start: bool,
     /// The targets that the fault killed or stopped, and that a `start` step has started again.
     pub(super) started: BTreeSet<NodeName>,
     /// The targets for which the fault ended because their pod or container was replaced.
@@ -80,6 +82,7 @@ impl ActiveFault {
         Self {
             impact: fault.impact(),
             auto_restarts: plan.auto_restarts(&fault),
+            is_ended_by_start: plan.is_ended_by_start(&fault),
             fault: Arc::new(fault),
             targets,
             impaired,
@@ -115,11 +118,6 @@ impl ActiveFault {
     pub(super) fn remaining_targets(&self) -> Vec<NodeName> {
         let remaining = self.targets.iter().filter(|node| !self.dropped.contains(*node));
         remaining.cloned().collect()
-    }
-
-    /// Returns whether the fault's targets stay down until trialnet, rather than Kubernetes, restarts them.
-    pub(super) fn keeps_down(&self) -> bool {
-        self.impact.keeps_dead && !self.auto_restarts
     }
 
     /// Returns whether the fault still applies between two nodes, which it does unless either node's pod or container

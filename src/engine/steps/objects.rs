@@ -10,7 +10,8 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::objects::{ResourceCheck, StepChange};
 use trialnet_model::reading::Reading;
 use trialnet_model::record::{FaultState, Record};
-use trialnet_model::{Action, Fault, Ms, NodeName, Step};
+use trialnet_model::timeline::{FaultTimeline, Point};
+use trialnet_model::{Action, Fault, Ms, NodeName, Plan, Step};
 
 use super::attempts::record_attempts;
 use super::failure::StepFailure;
@@ -142,7 +143,7 @@ impl Objects {
             objects.set_replacing(nodes, false);
         }
         network.faults.set_present(nodes, true);
-        for fault in find_ended_removals(&network.plan.steps, step) {
+        for fault in find_ended_removals(&network.plan, step) {
             let engine = &network.engine;
             let id = &fault.id;
             let targets = fault.targets.nodes();
@@ -210,23 +211,14 @@ impl Objects {
 }
 
 /// Returns the earlier removals of pods that end with `step`, because it adds the last of their nodes again.
-fn find_ended_removals<'a>(steps: &'a [Step], step: &Step) -> Vec<&'a Fault> {
-    let mut open: Vec<&Fault> = Vec::new();
-    for earlier in steps.iter().filter(|earlier| earlier.change.is_some()) {
-        match &earlier.action {
-            Action::Fault(fault) if fault.impact().keeps_dead => open.push(fault),
-            Action::Start { nodes } => {
-                let ends = |fault: &&Fault| fault.targets.nodes().last().is_some_and(|last| nodes.contains(last));
-                let ended;
-                (ended, open) = open.into_iter().partition(ends);
-                if earlier.index == step.index {
-                    return ended;
-                }
-            }
-            _ => {}
-        }
-    }
-    Vec::new()
+fn find_ended_removals<'a>(plan: &'a Plan, step: &Step) -> Vec<&'a Fault> {
+    let timeline = FaultTimeline::new(plan);
+    let is_ended = |removal: &Step| {
+        let lifetime = timeline.of_step(removal.index);
+        removal.change.is_some() && lifetime.is_some_and(|lifetime| lifetime.interval.ends == Point::after(step.index))
+    };
+    let ended = plan.faults().filter(|(removal, _)| is_ended(removal));
+    ended.map(|(_, fault)| fault).collect()
 }
 
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.

@@ -152,11 +152,11 @@ impl Faults {
     }
 
     /// Records that a `start` step, begun at `began`, has restarted `names`. Earlier faults no longer apply to them.
-    pub(super) fn release_nodes(&mut self, nodes: &Nodes, names: &[NodeName], began: Ms) {
+    pub(super) fn release_nodes(&mut self, run: &Run, nodes: &Nodes, names: &[NodeName], began: Ms) {
         let indices = nodes.indices_of(names);
         for tracked in &mut self.tracks {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
-            if before && tracked.ends_by_start() && tracked.impact.explains_exit {
+            if before && run.plan.is_ended_by_start(&tracked.fault) {
                 let restarted = tracked.targets.iter().filter(|i| indices.contains(i));
                 tracked.released.extend(restarted);
             }

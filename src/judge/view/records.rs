@@ -248,7 +248,7 @@ impl View {
                 self.steps[step].ended = Some(now);
                 if let Action::Start { nodes } = action {
                     self.faults
-                        .release_nodes(&self.nodes, nodes, self.steps.began(&self.run, step));
+                        .release_nodes(&self.run, &self.nodes, nodes, self.steps.began(&self.run, step));
                 }
             }
             StepState::Failed { code, observed, .. } => {

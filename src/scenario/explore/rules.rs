@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::effects::{effects_of, nets_of};
 use trialnet_model::quorum::{Effect, ExpectedLiveness, evaluate, tolerates_byzantine};
-use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, Plan, Start};
+use trialnet_model::timeline::{Activity, FaultTimeline, Point};
+use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, NodeName, Plan, Start};
 
 use crate::quorum_analysis::analyze_plan;
 
 /// Returns the reason why a correct chain may fail `plan`, if there is one.
 pub(super) fn check(plan: &Plan) -> Result<(), String> {
     check_progress(plan)?;
-    check_links_in_use(plan)?;
-    check_slowdowns(plan)?;
+    let timeline = FaultTimeline::new(plan);
+    check_links_in_use(plan, &timeline)?;
+    check_slowdowns(plan, &timeline)?;
     check_clock_steps(plan)?;
     check_fault_model(plan)
 }
@@ -58,19 +60,23 @@ fn check_progress(plan: &Plan) -> Result<(), String> {
 }
 
 /// A link fault has an effect only if both ends of one of its links are running.
-fn check_links_in_use(plan: &Plan) -> Result<(), String> {
+fn check_links_in_use(plan: &Plan, timeline: &FaultTimeline) -> Result<(), String> {
     let manual = plan.network.nodes.iter().filter(|node| node.start == Start::Manual);
     let mut absent = BTreeSet::from_iter(manual.map(|node| &node.name));
-    let mut stopped: Vec<&Fault> = Vec::new();
     for step in &plan.steps {
         match &step.action {
             Action::Start { nodes } => absent.retain(|node| !nodes.contains(node)),
-            Action::Heal { faults } => stopped.retain(|fault| !faults.contains(&fault.id)),
-            Action::Fault(fault) if fault.impact().stops_running => stopped.push(fault),
             Action::Fault(fault) => {
                 let targets = fault.targets.nodes();
-                let is_up =
-                    |node| !absent.contains(node) && !stopped.iter().any(|other| other.targets.nodes().contains(node));
+                let point = Point::before(step.index);
+                let is_stopped = |node: &NodeName| {
+                    timeline.lifetimes().any(|other| {
+                        other.fault.impact().stops_running
+                            && other.fault.targets.nodes().contains(node)
+                            && other.on_target(node).activity(point) != Activity::Inactive
+                    })
+                };
+                let is_up = |node| !absent.contains(node) && !is_stopped(node);
                 let links = plan.links_of(&plan.node_indices(targets));
                 for (set, _) in fault.link_impairments() {
                     if !links
@@ -88,18 +94,11 @@ fn check_links_in_use(plan: &Plan) -> Result<(), String> {
 }
 
 /// Overlapping slowdowns of one kind add up. Delays could then exceed a fixed timeout, such as that of a Raft election.
-fn check_slowdowns(plan: &Plan) -> Result<(), String> {
-    let mut active: Vec<&Fault> = Vec::new();
-    for step in &plan.steps {
-        match &step.action {
-            Action::Heal { faults } => active.retain(|fault| !faults.contains(&fault.id)),
-            Action::Fault(fault) if fault.impact().only_degrades() => {
-                if let Some(other) = active.iter().find(|other| other.keyword == fault.keyword) {
-                    return Err(format!("`{}` adds to the effect of `{}`", fault.id, other.id));
-                }
-                active.push(fault);
-            }
-            _ => {}
+fn check_slowdowns(plan: &Plan, timeline: &FaultTimeline) -> Result<(), String> {
+    for (step, fault) in plan.faults().filter(|(_, fault)| fault.impact().only_degrades()) {
+        let mut active = timeline.active_at(Point::before(step.index));
+        if let Some(other) = active.find(|other| other.fault.keyword == fault.keyword) {
+            return Err(format!("`{}` adds to the effect of `{}`", fault.id, other.fault.id));
         }
     }
     Ok(())

@@ -3,11 +3,12 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
+use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{
     Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
 };
 
-use super::outages::{Activity, Outage, Point};
+use super::outages::Outage;
 use super::{Analyzer, format_heal, list_names, upgrade_help};
 
 /// The blocks that an expectation or a `when` condition needs.

@@ -5,6 +5,7 @@
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
+use trialnet_model::timeline::{FaultTimeline, Lifetime};
 use trialnet_model::{
     Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, Node, StartCondition, Step, Targets, Window,
 };
@@ -32,15 +33,16 @@ impl Analyzer<'_> {
     pub(super) fn check_fault_lengths(&mut self) {
         let plan = self.plan;
         let schedule = self.estimate_schedule();
+        let timeline = FaultTimeline::new(plan);
         for step in &plan.steps {
             let Action::Expect(expect) = &step.action else { continue };
             if self.problems.iter().any(|problem| problem.step == step.index) {
                 continue;
             }
-            let mut earlier = plan.faults().filter(|(injection, _)| injection.index < step.index);
-            let found = earlier.find_map(|(injection, fault)| {
-                let message = self.describe_shortfall(&schedule, (injection, fault), (step, expect))?;
-                Some((message, &fault.id))
+            let mut earlier = (timeline.lifetimes()).filter(|lifetime| lifetime.interval.begins.step < step.index);
+            let found = earlier.find_map(|lifetime| {
+                let message = self.describe_shortfall(&schedule, lifetime, (step, expect))?;
+                Some((message, &lifetime.fault.id))
             });
             if let Some((message, id)) = found {
                 let help = format!(
@@ -57,10 +59,11 @@ impl Analyzer<'_> {
     fn describe_shortfall(
         &self,
         schedule: &[Schedule],
-        (injection, fault): (&Step, &Fault),
+        lifetime: &Lifetime,
         (step, expect): (&Step, &Expect),
     ) -> Option<String> {
         let Schedule { start, length } = schedule[step.index];
+        let fault = &lifetime.fault;
         let id = &fault.id;
         let is_demanded = step.during.as_ref() == Some(id);
         let names_target = (expect.nodes.iter().flatten()).any(|node| fault.targets.nodes().contains(node));
@@ -74,10 +77,8 @@ impl Analyzer<'_> {
         let is_limited =
             is_load || matches!(expect.window, Window::Within(_)) && expect.condition.is_restored_by_revert();
         let length = length.filter(|length| *length > Ms(0) && is_limited)?;
-        let left = self
-            .estimate_end(schedule, injection, fault, (step, expect))?
-            .since(start);
-        if !is_load && self.sums.after(injection.index).liveness == MustHalt {
+        let left = self.estimate_end(schedule, lifetime, (step, expect))?.since(start);
+        if !is_load && self.sums.after(lifetime.interval.begins.step).liveness == MustHalt {
             return Some(format!(
                 "the run will be inconclusive: this expectation needs blocks while `{id}` is active, but `{id}` halts \
                  the chain"
@@ -120,28 +121,23 @@ impl Analyzer<'_> {
 
     /// Returns when the scenario ends the fault; `None` if it does not, if it does so before `step` starts, or if the
     /// time relative to `step` is unknown.
-    fn estimate_end(
-        &self,
-        schedule: &[Schedule],
-        injection: &Step,
-        fault: &Fault,
-        (step, expect): (&Step, &Expect),
-    ) -> Option<Ms> {
+    fn estimate_end(&self, schedule: &[Schedule], lifetime: &Lifetime, (step, expect): (&Step, &Expect)) -> Option<Ms> {
+        let injection = lifetime.interval.begins.step;
         // Only the blocks of the whole chain add up over the repetitions.
         let accumulates = matches!(expect.condition, Condition::Progress { .. }) && expect.nodes.is_none();
-        let repeats = (self.plan.repeats.iter()).filter(|repeat| accumulates && repeat.step == injection.index);
-        let mut end = match fault.duration {
-            FaultDuration::For(time) => Some(schedule[injection.index].start + time * (1 + repeats.count() as u64)),
+        let repeats = (self.plan.repeats.iter()).filter(|repeat| accumulates && repeat.step == injection);
+        let mut end = match lifetime.fault.duration {
+            FaultDuration::For(time) => Some(schedule[injection].start + time * (1 + repeats.count() as u64)),
             FaultDuration::UntilHealed => None,
             FaultDuration::UntilKubeletRestart | FaultDuration::Immediate => return None,
         };
         if end.is_some_and(|end| end <= schedule[step.index].start) {
             return None;
         }
-        for later in &self.plan.steps[injection.index + 1..] {
+        for later in &self.plan.steps[injection + 1..] {
             let Schedule { start, length } = schedule[later.index];
             let is_before = later.index < step.index;
-            if is_ended_by(fault, later) {
+            if later.index == lifetime.first_end().step {
                 return (!is_before).then(|| end.map_or(start, |end| end.min(start)));
             }
             if later.index == step.index && !step.background || length.is_none() && !later.background {
@@ -196,18 +192,5 @@ impl Analyzer<'_> {
             },
             _ => None,
         }
-    }
-}
-
-/// Returns whether `fault` is over, for some of its targets, once `step` has finished.
-fn is_ended_by(fault: &Fault, step: &Step) -> bool {
-    match &step.action {
-        Action::Heal { faults } => faults.contains(&fault.id),
-        Action::Start { nodes } => nodes.iter().any(|node| fault.targets.nodes().contains(node)),
-        Action::Expect(Expect {
-            condition: Condition::Recovery { of },
-            ..
-        }) => *of == fault.id && !step.background,
-        _ => false,
     }
 }

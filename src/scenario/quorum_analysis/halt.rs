@@ -4,10 +4,10 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::membership::Membership;
 use trialnet_model::quorum::Effect;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
+use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{Action, Fault, FaultDuration, Ms, Step};
 
 use super::Analyzer;
-use super::outages::{Activity, Point};
 use super::sums::Outlook;
 
 impl Analyzer<'_> {

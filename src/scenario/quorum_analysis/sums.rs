@@ -6,9 +6,10 @@ use std::ops::RangeInclusive;
 
 use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, QuorumAnalysis, evaluate};
+use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{Fault, Plan, Step};
 
-use super::outages::{Activity, Cause, Outage, Point, find_completion, find_outages};
+use super::outages::{Cause, Outage, find_outages};
 use crate::chaos::peak_effects;
 
 /// Whether the chain makes progress at one point of the plan.
@@ -114,7 +115,7 @@ impl<'a> QuorumSums<'a> {
     /// Returns the indices of the steps at whose start `step` may be running: its own and, for a background step, those
     /// up to its `join`. The index after the last step stands for the end of the run.
     pub(super) fn concurrent_steps(&self, step: &Step) -> RangeInclusive<usize> {
-        step.index..=find_completion(self.plan, step).step.min(self.plan.steps.len())
+        step.index..=self.plan.completion(step).step.min(self.plan.steps.len())
     }
 
     /// Returns the network of `outlook`, and the effects of the outages with these indices.

@@ -195,6 +195,16 @@ impl StepContext<'_> {
         Some(variables.with("steps", &steps).with_networks(networks?))
     }
 
+    /// Applies the step's `action` to the fault timeline. For a rejected step, that is the valid part of its action.
+    pub(super) fn add_action(&self, timeline: &mut Timeline, action: Action) {
+        let step = Step {
+            background: self.background,
+            continue_on_failure: self.continue_on_failure,
+            ..Step::new(self.index, action)
+        };
+        timeline.add_step(self.plan, &step);
+    }
+
     /// Adds `time` to the minimum time that the steps have taken so far, unless the step runs in the background.
     pub(crate) fn advance_time(&self, timeline: &mut Timeline, time: Ms) {
         if !self.background {

@@ -236,19 +236,18 @@ fn expect_recovery(
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
     let of = resolve_or_latest(ctx, &recovery.of, RefKind::Fault, out).map(|of| of.value);
-    if !ctx.background && !ctx.continue_on_failure {
-        // The run only gets past this step once the fault's revert was verified.
-        for tracked in &mut timeline.faults {
-            tracked.ended |= of.as_ref() == Some(&tracked.fault.id);
-        }
+    let condition = of.map(|of| Condition::Recovery { of });
+    let expect = expect_within(ctx, timeline, condition.clone(), &recovery.within, out);
+    if let (None, Some(condition)) = (&expect, condition) {
+        let valid_part = Expect {
+            condition,
+            nodes: None,
+            window: Window::Now,
+            any_node: false,
+        };
+        ctx.add_action(timeline, Action::Expect(valid_part));
     }
-    expect_within(
-        ctx,
-        timeline,
-        of.map(|of| Condition::Recovery { of }),
-        &recovery.within,
-        out,
-    )
+    expect
 }
 
 fn expect_validators(

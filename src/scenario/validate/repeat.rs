@@ -88,7 +88,7 @@ pub(super) fn plan_fault(
         0 => Ms(0),
         _ => every * repeats + ctx.plan.max_repeat_delay(&fault) + ctx.plan.max_injection_time(&fault),
     };
-    timeline.track_fault(ctx.net, &fault, fault.targets.nodes(), repeat_span);
+    timeline.track_fault(ctx.net, ctx.index, &fault, repeat_span);
     Action::Fault(fault)
 }
 

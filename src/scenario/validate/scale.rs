@@ -30,7 +30,7 @@ pub(super) fn validate_scale(
     )?;
     let desired = out.number_in_range(Some(to), "to", 0, members.len() as u64)?;
     let desired = usize::try_from(desired).ok()?;
-    let running = timeline.running_nodes();
+    let running = timeline.running_nodes(ctx.plan);
     let (up, down): (Vec<usize>, Vec<usize>) = members.into_iter().partition(|node| running.contains(node));
     if desired == up.len() {
         if ctx.may_have_rejected(&["kill", "stop", "start", "scale"]) {
@@ -68,7 +68,7 @@ pub(super) fn validate_start(
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let nodes = select(ctx, timeline, selectors, Selectable::WITH_SERVICES, out)?;
-    let running = &nodes & &timeline.running_nodes();
+    let running = &nodes & &timeline.running_nodes(ctx.plan);
     if !running.is_empty() && ctx.may_have_rejected(&["kill", "stop"]) {
         return None;
     }
@@ -81,13 +81,6 @@ pub(super) fn validate_start(
         return out.reject(code::ALREADY_STARTED, &selectors.at, message, label, help);
     }
     timeline.mark_started(ctx.net, &nodes);
-    for tracked in &mut timeline.faults {
-        if tracked.is_ended_by_start() {
-            tracked.targets.retain(|node| !nodes.contains(node));
-            tracked.impaired.retain(|node| !nodes.contains(node));
-            tracked.ended |= tracked.targets.is_empty();
-        }
-    }
     Some(Action::Start {
         nodes: ctx.net.names(&nodes),
     })

@@ -219,9 +219,8 @@ fn targets_of(
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
     let id = selector.as_str();
-    resolve_ref(ctx, selector, RefKind::Fault, out)?;
-    let tracked = timeline.faults.iter().find(|tracked| tracked.fault.id == id)?;
-    if let Targets::Nodes(names) = &tracked.fault.targets {
+    let step = resolve_ref(ctx, selector, RefKind::Fault, out)?;
+    if let Targets::Nodes(names) = &timeline.fault_of_step(step)?.targets {
         return Some(ctx.plan.target_indices(names));
     }
     let message = format!("the targets of `{id}` are not known until run time");

@@ -2,7 +2,7 @@
 
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, Fault, Ms, StartCondition, Step, Window};
 
 use super::checked::{CheckedNetwork, CheckedSettings};
 use super::context::{CheckedSteps, StepContext};
@@ -109,19 +109,17 @@ fn validate_step(
         .and_then(|when| validate_when(ctx, timeline, when, out));
     let (action, change) = match ctx.action {
         "apply" | "patch" => change_objects(ctx, timeline, step, out).unzip(),
-        _ => {
-            let action = validate_action(ctx, timeline, step, out);
-            (
-                action.filter(|action| require_action_needs(ctx, action, out).is_some()),
-                None,
-            )
-        }
+        _ => (validate_action(ctx, timeline, step, out), None),
     };
     if ctx.background {
         // The step's own delay applies to its choice of nodes, but later steps do not wait for it.
         timeline.elapsed = elapsed_before;
     }
     let action = action?;
+    ctx.add_action(timeline, action.clone());
+    if change.is_none() {
+        require_action_needs(ctx, &action, out)?;
+    }
     let during = (step.during.as_ref()).and_then(|id| validate_during(ctx, timeline, id, &action, out));
     let id = match &action {
         Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Upgrade(_) | Action::Membership(_) => {
@@ -339,23 +337,21 @@ fn validate_heal(
         .iter()
         .map(|id| resolve_ref(ctx, id, RefKind::Healable, out))
         .collect();
-    for tracked in &mut timeline.faults {
-        tracked.ended |= heal.iter().any(|id| id.value == tracked.fault.id);
-    }
-    found.iter().all(Option::is_some).then(|| Action::Heal {
+    let action = Action::Heal {
         faults: raw::values(Some(heal)),
-    })
+    };
+    if found.contains(&None) {
+        ctx.add_action(timeline, action);
+        return None;
+    }
+    Some(action)
 }
 
 /// Returns the action that reverts every fault that may be active and can be healed. `at` is the span of "all".
-fn heal_all(ctx: &StepContext<'_>, timeline: &mut Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<Action> {
-    let mut faults = Vec::new();
-    for tracked in &mut timeline.faults {
-        if !tracked.ended && FaultType::find(&tracked.fault.keyword).is_some_and(|kind| !kind.transient) {
-            tracked.ended = true;
-            faults.push(tracked.fault.id.clone());
-        }
-    }
+fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<Action> {
+    let is_healable = |fault: &&Fault| FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
+    let healable = timeline.unhealed_faults().filter(is_healable);
+    let faults: Vec<String> = healable.map(|fault| fault.id.clone()).collect();
     if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
         out.report(
             code::NO_EFFECT,

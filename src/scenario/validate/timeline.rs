@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use trialnet_model::effects::{cut_off_nodes, effects_of, net_of};
 use trialnet_model::quorum::Effect;
 use trialnet_model::service::ServiceStart;
+use trialnet_model::timeline::{FaultTimeline, Lifetime, Point};
 use trialnet_model::topology::disconnected_nodes;
-use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Repeat, Start, Targets};
+use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Plan, Repeat, Start, Step, Targets};
 
 use super::checked::{CheckedNetwork, Nodes};
 use crate::diag::list;
@@ -20,8 +21,10 @@ pub(crate) struct Timeline {
     pub(super) services: Nodes,
     /// A lower bound on the time from when the network is ready until the current step.
     pub(super) elapsed: Ms,
-    /// The faults of all steps validated so far, including those that have ended.
-    pub(super) faults: Vec<TrackedFault>,
+    /// The lifetimes of the faults of all steps validated so far.
+    lifetimes: FaultTimeline,
+    /// The faults that no step has certainly ended, in step order.
+    faults: Vec<TrackedFault>,
     /// The later injections of the faults that repeat.
     pub(super) repeats: Vec<Repeat>,
     /// The voting power of each node, by node index.
@@ -32,53 +35,36 @@ pub(crate) struct Timeline {
     pub(super) versions: Vec<String>,
 }
 
-/// A fault from an earlier step, with the state that validation tracks for it.
+/// A fault that no step has certainly ended, with the state that validation tracks for it.
 #[derive(Clone, Debug)]
 pub(crate) struct TrackedFault {
     pub(crate) fault: Fault,
-    /// The fault's targets, except those that a later `start` step has started again.
+    /// The index of the step that injects the fault.
+    step: usize,
+    /// The targets for which no step has ended the fault.
     pub(crate) targets: Nodes,
     /// Nodes that this fault makes unhealthy. Later steps that omit `nodes` do not select them.
-    pub(super) impaired: Nodes,
-    /// The value of [`Timeline::elapsed`] at the step that injects the fault.
-    pub(super) since: Ms,
-    /// For a repeated fault, the longest possible time from its first injection to its last; otherwise zero.
-    pub(super) repeat_span: Ms,
-    /// Whether an earlier `heal`, `start` or `expect.recovery` step guarantees that the fault has ended.
-    pub(super) ended: bool,
-    /// The maximum time that Kubernetes may take to restart the targets; `None` if Kubernetes does not restart them.
-    pub(super) restart_timeout: Option<Ms>,
+    impaired: Nodes,
+    /// The value of [`Timeline::elapsed`] from which the fault has expired; `None` if only a step can end it.
+    expires: Option<Ms>,
 }
 
 impl TrackedFault {
-    /// Returns whether the fault keeps its targets down in such a way that a `start` step can bring them back.
-    pub(super) fn is_ended_by_start(&self) -> bool {
-        self.fault.impact().keeps_dead && self.restart_timeout.is_none()
-    }
-
-    fn may_be_active(&self, now: Ms) -> bool {
-        !self.ended
-            && match self.fault.duration {
-                FaultDuration::For(time) => now.since(self.since) < time + self.repeat_span,
-                FaultDuration::UntilKubeletRestart => self
-                    .restart_timeout
-                    .is_none_or(|limit| now.since(self.since) < limit + self.repeat_span),
-                FaultDuration::UntilHealed => true,
-                FaultDuration::Immediate => false,
-            }
-    }
-
     /// Returns whether the fault keeps its targets down until another step ends it.
     fn keeps_down(&self) -> bool {
         let impact = self.fault.impact();
-        !self.ended
-            && self.restart_timeout.is_none()
-            && matches!(
-                self.fault.duration,
-                FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
-            )
+        self.expires.is_none()
             && (impact.keeps_dead || impact.pauses || impact.terminates_processes && impact.blocks_writes)
             && matches!(self.fault.targets, Targets::Nodes(_))
+    }
+
+    /// Removes the targets for which the fault has ended by `point`. Returns whether any remain.
+    fn advance(&mut self, plan: &Plan, lifetime: &Lifetime, point: Point) -> bool {
+        let targets = self.fault.targets.nodes().iter();
+        let ended: Nodes = plan.target_indices(targets.filter(|target| lifetime.on_target(target).ends <= point));
+        self.targets.retain(|node| !ended.contains(node));
+        self.impaired.retain(|node| !ended.contains(node));
+        lifetime.may_be_active(point)
     }
 }
 
@@ -99,9 +85,29 @@ impl Timeline {
         }
     }
 
-    /// Returns the faults that may be active.
+    /// Ends the faults that `step` ends. `plan` has the earlier steps.
+    pub(super) fn add_step(&mut self, plan: &Plan, step: &Step) {
+        self.lifetimes.add_step(plan, step);
+        let (lifetimes, end) = (&self.lifetimes, Point::after(step.index));
+        self.faults.retain_mut(|tracked| {
+            let lifetime = lifetimes.of_step(tracked.step);
+            lifetime.is_some_and(|lifetime| tracked.advance(plan, lifetime, end))
+        });
+    }
+
+    /// Returns the fault of the step with this index, even if it has ended.
+    pub(super) fn fault_of_step(&self, step: usize) -> Option<&Fault> {
+        Some(&self.lifetimes.of_step(step)?.fault)
+    }
+
+    /// Returns the faults that no step has certainly ended, even if they have expired.
+    pub(super) fn unhealed_faults(&self) -> impl Iterator<Item = &Fault> {
+        self.faults.iter().map(|tracked| &tracked.fault)
+    }
+
+    /// Returns the faults that may be active: no step has ended them, and they need not have expired.
     pub(crate) fn active_faults(&self) -> impl Iterator<Item = &TrackedFault> {
-        self.faults.iter().filter(|tracked| tracked.may_be_active(self.elapsed))
+        (self.faults.iter()).filter(|tracked| tracked.expires.is_none_or(|expires| self.elapsed < expires))
     }
 
     /// Returns the started nodes, except those that a fault may be making unhealthy at this step.
@@ -111,14 +117,14 @@ impl Timeline {
     }
 
     /// Returns the started nodes and services, except those that a `kill` or `stop` may still be keeping down.
-    pub(super) fn running_nodes(&self) -> Nodes {
-        let dead = self.active_faults().filter(|tracked| tracked.is_ended_by_start());
+    pub(super) fn running_nodes(&self, plan: &Plan) -> Nodes {
+        let dead = (self.active_faults()).filter(|tracked| plan.is_ended_by_start(&tracked.fault));
         &(&self.started | &self.services) - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
     }
 
     /// Returns whether a fault without a duration makes the node unhealthy, and no step has healed that fault yet.
     pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
-        let stays = |tracked: &&TrackedFault| !tracked.ended && tracked.fault.duration == FaultDuration::UntilHealed;
+        let stays = |tracked: &&TrackedFault| tracked.fault.duration == FaultDuration::UntilHealed;
         self.faults
             .iter()
             .filter(stays)
@@ -159,10 +165,10 @@ impl Timeline {
         self.active_faults().flat_map(of_fault).chain(missing).collect()
     }
 
-    /// Records that `fault` is active on `targets` from the current step on. `repeat_span` is the longest time from its
-    /// first injection to its last, or zero if it does not repeat.
-    pub(crate) fn track_fault(&mut self, net: &CheckedNetwork, fault: &Fault, targets: &[NodeName], repeat_span: Ms) {
-        let (targets, impact): (Nodes, _) = (net.plan.target_indices(targets), fault.impact());
+    /// Records that the step with this index injects `fault`. `repeat_span` is the longest time from its first
+    /// injection to its last, or zero if it does not repeat.
+    pub(super) fn track_fault(&mut self, net: &CheckedNetwork, step: usize, fault: &Fault, repeat_span: Ms) {
+        let (targets, impact): (Nodes, _) = (net.plan.target_indices(fault.targets.nodes()), fault.impact());
         let mut impaired = match cut_off_nodes(&net.plan, fault, &self.powers) {
             _ if impact.only_degrades() || impact.restarts => Nodes::new(),
             Some(cut_off) => &targets & &cut_off,
@@ -177,14 +183,21 @@ impl Timeline {
             effects.extend(effects_of(&net.plan, fault, &Vec::from_iter(targets.clone())));
             impaired.extend(&disconnected_nodes(&model, &effects) - &before);
         }
+        let last_injection = self.elapsed + repeat_span;
+        let expires = match fault.duration {
+            FaultDuration::For(time) => Some(last_injection + time),
+            FaultDuration::UntilKubeletRestart if net.plan.auto_restarts(fault) => {
+                Some(last_injection + net.plan.timeouts.start)
+            }
+            FaultDuration::UntilKubeletRestart | FaultDuration::UntilHealed => None,
+            FaultDuration::Immediate => Some(Ms(0)),
+        };
         self.faults.push(TrackedFault {
             fault: fault.clone(),
+            step,
             targets,
             impaired,
-            since: self.elapsed,
-            repeat_span,
-            ended: false,
-            restart_timeout: net.plan.auto_restarts(fault).then_some(net.plan.timeouts.start),
+            expires,
         });
     }
 

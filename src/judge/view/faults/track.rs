@@ -294,18 +294,13 @@ impl FaultTrack {
         self.impact.explains_exit || self.impact.misbehaves
     }
 
-    /// Whether a `start` step ends the fault for the nodes that it names.
-    pub(crate) const fn ends_by_start(&self) -> bool {
-        self.restarts_processes() && !self.impact.blocks_writes && !self.auto_restarts && !self.impact.on_kube_nodes
-    }
-
     /// Whether a step with this action reverts the fault, at least for some targets.
     pub(crate) fn is_ended_by(&self, action: &Action, plan: &Plan) -> bool {
         match action {
             Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
             Action::Start { nodes } => {
                 let is_started = |i: &usize| plan.node_names([i]).iter().any(|name| nodes.contains(name));
-                self.ends_by_start() && self.targets.iter().any(is_started)
+                plan.is_ended_by_start(&self.fault) && self.targets.iter().any(is_started)
             }
             _ => false,
         }
