@@ -185,7 +185,8 @@ fn a_start_step_ends_the_fault_that_held_a_node_down() {
             false,
         ),
         (sample::PAUSE, FaultDuration::UntilHealed, Memory, true, false),
-        (misbehaves("crash"), FaultDuration::UntilHealed, Memory, true, true),
+        // The engine applies the misbehavior again to the new process.
+        (misbehaves("crash"), FaultDuration::UntilHealed, Memory, true, false),
         (misbehaves("hang"), FaultDuration::UntilHealed, Memory, true, false),
     ] {
         let mut plan = plan(4);
