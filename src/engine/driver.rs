@@ -224,6 +224,8 @@ impl RunDriver {
         let host_env = self.control.options.host_env.clone();
         let environment = Arc::new(Environment::new(self.coordinator.clone(), host_env));
         let network = self.start(&environment).await.map_err(Abort::InfraError)?;
+        network.faults.apply_latency().await.map_err(|_| Abort::Recorded)?;
+        (self.announce_ready(&network, &environment).await).map_err(Abort::InfraError)?;
         self.was_ready.store(true, Ordering::Relaxed);
 
         engine.record(Record::Phase(Phase::Running));
@@ -235,6 +237,7 @@ impl RunDriver {
         if let Err(error) = network.faults.heal_all().await {
             tracing::warn!("{error}");
         }
+        network.faults.recheck_latency().await;
         self.loads.wait_for_first_commits(timeouts.settle).await;
         if self
             .plan
@@ -321,7 +324,7 @@ impl RunDriver {
         Abort::Recorded
     }
 
-    /// Prepares and starts the network, and waits until it is ready.
+    /// Prepares and starts the network, and waits until its nodes have caught up.
     async fn start(&self, environment: &Arc<Environment>) -> Result<Arc<Network>, InfraError> {
         let (engine, deployer, limit) = (&self.engine, &*self.deployer, self.plan.timeouts.start);
         let late = |reason: &str| {
@@ -395,13 +398,19 @@ impl RunDriver {
         Box::pin(network.faults.check_peer_ports()).await?;
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
+        Ok(network)
+    }
+
+    /// Starts the services that need a ready network, and records that this one is ready once all networks are.
+    async fn announce_ready(&self, network: &Arc<Network>, environment: &Arc<Environment>) -> Result<(), InfraError> {
         self.coordinator.synchronize(Stage::Ready).await;
-        Box::pin(services.start_services(&network, ServiceStart::Auto)).await?;
+        let services = Services::new(Arc::clone(environment));
+        Box::pin(services.start_services(network, ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.
         self.coordinator.synchronize(Stage::Running).await;
-        start_following_signers(&network);
-        engine.record(Record::Ready);
-        Ok(network)
+        start_following_signers(network);
+        self.engine.record(Record::Ready);
+        Ok(())
     }
 
     /// Creates the `Network` for started nodes, and starts its background work: searching the logs, observing the

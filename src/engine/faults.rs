@@ -15,6 +15,7 @@ mod changes;
 mod checks;
 mod desired;
 mod inject;
+mod latency;
 mod links;
 mod queue;
 mod recheck;
@@ -35,7 +36,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::evidence::Evidence;
 use trialnet_model::record::FaultState;
 use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Plan};
+use trialnet_model::{Network, NodeName, Plan};
 
 use self::apply::Injector;
 use self::changes::Changes;
@@ -108,9 +109,11 @@ impl FaultController {
         })
     }
 
-    /// Returns the active faults, in injection order.
+    /// Returns the active faults, in injection order. The latency of the network is not one of them.
     pub(crate) fn list_active(&self) -> Vec<FaultSnapshot> {
-        lock(&self.state).active.iter().map(ActiveFault::to_snapshot).collect()
+        let state = lock(&self.state);
+        let faults = state.active.iter().filter(|active| active.id() != Network::LATENCY_ID);
+        faults.map(ActiveFault::to_snapshot).collect()
     }
 
     /// Returns the nodes and services that have been started at least once.

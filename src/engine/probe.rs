@@ -23,7 +23,7 @@ use trialnet_model::record::FaultState;
 use trialnet_model::{Ms, NodeName};
 
 pub(crate) use self::clock::unix_ms;
-pub(crate) use self::delay::DelayedLink;
+pub(crate) use self::delay::{DelayedLink, MIN_MEASURABLE_DELAY, count_trips};
 pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
 pub(crate) use self::services::ServiceProbe;

@@ -5,6 +5,7 @@ mod assertions;
 mod escrow;
 mod faults;
 mod lag;
+mod latency;
 mod load;
 pub(crate) mod minority;
 pub(crate) mod processes;
@@ -51,6 +52,7 @@ impl Checks {
                 Box::new(workload::Workloads::default()),
                 Box::new(assertions::Assertions::default()),
                 Box::new(rollouts::Rollouts),
+                Box::new(latency::NetworkLatency::default()),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),
             ],

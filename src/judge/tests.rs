@@ -22,6 +22,7 @@ mod finality;
 mod initial_height;
 mod invariants;
 mod late_restarts;
+mod latency;
 mod load_goals;
 mod load_outcomes;
 mod load_rates;

@@ -9,7 +9,7 @@ use crate::command::CommandLine;
 use crate::definition::{Component, Definition, Executable};
 use crate::query::{BuiltinClient, Queries};
 use crate::quorum::{ConsensusModel, QuorumFraction};
-use crate::{Attach, Invariant, Ms, Resources};
+use crate::{Attach, Fault, Invariant, Ms, Resources};
 
 /// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
 pub type NodeName = String;
@@ -65,6 +65,10 @@ pub struct Network {
     pub signs_for: BTreeMap<NodeName, NodeName>,
     /// The (dialing, dialed) pairs, as indices into `nodes`. Two nodes are peers if either dials the other.
     pub links: Vec<(usize, usize)>,
+    /// The latency of the links, as a `delay` with the ID [`Self::LATENCY_ID`]. The engine applies and probes it like a
+    /// fault, from before the first step until the teardown, but no node counts as having a fault because of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latency: Option<Fault>,
     /// The resources for steps that are sent during the run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub preparation: crate::sent::Preparation,
@@ -109,6 +113,15 @@ pub enum RpcData {
 }
 
 impl Network {
+    /// The ID of [`Self::latency`] in records. It cannot collide with a step ID.
+    pub const LATENCY_ID: &str = "[network]";
+
+    /// Returns the longest one-way [latency](Self::latency) of any link, including jitter; zero without one.
+    #[must_use]
+    pub fn max_latency(&self) -> Ms {
+        self.latency.as_ref().map_or(Ms(0), |delay| delay.impact().max_delay)
+    }
+
     /// Returns [`Self::definition`] or [`Self::extension`]; `None` for an unchanged chain that is written in Rust.
     #[must_use]
     pub fn stored_definition(&self) -> Option<&Definition> {

@@ -196,12 +196,15 @@ impl Plan {
         })
     }
 
-    /// Returns all faults: those of the steps, their repetitions, the upgrade batches, then the chaos schedule.
+    /// Returns everything that the engine injects: the faults of the steps, their repetitions, the upgrade batches, the
+    /// chaos schedule, then the latency of the network.
     pub fn every_fault(&self) -> impl Iterator<Item = &Fault> {
         let scheduled = self.chaos.iter().flat_map(|chaos| &chaos.schedule);
         let of_steps = self.faults().map(|(_, fault)| fault);
         let repeats = self.repeats.iter().map(|repeat| &repeat.fault);
-        (of_steps.chain(repeats).chain(self.upgrade_faults())).chain(scheduled.map(|timed| &timed.fault))
+        (of_steps.chain(repeats).chain(self.upgrade_faults()))
+            .chain(scheduled.map(|timed| &timed.fault))
+            .chain(&self.network.latency)
     }
 
     /// Returns the faults that represent the upgrade batches and their rollbacks.

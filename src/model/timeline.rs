@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::{Action, Condition, Fault, FaultDuration, NodeName, OnRestart, Plan, Step, Targets};
+use crate::{Action, Condition, Fault, FaultDuration, Impairment, NodeName, OnRestart, Plan, Step, Targets};
 
 /// A position in the sequence of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -318,6 +318,22 @@ impl Plan {
     #[must_use]
     pub fn is_ended_by_start(&self, fault: &Fault) -> bool {
         fault.impact().keeps_dead && !self.auto_restarts(fault)
+    }
+
+    /// Returns the IDs of the delays that stand for the latency of the network: they never end, and only background
+    /// steps and other such delays come before them.
+    #[must_use]
+    pub fn standing_delays(&self) -> Vec<&str> {
+        let timeline = FaultTimeline::new(self);
+        let is_delay = |(_, impairment)| matches!(impairment, Impairment::Delay { .. });
+        let foreground = self.steps.iter().filter(|step| !step.background);
+        let leading = foreground.map_while(|step| match &step.action {
+            Action::Fault(fault) if step.when.is_none() && fault.link_impairments().any(is_delay) => {
+                (timeline.of_step(step.index)?.interval.may_end == Point::NEVER).then_some(fault.id.as_str())
+            }
+            _ => None,
+        });
+        leading.collect()
     }
 
     /// Returns the point by which `step` has finished. For a background step, that is the end of its `join`, if any.

@@ -10,7 +10,7 @@ use trialnet_model::objects::StepChange;
 use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, NodeName, OnRestart, Plan, Snapshot,
+    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,
     StartCondition, Step, Targets, TxBody, Window,
 };
 
@@ -394,6 +394,7 @@ pub fn describe_fault(fault: &Fault) -> String {
         FaultDuration::For(duration) => format!(" for {duration}"),
         // No binary for the upgrade is available, so the halt never ends.
         FaultDuration::UntilHealed if fault.impact().halts_for_upgrade => String::new(),
+        FaultDuration::UntilHealed if fault.id == Network::LATENCY_ID => String::new(),
         FaultDuration::UntilHealed => " until healed".to_owned(),
         FaultDuration::UntilKubeletRestart => ", restarted by the kubelet".to_owned(),
         FaultDuration::Immediate => String::new(),

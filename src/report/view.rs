@@ -8,7 +8,7 @@ use trialnet_model::record::{
     FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Node, NodeName, Plan, Provider, Start, Step};
+use trialnet_model::{Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
 
 use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
 use crate::step_lines::label;
@@ -168,6 +168,7 @@ impl View {
 
     fn apply_fault(&mut self, id: &str, state: FaultState, targets: &[NodeName]) {
         let note = match state {
+            _ if id == Network::LATENCY_ID => return,
             FaultState::AlreadyEnded | FaultState::Skipped | FaultState::Dropped => return,
             FaultState::Planned | FaultState::RevertVerified => return drop(self.faults.shift_remove(id)),
             FaultState::Injected => ", not verified yet",

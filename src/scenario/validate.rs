@@ -23,6 +23,7 @@ mod ibc;
 mod initial_data;
 mod jail;
 pub(crate) mod kubernetes;
+mod latency;
 mod load_goals;
 mod membership;
 mod mining;

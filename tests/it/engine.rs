@@ -8,6 +8,7 @@ mod commands;
 mod control;
 mod corrupt;
 mod finality;
+mod latency;
 mod link_faults;
 mod load;
 mod membership;

@@ -342,6 +342,15 @@ impl Links for Memory {
                     shape.cut |= world.shapes.iter().any(|old| old.cut && old.link == shape.link);
                 }
             }
+            Tamper::KeepFirstDelay | Tamper::KeepLongestDelay => {
+                for shape in &mut requested {
+                    if let Some(old) = world.shapes.iter().find(|old| old.link == shape.link)
+                        && (world.tamper == Tamper::KeepFirstDelay || old.latency > shape.latency)
+                    {
+                        shape.latency = old.latency;
+                    }
+                }
+            }
             Tamper::DelayMore | Tamper::DelayMoreOnBusyHost => {
                 (requested.iter_mut()).for_each(|shape| shape.latency = shape.latency + shape.latency);
             }

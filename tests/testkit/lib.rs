@@ -97,6 +97,10 @@ pub enum Tamper {
     ClearLinksLate(Ms),
     /// A link that was cut stays cut for as long as it is delayed.
     KeepCutWhileDelayed,
+    /// The latency of a link does not change while it is delayed.
+    KeepFirstDelay,
+    /// The latency of a link does not decrease while it is delayed.
+    KeepLongestDelay,
     /// `state` fails.
     StateFails,
     /// A stop takes this long, and fails unless the leases are renewed meanwhile.

@@ -128,6 +128,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         let parts = parts.iter().filter(|part| !part.is_empty()).join(", ");
         rows.extend((!parts.is_empty()).then(|| ("version", format!("{name}: {parts}"))));
     }
+    rows.extend(network.latency.iter().map(|delay| ("latency", describe_fault(delay))));
     let initial_height = network.initial_height.filter(|height| *height > 1);
     rows.push(("first block", prefixed("height ", initial_height)));
     if let Some(attach) = &network.attach {

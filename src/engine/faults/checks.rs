@@ -8,7 +8,7 @@ use trialnet_model::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
 use trialnet_model::disk::DiskFault;
 use trialnet_model::dns::DnsFault;
 use trialnet_model::evidence::Evidence;
-use trialnet_model::link::{LinkId, PacketShape, TYPICAL_MTU, rate_queue};
+use trialnet_model::link::{Handshakes, LinkId, PacketShape, TYPICAL_MTU, rate_queue};
 use trialnet_model::{
     BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
     ProcessAction, Stress, VolumeCondition,
@@ -18,7 +18,9 @@ use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};
 use super::links::{connects, link_ids};
 use super::state::{ActiveFault, State};
-use crate::probe::{DelayedLink, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, poll_probe};
+use crate::probe::{
+    DelayedLink, MIN_MEASURABLE_DELAY, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, count_trips, poll_probe,
+};
 
 /// The timeout for verifying link delays. It is long because measurements are inconclusive while the host is busy.
 const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
@@ -26,8 +28,8 @@ const DELAY_VERIFY_TIMEOUT: Ms = Ms::secs(10);
 const MAX_REVERIFICATIONS: u32 = 3;
 /// Links with more latency than this are skipped when measuring throughput.
 const MAX_THROUGHPUT_LATENCY: Ms = Ms(250);
-/// Links with more latency than this are skipped when verifying that a cut has ended, so that the revert stays short.
-const MAX_REOPENED_LATENCY: Ms = Ms::secs(2);
+/// The most latency that a probe waits for when it tests whether a link delivers bytes, so that it stays short.
+const MAX_PROBED_LATENCY: Ms = Ms::secs(2);
 
 /// An expected state of nodes or links, which a probe verifies.
 #[derive(Debug)]
@@ -36,10 +38,10 @@ pub(super) enum Check {
     Nodes(Vec<NodeName>, NodeCheck),
     /// The cluster nodes that the fault with this ID targets are disrupted or, once it is reverted, schedulable again.
     KubeNodes(String),
-    /// No bytes pass over these links.
-    Cut(Vec<LinkId>),
-    /// These links, which the fault must not cut, still deliver bytes.
-    Spared(Vec<LinkId>),
+    /// No bytes pass over these links, which other faults delay by at most this much.
+    Cut(Vec<LinkId>, Ms),
+    /// These links, which the fault must not cut and other faults delay by at most this much, still deliver bytes.
+    Spared(Vec<LinkId>, Ms),
     /// A new connection over each link delivers its first byte.
     Open {
         /// Each link with its time limit; zero means no time limit.
@@ -139,7 +141,7 @@ impl<'a> Checks<'a> {
     }
 
     /// Returns the checks that verify the revert of a fault on all its targets.
-    pub(super) fn of_revert(state: &State, fault: &ActiveFault) -> Vec<Check> {
+    pub(super) fn of_revert(state: &State, fault: &ActiveFault, handshakes: &Handshakes) -> Vec<Check> {
         let mut fault = fault.clone();
         fault.dropped.clear();
         let this = Checks {
@@ -147,7 +149,7 @@ impl<'a> Checks<'a> {
             desired: state.desired(),
             fault: &fault,
         };
-        let mut checks = this.link_revert();
+        let mut checks = this.link_revert(handshakes);
         for disruption in fault.fault.disruptions() {
             checks.extend(this.node_revert(disruption));
         }
@@ -275,7 +277,17 @@ impl<'a> Checks<'a> {
         let plan = &self.state.plan;
         let all = || link_ids(plan, &plan.fault_links());
         let spared = || self.desired.healthy_links(all());
-        let cut = || Check::Cut(self.desired.live_links(self.fault.links(Impairment::is_cut)));
+        let cut = || {
+            let links = self.desired.live_links(self.fault.links(Impairment::is_cut));
+            let shapes = links.iter().filter_map(|link| self.desired.shapes.get(link));
+            let latency = shapes.map(|shape| shape.latency + shape.jitter).max();
+            Check::Cut(links, latency.unwrap_or_default().min(MAX_PROBED_LATENCY))
+        };
+        let uncut = || {
+            let delayed = self.only_delayed(all());
+            let latency = delayed.values().copied().max().unwrap_or_default();
+            Check::Spared(spared().into_iter().chain(delayed.into_keys()).collect(), latency)
+        };
         let own_flows = || self.flows(self.fault.links(|_| true));
         let loss_everywhere = || Check::Loss(self.flows(all()), SampleSize::Full);
         let is_injection = occasion == Occasion::Injection;
@@ -284,8 +296,8 @@ impl<'a> Checks<'a> {
         kinds.dedup_by_key(|kind| std::mem::discriminant(kind));
         let checks = kinds.into_iter().flat_map(|kind| match kind {
             Impairment::Cut if occasion == Occasion::Final => vec![cut()],
-            Impairment::Cut => vec![cut(), Check::Spared(spared())],
-            Impairment::OneWayCut if is_injection => vec![cut(), Check::Spared(spared()), loss_everywhere()],
+            Impairment::Cut => vec![cut(), uncut()],
+            Impairment::OneWayCut if is_injection => vec![cut(), uncut(), loss_everywhere()],
             Impairment::Loss { .. } if is_injection => vec![loss_everywhere()],
             Impairment::OneWayCut | Impairment::Loss { .. } => vec![Check::Loss(own_flows(), SampleSize::Quick)],
             Impairment::Delay { .. } if is_injection => vec![Check::Delayed(self.delays(), spared(), SampleSize::Full)],
@@ -313,7 +325,7 @@ impl<'a> Checks<'a> {
         checks.collect()
     }
 
-    fn link_revert(&self) -> Vec<Check> {
+    fn link_revert(&self, handshakes: &Handshakes) -> Vec<Check> {
         let flows = || self.flows(self.fault.links(|_| true));
         let (mut checks, mut former_delays) = (Vec::new(), BTreeMap::new());
         for impaired in self.fault.impaired.iter() {
@@ -336,28 +348,41 @@ impl<'a> Checks<'a> {
             }
         }
         if self.fault.impact.on_links {
-            let bounded = |link: LinkId| (link.clone(), former_delays.get(&link).copied().unwrap_or_default());
             let healthy = self.desired.healthy_links(self.fault.links(|_| true));
-            let delayed = self.reopened_delayed_links();
+            // The rechecks of a remaining delay tolerate slow connections, so they would not detect a failed revert.
+            let holds_up = |kind: Impairment| kind.is_cut() || matches!(kind, Impairment::Delay { .. });
+            let delayed = self.only_delayed(self.fault.links(holds_up));
+            let bounded = |link: LinkId| {
+                let trips = count_trips(link.find_handshake(handshakes).is_some());
+                let bound = match former_delays.get(&link).copied().unwrap_or_default() {
+                    // The probe does not enforce such a bound.
+                    least if least < MIN_MEASURABLE_DELAY => least,
+                    least => least + delayed.get(&link).copied().unwrap_or_default() * trips,
+                };
+                (link, bound)
+            };
             checks.push(Check::Open {
                 latency: delayed.values().copied().max().unwrap_or_default(),
-                links: healthy.into_iter().chain(delayed.into_keys()).map(bounded).collect(),
+                links: healthy
+                    .into_iter()
+                    .chain(delayed.keys().cloned())
+                    .map(bounded)
+                    .collect(),
             });
         }
         checks
     }
 
-    /// Returns the links that the fault had cut and that other faults only delay, each with its longest latency. The
-    /// rechecks of a delay tolerate slow connections, so they would not detect a link that has stayed cut.
-    fn reopened_delayed_links(&self) -> BTreeMap<LinkId, Ms> {
+    /// Returns those of `links` that can be probed and that faults only delay, each with its longest latency.
+    fn only_delayed(&self, links: Vec<LinkId>) -> BTreeMap<LinkId, Ms> {
         let with_latency = |link: LinkId| {
             let shape = self.desired.shapes.get(&link)?;
             let latency = shape.latency + shape.jitter;
             let delivers = !shape.cut && !self.desired.has_packet_fault(&link);
-            (delivers && latency <= MAX_REOPENED_LATENCY).then_some((link, latency))
+            (delivers && latency <= MAX_PROBED_LATENCY).then_some((link, latency))
         };
-        let reopened = self.desired.live_links(self.fault.links(Impairment::is_cut));
-        reopened.into_iter().filter_map(with_latency).collect()
+        let live = self.desired.live_links(links);
+        live.into_iter().filter_map(with_latency).collect()
     }
 
     /// Returns the desired packet loss and rate limit for both directions of each link that can be probed.
@@ -379,11 +404,15 @@ impl<'a> Checks<'a> {
 
     /// Returns the minimum and maximum delay that a probe may measure on each link that the fault delays. Delays of
     /// overlapping faults add up, but the minimum leaves out other faults that could expire during the probe.
+    ///
+    /// A probe takes at least a round trip. The minimum counts the other delays twice, because they would otherwise
+    /// reach it without this fault.
     fn delays(&self) -> Vec<DelayedLink> {
         let stays = |other: &ActiveFault| {
             other.id() == self.fault.id() || !matches!(other.fault.duration, FaultDuration::For(_))
         };
         let lasting = DesiredState::new(self.state, stays);
+        let others = DesiredState::new(self.state, |other| stays(other) && other.id() != self.fault.id());
         let bounds = |link: LinkId| {
             let (now, lasting) = (self.desired.shapes.get(&link)?, lasting.shapes.get(&link)?);
             let flows = Vec::from_iter(
@@ -398,8 +427,9 @@ impl<'a> Checks<'a> {
             let queueing = rates
                 .map(|rate| Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1)))
                 .max();
+            let of_others = others.shapes.get(&link).map(|shape| shape.latency.since(shape.jitter));
             let (min, max) = (
-                lasting.latency.since(lasting.jitter),
+                lasting.latency.since(lasting.jitter) + of_others.unwrap_or_default(),
                 now.latency + now.jitter + queueing.unwrap_or_default(),
             );
             (!is_blocked).then_some(DelayedLink {
@@ -449,8 +479,8 @@ impl FaultController {
                 }
                 Check::Nodes(nodes, check) => self.verify_nodes(nodes, check, timeout).await?,
                 Check::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
-                Check::Cut(links) => prober.verify_cut(links, timeout).await?,
-                Check::Spared(links) => prober.verify_spared(links, timeout).await?,
+                Check::Cut(links, latency) => prober.verify_cut(links, *latency, timeout).await?,
+                Check::Spared(links, latency) => prober.verify_spared(links, *latency, timeout).await?,
                 Check::Open { links, latency } if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
                     prober.verify_open(links, *latency, delay_timeout).await?
                 }

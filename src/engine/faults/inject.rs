@@ -9,7 +9,7 @@ use trialnet_model::process::{NodeState, RunState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{
-    App, Disruption, Fault, Ms, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal, STOP_GRACE,
+    App, Disruption, Fault, Ms, Network, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal, STOP_GRACE,
 };
 
 use super::apply::for_each;
@@ -151,12 +151,14 @@ impl FaultController {
 
     /// Records that the effect of a new fault could not be verified, and returns the error.
     ///
-    /// An inconclusive probe is recorded only for faults of the chaos schedule. For other faults, the step reports it.
+    /// An inconclusive probe is recorded only for the chaos schedule and the latency of the network. For other faults,
+    /// the step reports it.
     fn report_unverified(&self, fault: &Fault, targets: &[NodeName], failure: ProbeFailure) -> FaultError {
         let Fault { id, .. } = fault;
         self.record_mismatch(id, targets, &failure);
         let mut schedule = self.plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
-        if failure.state().is_none() && schedule.any(|scheduled| scheduled.fault.id == *id) {
+        let has_no_step = id == Network::LATENCY_ID || schedule.any(|scheduled| scheduled.fault.id == *id);
+        if failure.state().is_none() && has_no_step {
             let message = format!("cannot verify the effect of the {} fault {id:?}", fault.keyword());
             self.report(InfraError::new(InfraCode::FaultFailed, message).caused_by(failure.clone()));
         }

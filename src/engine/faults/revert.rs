@@ -65,7 +65,7 @@ impl FaultController {
             let verification = |Revert { fault, .. }: &Revert| {
                 (
                     fault.clone(),
-                    Checks::of_revert(state, fault),
+                    Checks::of_revert(state, fault, &self.prober.handshakes),
                     self.wait_for_crash(state, fault),
                 )
             };
@@ -96,9 +96,7 @@ impl FaultController {
         };
         // Chaos faults are not required to have an effect.
         if fault.masked && state.is_of_step(id) {
-            let reason = describe_masking(&fault.masked_nodes());
-            let detail = format!("the fault had no effect while it was active: {reason}");
-            self.record(&fault, FaultState::NoEffect, detail);
+            self.record_masked(&fault);
         }
         let desired = state.desired();
         if fault.impact.misbehaves {
@@ -114,6 +112,13 @@ impl FaultController {
             desired,
             misbehaving,
         })
+    }
+
+    /// Records that a fault has had no effect, because its nodes or links were down for as long as it was active.
+    pub(super) fn record_masked(&self, fault: &ActiveFault) {
+        let reason = describe_masking(&fault.masked_nodes());
+        let detail = format!("the fault had no effect while it was active: {reason}");
+        self.record(fault, FaultState::NoEffect, detail);
     }
 
     async fn run_revert(self: &Arc<Self>, revert: Revert) -> Result<(), InfraError> {
@@ -183,7 +188,10 @@ impl FaultController {
         // A later fault may impair the same links. Checks of nodes are not repeated, because a later kill would then
         // hide a node that hangs.
         let probe = self.verify_across_changes(&checks, changes_begun, |state, _| {
-            fault.impact.on_links.then(|| Checks::of_revert(state, &fault))
+            fault
+                .impact
+                .on_links
+                .then(|| Checks::of_revert(state, &fault, &self.prober.handshakes))
         });
         let result = match reverted {
             Ok(()) => tokio::select! {

@@ -18,7 +18,7 @@ const DELAY_ATTEMPTS: (usize, usize) = (3, 5);
 /// The proxy adds two more waits for the CPU.
 pub(super) const BASELINE_FACTOR: u64 = 4;
 /// The shortest injected link delay that a probe can distinguish from normal latency.
-pub(super) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
+pub(crate) const MIN_MEASURABLE_DELAY: Ms = Ms(10);
 /// A delayed connection counts as too slow if it takes longer than 1.5 times the expected time plus this margin.
 const DELAY_SLACK: Ms = Ms(50);
 /// The score at which a link that never meets its bound is too slow. An attempt adds 1 if its baseline was fast, and
@@ -30,11 +30,13 @@ const CONCLUSIVE_SCORE: i32 = 25;
 /// How many attempts may follow the timeout, for a link's score to reach either 0 or [`CONCLUSIVE_SCORE`].
 const MAX_EXTRA_ATTEMPTS: u32 = 100;
 
-/// A delayed link, with the bounds of its one-way delay.
+/// A delayed link, with the bounds of its delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DelayedLink {
     pub(crate) link: LinkId,
+    /// The shortest time to first byte that shows the delay.
     pub(crate) min: Ms,
+    /// The longest one-way delay.
     pub(crate) max: Ms,
     /// Whether another fault drops or alters the link's packets. Retransmissions may then exceed `max`.
     pub(crate) may_retransmit: bool,
@@ -98,6 +100,12 @@ impl Prober {
     }
 }
 
+/// Returns how often a new connection crosses a link until its first byte: a round trip, plus one more trip if the node
+/// needs a handshake.
+pub(crate) const fn count_trips(needs_handshake: bool) -> u64 {
+    if needs_handshake { 3 } else { 2 }
+}
+
 /// Returns whether `time` is too long to blame on a busy host, because bypassing the link was much faster.
 pub(super) fn baseline_beats(LinkEvidence { baseline, .. }: &LinkEvidence, time: Ms) -> bool {
     baseline.is_some_and(|baseline| baseline.0 * BASELINE_FACTOR < time.0)
@@ -154,8 +162,7 @@ struct DelayTracker {
 impl DelayTracker {
     fn new(delays: Vec<DelayedLink>, spared: Vec<LinkId>, speaks_second: impl Fn(&LinkId) -> bool) -> Self {
         let explained = |delay: &DelayedLink| {
-            // A round trip, plus one more trip if the node needs a handshake.
-            let trips = if speaks_second(&delay.link) { 3 } else { 2 };
+            let trips = count_trips(speaks_second(&delay.link));
             (delay.link.clone(), Ms(delay.max.0 * trips * 3 / 2) + DELAY_SLACK)
         };
         let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();

@@ -9,7 +9,7 @@ use trialnet_model::evidence::Evidence;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::{Ms, NodeName};
 
-use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY, baseline_beats};
+use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY, baseline_beats, count_trips};
 use super::{Attempts, ProbeFailure, Probed, Prober, median, sample_evenly};
 
 /// The timeout for the first byte of a new connection over a link.
@@ -22,8 +22,10 @@ const MAX_RETRY_BYTE_TIMEOUT: Ms = Ms::secs(5);
 pub(super) const MAX_LINKS: usize = 48;
 
 impl Prober {
-    /// Verifies that no bytes pass over these links, on new or open connections.
-    pub(crate) async fn verify_cut(&self, links: &[LinkId], timeout: Ms) -> Probed {
+    /// Verifies that no bytes pass over these links, on new or open connections. `latency` is the longest injected
+    /// latency of these links, which must not look like a cut.
+    pub(crate) async fn verify_cut(&self, links: &[LinkId], latency: Ms, timeout: Ms) -> Probed {
+        let byte_timeout = FIRST_BYTE_TIMEOUT + latency * count_trips(!self.handshakes.is_empty());
         let links = sample_evenly(links, MAX_LINKS);
         let (mut attempts, mut before) = (Attempts::new(timeout), None);
         // Bytes in flight at the time of the cut may still arrive, so retry until the timeout.
@@ -31,15 +33,15 @@ impl Prober {
             let attempt = async {
                 let earlier = match before.take() {
                     Some(earlier) => earlier,
-                    None => self.probe_links(&links, FIRST_BYTE_TIMEOUT, false).await?,
+                    None => self.probe_links(&links, byte_timeout, false).await?,
                 };
-                let now = before.insert(self.probe_links(&links, FIRST_BYTE_TIMEOUT, false).await?);
+                let now = before.insert(self.probe_links(&links, byte_timeout, false).await?);
                 check_no_traffic(&earlier, now)?;
                 let open_connections = now.iter().flat_map(|link| &link.open).map(BTreeMap::len).sum();
                 Ok(Evidence::Cut {
                     links: now.len(),
                     open_connections,
-                    duration: FIRST_BYTE_TIMEOUT,
+                    duration: byte_timeout,
                 })
             };
             match attempt.await {
@@ -50,10 +52,10 @@ impl Prober {
     }
 
     /// Verifies that the links that a fault must not cut still deliver bytes. If the probe is inconclusive, returns
-    /// [`Evidence::Unchecked`] instead of an error.
-    pub(crate) async fn verify_spared(&self, links: &[LinkId], timeout: Ms) -> Probed {
+    /// [`Evidence::Unchecked`] instead of an error. `latency` is the longest injected latency of these links.
+    pub(crate) async fn verify_spared(&self, links: &[LinkId], latency: Ms, timeout: Ms) -> Probed {
         let unbounded: Vec<_> = links.iter().map(|link| (link.clone(), Ms(0))).collect();
-        match self.count_open_links(&unbounded, Ms(0), timeout).await {
+        match self.count_open_links(&unbounded, latency, timeout).await {
             Ok((links, unchecked)) => Ok([Evidence::Spared { links }].into_iter().chain(unchecked).collect()),
             Err(failure) if failure.mismatches == 0 => Ok(vec![Evidence::Unchecked {
                 links: links.len().min(MAX_LINKS),

@@ -204,7 +204,12 @@ impl Calculator<'_> {
         let in_effect: Vec<usize> = (0..self.faults.len())
             .filter(|at| self.faults[*at].may_be_in_effect(self.run.now))
             .collect();
-        for other in in_effect.iter().map(|at| &self.faults[*at]) {
+        // A generated schedule leaves the targets of each of its own faults time to catch up.
+        let takes_budget = |other: &&FaultTrack| {
+            let only_slows_links = other.impact.on_links && other.impact.only_degrades();
+            !only_slows_links || other.step.is_none() && chaos.margin > Ms(0)
+        };
+        for other in in_effect.iter().map(|at| &self.faults[*at]).filter(takes_budget) {
             let theirs = self.affected_by(other);
             if let Some(node) = targets.intersection(&theirs).next() {
                 let name = &self.nodes[*node].name;

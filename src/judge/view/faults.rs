@@ -341,7 +341,7 @@ impl Faults {
 
     pub(super) fn max_link_delay(&self, run: &Run) -> Ms {
         let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now));
-        in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
+        run.plan.network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
     }
 
     /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to

@@ -171,11 +171,12 @@ codes! {
          be bound to a cluster node before the pod is scheduled. A drain with `expect_blocked` affects no nodes, so it \
          has no duration and loses no data.";
     REGIONS = "scenario/regions", "the regions or their latency table are invalid",
-        "`delay = { regions = { eu = [\"group:eu\"], us = [\"group:us\"] }, latency = { eu-us = \"40ms\" } }` adds \
-         the latency to each direction of the links between regions. Every pair of regions needs an entry, named after \
-         both regions with a dash between them; \"0ms\" leaves the links unchanged, and `eu-eu` applies within a \
-         region. A node can be in at most one region; the links of a node in no region are unchanged. `jitter` applies \
-         to all pairs. Without `for`, the delay lasts until `heal` or the end of the run. Overlapping delays add up.";
+        "`regions = { eu = [\"group:eu\"], us = [\"group:us\"] }` with `latency = { eu-us = \"40ms\" }`, in \
+         `[network]` or in a `delay`, adds the latency to each direction of the links between regions. Every pair of \
+         regions needs an entry, named after both regions with a dash between them; \"0ms\" leaves the links \
+         unchanged, and `eu-eu` applies within a region. A node can be in at most one region; the links of a node in \
+         no region are unchanged. `jitter` applies to all pairs. The latency of `[network]` lasts for the whole run, \
+         and delays add to it.";
     REPEAT = "scenario/repeat", "a fault cannot be repeated as specified",
         "`every` and `times` repeat a kill, stop, pause, partition, isolate, delay, packet_loss, bandwidth, stress, \
          disk_fill or disk_read_only fault. The first occurrence is injected immediately, and the others at multiples \
@@ -227,8 +228,8 @@ codes! {
         "`api_outage = \"20s\"` pauses the API server of a kind cluster. The step lasts for that duration, and the \
          chain must keep making progress, so the nodes must be observed from inside the cluster (`[observe] from = \
          \"cluster\"`). During the outage, trialnet cannot renew leases, heal faults or send transactions, so active \
-         faults, running background steps and `[chaos]` are not allowed. The outage ends on its own, even if trialnet \
-         is killed.";
+         faults, `network.latency`, running background steps and `[chaos]` are not allowed. The outage ends on its \
+         own, even if trialnet is killed.";
     SNAPSHOT = "scenario/snapshot", "a snapshot would be inconsistent or would not persist",
         "`snapshot = { nodes = [\"validator-3\"] }` copies the data of nodes that an earlier `kill` or `stop` keeps \
          down. `restore = { of = \"old\" }` takes the id of that step and replaces the data with the copy; the nodes \

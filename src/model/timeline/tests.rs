@@ -144,3 +144,21 @@ fn only_steps_of_the_same_source_certainly_run_before_a_step() {
     let known = |step: usize| FaultTimeline::before(&plan, &plan.steps[step]).lifetimes().count();
     assert_eq!([0, 1, 2].map(known), [0, 1, 0]);
 }
+
+#[test]
+fn a_standing_delay_comes_first_and_never_ends() {
+    let delay = |id, duration| fault(id, sample::delay(Vec::new(), Ms(50), Ms(0)), &["a"], duration);
+    let later = [Action::Fault(delay("g", HELD)), wait(), Action::Fault(delay("h", HELD))];
+    assert_eq!(plan(delay("f", HELD), later).standing_delays(), ["f", "g"]);
+
+    let mut postponed = plan(delay("f", HELD), []);
+    postponed.steps[0].when = Some(crate::StartCondition::After(Ms::secs(5)));
+    for other in [
+        postponed,
+        plan(delay("f", HELD), [Action::Heal { faults: names(&["f"]) }]),
+        plan(delay("f", TIMED), []),
+        plan(fault("f", sample::bandwidth(Vec::new(), 1000), &["a"], HELD), []),
+    ] {
+        assert_eq!(other.standing_delays(), [""; 0]);
+    }
+}

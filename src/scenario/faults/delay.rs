@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-use toml::de::DeValue;
-
 use super::prelude::*;
-use crate::diag::{Problem, Span, did_you_mean, list};
-use crate::raw::{Definitions, Input, Named, Read};
+use crate::diag::{Span, did_you_mean, list};
+use crate::raw::{self, LinkLatency, Named};
 use crate::validate::fault::{impair_links, select_link_ends};
 
 tables! {
@@ -16,7 +13,7 @@ tables! {
     Delay "`delay`" {
         /// Latency added in each direction, from 1ms to 60s. With `regions`, a table such as { eu-us = "40ms",
         /// eu-ap = "120ms", us-ap = "90ms" }.
-        latency: Latency = required,
+        latency: LinkLatency = required,
         /// Lists of nodes by region name. `latency` sets the latency for each pair of regions.
         regions: Named<Selectors>,
         /// Maximum random deviation from the latency (uniform, ±). Cannot exceed the latency.
@@ -35,7 +32,7 @@ impl FaultTable for Delay {
     fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let latency = self.latency.as_ref()?;
         match (&latency.value, &self.regions) {
-            (Latency::Uniform(time), None) => {
+            (LinkLatency::Uniform(time), None) => {
                 let time = out.duration_in_range(&latency.with(*time), Ms(1), MAX_LATENCY);
                 let jitter = time.and_then(|time| self.jitter(time, out));
                 let delay = time
@@ -43,7 +40,7 @@ impl FaultTable for Delay {
                     .map(|(time, jitter)| move |links| lower(links, time, jitter));
                 impair_links(step, delay, out)
             }
-            (Latency::ByRegion(table), Some(regions)) => {
+            (LinkLatency::ByRegion(table), Some(regions)) => {
                 if let Some((_, at)) = step.shared.present.among(&["nodes", "pick", "between"]).first() {
                     let message = "`regions` cannot be combined with `nodes`, `pick` or `between`";
                     let help = "remove this key; `regions` already selects the nodes";
@@ -91,6 +88,16 @@ fn describe(min: Ms, max: Ms, jitter: Ms) -> String {
 }
 
 impl Delay {
+    /// Returns the delay that the keys of `[network]` describe.
+    pub(crate) fn of_network(network: &raw::Network) -> Self {
+        Self {
+            latency: network.latency.clone(),
+            regions: network.regions.clone(),
+            jitter: network.jitter.clone(),
+            ..Self::default()
+        }
+    }
+
     fn jitter(&self, latency: Ms, out: &mut Reporter<'_>) -> Option<Ms> {
         out.duration_or(&self.jitter, Ms(0)..=latency, Ms(0))
     }
@@ -105,7 +112,12 @@ impl Delay {
     ) -> Option<Lowered> {
         let members = resolve_regions(step, regions, out);
         let (latencies, members) = (resolve_latencies(regions, table, out)?, members?);
-        let region = |node: &NodeName| members.iter().position(|region| region.contains(node));
+        let listed = |node: &NodeName| members.iter().position(|region| region.contains(node));
+        let validators: BTreeMap<NodeName, NodeName> = (step.net.plan.twins())
+            .map(|(twin, validator)| (step.net.name(twin), step.net.name(validator)))
+            .collect();
+        // An unlisted twin is in the region of its validator.
+        let region = |node: &NodeName| listed(node).or_else(|| listed(validators.get(node)?));
         let mut links: BTreeMap<Ms, Vec<(NodeName, NodeName)>> = BTreeMap::new();
         for link in step.net.plan.links_of(&step.net.all_nodes()) {
             if let (Some(one), Some(other)) = (region(&link.0), region(&link.1))
@@ -218,26 +230,6 @@ fn all_pairs(names: &[&str]) -> impl Iterator<Item = (RegionPair, String)> {
     (0..names.len())
         .flat_map(|a| (a + 1..names.len()).map(move |b| (a, b)))
         .map(pair)
-}
-
-/// Link latency: one value for all links, or one per pair of regions (keyed like `eu-us`).
-#[derive(Clone, Debug)]
-pub(crate) enum Latency {
-    Uniform(Ms),
-    ByRegion(Named<Ms>),
-}
-
-impl Read for Latency {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from.value {
-            DeValue::Table(_) => Named::read(from, out).map(Self::ByRegion),
-            _ => Ms::read(from, out).map(Self::Uniform),
-        }
-    }
-
-    fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [Ms::schema(definitions), Named::<Ms>::schema(definitions)] })
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::definition::{Chain, Executable};
 use super::objects::Deploy;
 use super::overrides::{Genesis, ProcessSettings};
 use super::table::{keywords, tables};
-use super::value::{Config, Named, Power, Selectors};
+use super::value::{Config, LinkLatency, Named, Power, Selectors};
 
 tables! {
     /// The initial network.
@@ -25,6 +25,13 @@ tables! {
         version: String,
         /// Target interval between blocks, from 50ms to 60s.
         block_time: Ms,
+        /// Latency in each direction of all links, from 1ms to 60s, for the whole run. With `regions`, a table such as
+        /// { eu-us = "40ms", eu-ap = "120ms", us-ap = "90ms" }. Unlike a `delay`, it exempts no node from any check.
+        latency: LinkLatency,
+        /// Lists of nodes by region name. `latency` sets the latency for each pair of regions.
+        regions: Named<Selectors>,
+        /// Maximum random deviation from the latency (uniform, ±). Cannot exceed the latency.
+        jitter: Ms,
         /// Whether a node's data survives a restart. Default: "volume".
         persistence: Persistence,
         /// Chain-specific configuration for all nodes.

@@ -428,6 +428,26 @@ pub fn write_duration(time: Ms) -> String {
 /// `"@id"` (the targets of an earlier fault). A leading `!` excludes the matching nodes.
 pub(crate) type Selectors = Vec<At<String>>;
 
+/// Link latency: one value for all links, or one per pair of regions (keyed like `eu-us`).
+#[derive(Clone, Debug)]
+pub(crate) enum LinkLatency {
+    Uniform(Ms),
+    ByRegion(Named<Ms>),
+}
+
+impl Read for LinkLatency {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Table(_) => Named::read(from, out).map(Self::ByRegion),
+            _ => Ms::read(from, out).map(Self::Uniform),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [Ms::schema(definitions), Named::<Ms>::schema(definitions)] })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -504,7 +504,7 @@ fn require_schedule_support(
         FaultDuration::UntilHealed => false,
     };
     if parsed.shared.present.has("regions") {
-        let help = "move this `delay` to a step; scheduled delays then add to the latency between regions";
+        let help = "move `regions` and `latency` to `[network]`; scheduled delays then add to that latency";
         reject_chaos(key, "`regions` is not supported in a schedule", help, out)
     } else if matches!(fault.targets, Targets::Leader { .. }) {
         let message = "a scheduled fault cannot target the leader: its targets must be known before the run";

@@ -178,6 +178,12 @@ pub(super) fn validate_api_outage(
     {
         let message = "this chain makes blocks only for trialnet's requests, which need the API server";
         (message.to_owned(), "remove this step")
+    } else if ctx.plan.network.latency.is_some() {
+        let message = "trialnet needs the API server to keep the `latency` of the network applied";
+        (
+            message.to_owned(),
+            "use a `delay` step instead, and heal it before this step",
+        )
     } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
         let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
         (message, "heal the fault before this step")

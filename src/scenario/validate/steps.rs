@@ -10,6 +10,7 @@ use super::data::{validate_corrupt_files, validate_restore, validate_snapshot};
 use super::expect::validate_expect;
 use super::fault::{require_schedulable, validate_fault};
 use super::kubernetes::validate_api_outage;
+use super::latency::validate_latency;
 use super::membership::validate_membership;
 use super::objects::change_objects;
 use super::owner::{find_owner, plan_remote_step};
@@ -32,8 +33,8 @@ use crate::raw::{self, At, OptionalKey as _};
 /// Actions that can run in the background, besides faults that end within their step, such as `restart`.
 const BACKGROUND_ACTIONS: [&str; 7] = ["load", "wait", "upgrade", "apply", "patch", "run", "expect"];
 
-/// The steps phase: validates each step against the ones before it, and the top-level `[load]`. Also returns the state
-/// of the nodes after the last step.
+/// The steps phase: validates each step against the ones before it, the top-level `[load]`, and the latency of the
+/// network. Also returns the state of the nodes after the last step.
 pub(super) fn validate_steps<'a>(
     net: &CheckedNetwork,
     settings: &'a CheckedSettings,
@@ -41,6 +42,7 @@ pub(super) fn validate_steps<'a>(
     out: &mut Reporter<'_>,
 ) -> (CheckedSteps<'a>, Timeline) {
     let mut steps = CheckedSteps::new(net, settings);
+    steps.net.plan.network.latency = (raw.network.as_ref()).and_then(|network| validate_latency(&steps, network, out));
     let mut timeline = Timeline::new(net);
     let load = raw.load.as_ref().and_then(|load| {
         let ctx = steps.context(0, "load", &load.key);

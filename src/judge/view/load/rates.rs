@@ -257,10 +257,14 @@ impl<'a> LoadView<'a> {
     }
 
     /// Returns the committed rate and the latencies without faults before the time `until`. That time consists of
-    /// whole block intervals, from the load's first commit on.
+    /// whole block intervals, from the load's first commit on. A standing delay is part of the baseline.
     pub(crate) fn baseline(&self, until: Ms) -> Result<(f64, Latencies), Undecided> {
+        let standing = self.view.run.plan.standing_delays();
         let is_disturbed = |from: Ms, to: Ms| {
             self.view.faults.iter().any(|tracked| {
+                if standing.contains(&tracked.fault.id.as_str()) {
+                    return tracked.verified.is_none_or(|verified| verified > from);
+                }
                 let over = tracked.recovered.or(tracked.gated);
                 tracked.planned.is_some_and(|planned| planned < to) && over.is_none_or(|over| over > from)
             })
