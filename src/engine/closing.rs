@@ -109,7 +109,12 @@ impl<'a> ClosingAudit<'a> {
 
     async fn audit_transactions_of(&self, node: &NodeName) {
         let name = node.clone();
-        if self.network.engine.query(move |judge| judge.view().has_exited(&name)).await {
+        if self
+            .network
+            .engine
+            .query(move |judge| judge.view().has_exited(&name))
+            .await
+        {
             return;
         }
         let mut commits = self.network.txs.commits_of(node);

@@ -58,7 +58,14 @@ mod tests {
         assert!(txs.has_pending());
 
         let (height, code) = (2, 0);
-        txs.update("t", &TxEvent::Committed { node: node(), height, code });
+        txs.update(
+            "t",
+            &TxEvent::Committed {
+                node: node(),
+                height,
+                code,
+            },
+        );
         assert!(!txs.has_pending());
         assert_eq!(txs.commits_of("validator-0"), []);
         assert_eq!(txs.commits_of(&node()), [("t".to_owned(), "AB".to_owned(), 2)]);

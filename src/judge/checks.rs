@@ -7,6 +7,7 @@ mod fatal_lines;
 mod faults;
 mod finality;
 mod lag;
+mod latency;
 mod load;
 pub(crate) mod minority;
 pub(crate) mod processes;
@@ -49,6 +50,7 @@ impl Checks {
                 Box::new(load::Loads::default()),
                 Box::new(workload::Workloads::default()),
                 Box::new(assertions::Assertions::default()),
+                Box::new(latency::NetworkLatency),
                 Box::new(faults::Faults),
                 Box::new(steps::Steps),
                 Box::new(fatal_lines::FatalLines::default()),

@@ -26,6 +26,7 @@ mod harmless_faults;
 mod initial_height;
 mod invariants;
 mod late_restarts;
+mod latency;
 mod load_goals;
 mod load_outcomes;
 mod load_rates;

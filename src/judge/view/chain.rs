@@ -283,7 +283,11 @@ impl Chain {
             let process = node.process();
             let is_dead = process.alive() == Some(false) && !process.exited_unobserved().is_some_and(is_recent);
             let is_paused = process.alive() == Some(true) && quorum.safety().stopped.contains(&node.id());
-            let until = if is_dead || is_paused && height >= self.max_height { Some(run.now()) } else { last };
+            let until = if is_dead || is_paused && height >= self.max_height {
+                Some(run.now())
+            } else {
+                last
+            };
             until.filter(|_| node.polls().max_height() <= height)
         };
         // Keys that belong to no node are not observed, so their votes cannot be relied on.

@@ -149,11 +149,11 @@ impl Faults {
     }
 
     /// Records that a `start` step, begun at `began`, has restarted `names`. Earlier faults no longer apply to them.
-    pub(super) fn release_nodes(&mut self, nodes: &Nodes, names: &[NodeName], began: Ms) {
+    pub(super) fn release_nodes(&mut self, run: &Run, nodes: &Nodes, names: &[NodeName], began: Ms) {
         let indices = nodes.ids_of(names);
         for tracked in &mut self.tracks {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
-            if before && tracked.ends_by_start() && tracked.impact.explains_exit {
+            if before && run.plan().is_ended_by_start(&tracked.fault) {
                 let restarted = tracked.targets.iter().filter(|i| indices.contains(i));
                 tracked.released.extend(restarted);
             }
@@ -383,7 +383,7 @@ impl Faults {
 
     pub(super) fn max_link_delay(&self, run: &Run) -> Ms {
         let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now()));
-        in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
+        run.plan().network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
     }
 
     /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to

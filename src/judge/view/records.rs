@@ -279,7 +279,7 @@ impl View {
             StepState::Ended => {
                 if let Action::Start { nodes } = action {
                     self.faults
-                        .release_nodes(&self.nodes, nodes, self.steps.began(&self.run, step));
+                        .release_nodes(&self.run, &self.nodes, nodes, self.steps.began(&self.run, step));
                 }
             }
             StepState::Waiting | StepState::Failed { .. } => {}
