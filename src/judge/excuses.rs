@@ -78,9 +78,9 @@ impl Excuse {
         }
     }
 
-    /// Returns the excuse that the fault at index `at` provides; `None` if it has worked as declared.
-    pub(crate) fn of_fault(view: &View, at: FaultId) -> Option<Self> {
-        let tracked = &view.faults[at];
+    /// Returns the excuse that `fault` provides; `None` if it has worked as declared.
+    pub(crate) fn of_fault(view: &View, fault: FaultId) -> Option<Self> {
+        let tracked = &view.faults[fault];
         let (description, from) = match tracked.invalid_reason() {
             Some(reason) => (reason, tracked.planned()?),
             None => {
@@ -90,7 +90,7 @@ impl Excuse {
             }
         };
         Some(Self {
-            cause: Cause::FailedFault(at),
+            cause: Cause::FailedFault(fault),
             description,
             nodes: tracked.targets().to_vec(),
             from,
@@ -116,13 +116,13 @@ impl Excuse {
             Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
             Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
             // An expectation describes the chain under the declared faults, so it says nothing under others.
-            Cause::FailedFault(at) => {
+            Cause::FailedFault(fault) => {
                 let is_expectation = draft
                     .step
                     .is_some_and(|step| has_expectation(&view.run.plan().steps[step]))
                     && draft.class != Class::SafetyViolated;
-                let was_slowed = blames_chain && is_deadline && view.faults[at].exceeded_scope();
-                let is_premise = draft.depends_on.contains(&at) && view.faults[at].no_effect().is_some();
+                let was_slowed = blames_chain && is_deadline && view.faults[fault].exceeded_scope();
+                let is_premise = draft.depends_on.contains(&fault) && view.faults[fault].no_effect().is_some();
                 is_premise || is_concurrent && (is_expectation || was_slowed)
             }
             // A relayer or an indexer can affect any value that a scenario reads, but not the chain's progress.
@@ -170,19 +170,19 @@ impl Excuses {
                 until: None,
             }),
             Record::Fault { id, state, .. } => {
-                let Some(at) = view.faults.id_of(id) else { return };
+                let Some(fault) = view.faults.id_of(id) else { return };
                 if matches!(
                     state,
                     FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed
                 ) {
-                    self.listed.extend(Excuse::of_fault(view, at));
+                    self.listed.extend(Excuse::of_fault(view, fault));
                 }
                 for excuse in self
                     .listed
                     .iter_mut()
-                    .filter(|excuse| excuse.cause == Cause::FailedFault(at))
+                    .filter(|excuse| excuse.cause == Cause::FailedFault(fault))
                 {
-                    excuse.until = view.faults[at].revert_verified();
+                    excuse.until = view.faults[fault].revert_verified();
                 }
             }
             _ => {}

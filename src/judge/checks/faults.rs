@@ -118,7 +118,7 @@ fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> 
     if !tracked.impact().needs_running_targets() || tracked.impact().upgrades || tracked.repeat_of().is_some() {
         return None;
     }
-    let mut certain = view.quorum.safety().set.iter().map(|at| &view.faults[*at]);
+    let mut certain = view.quorum.safety().set.iter().map(|fault| &view.faults[*fault]);
     certain.find_map(|other| {
         let is_timed = other.step()? < step && matches!(other.fault().duration, FaultDuration::For(_));
         // Pausing a paused node extends the pause.

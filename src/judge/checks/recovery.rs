@@ -34,10 +34,10 @@ impl Check for Recovery {
         if view.run.interrupted() || self.result.is_some() {
             return;
         }
-        for at in view.faults.iter().map(FaultTrack::id) {
-            if self.chaos_deadline(view, at).is_some_and(|due| view.run.now() > due) {
-                self.judged_faults.insert(at);
-                report_chaos_targets(view, at, ledger);
+        for fault in view.faults.iter().map(FaultTrack::id) {
+            if self.chaos_deadline(view, fault).is_some_and(|due| view.run.now() > due) {
+                self.judged_faults.insert(fault);
+                report_chaos_targets(view, fault, ledger);
             }
         }
         let Some(since) = view.settle.catch_up().map(|catch_up| catch_up.since()) else {
@@ -113,14 +113,14 @@ impl Recovery {
         self.expired
     }
 
-    /// Returns the deadline by which the targets of the chaos fault at index `at` must catch up. `None` if the fault
+    /// Returns the deadline by which the targets of a chaos fault must catch up. `None` if the fault
     /// has failed or is not reverted yet, if its recovery is already judged, or if the chain is allowed to halt.
-    fn chaos_deadline(&self, view: &View, at: FaultId) -> Option<Ms> {
-        let tracked = &view.faults[at];
+    fn chaos_deadline(&self, view: &View, fault: FaultId) -> Option<Ms> {
+        let tracked = &view.faults[fault];
         let from = tracked
             .revert_verified()
             .filter(|_| tracked.step().is_none() && tracked.recovered().is_none())?;
-        if tracked.has_failed() || self.judged_faults.contains(&at) {
+        if tracked.has_failed() || self.judged_faults.contains(&fault) {
             return None;
         }
         Some(from.max(view.quorum.liveness().live_since?) + tracked.recovery_timeout())
@@ -159,12 +159,12 @@ impl Recovery {
     }
 }
 
-/// Reports the targets of the chaos fault at index `at` that have not recovered. Targets that another fault holds down
+/// Reports the targets of a chaos fault that have not recovered. Targets that another fault holds down
 /// are checked after that fault.
-fn report_chaos_targets(view: &View, at: FaultId, ledger: &mut Ledger) {
-    let tracked = &view.faults[at];
+fn report_chaos_targets(view: &View, fault: FaultId, ledger: &mut Ledger) {
+    let tracked = &view.faults[fault];
     let timeout = tracked.recovery_timeout();
-    for i in view.recovery().unrecovered_nodes(at) {
+    for i in view.recovery().unrecovered_nodes(fault) {
         let node = &view.nodes[i];
         if !node.started() || node.has_infra_error() || view.nodes.has_crashed(&view.run, i) {
             continue;
@@ -178,7 +178,7 @@ fn report_chaos_targets(view: &View, at: FaultId, ledger: &mut Ledger) {
             "{}; quorum height is {}{}",
             node.describe(),
             view.chain.quorum_height(),
-            view.recovery().describe_awaited_votes(at)
+            view.recovery().describe_awaited_votes(fault)
         );
         let draft = DraftFinding::new(
             FindingCode::LivenessNotRecovered,

@@ -491,7 +491,7 @@ fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
             .pop()
     };
     let set: Vec<FaultId> = scope.ids().iter().filter_map(latest).collect();
-    let repetitions = || set.iter().map(|at| &view.faults[*at]);
+    let repetitions = || set.iter().map(|fault| &view.faults[*fault]);
     let from = repetitions().filter_map(|tracked| tracked.verified()).max();
     let until = repetitions()
         .filter_map(FaultTrack::active_until)

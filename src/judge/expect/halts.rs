@@ -131,14 +131,17 @@ impl Rule for RecoveryRule {
         // The window starts when recovery can begin, or at the start of the step if nothing reverts the fault.
         let since = self.began.max(tracked.recovery_start());
         let timeout = self.timeout;
-        let recovered: Option<Vec<Ms>> = series.iter().map(|at| view.faults[*at].recovered()).collect();
+        let recovered: Option<Vec<Ms>> = series.iter().map(|fault| view.faults[*fault].recovered()).collect();
         let recovered = recovered.and_then(|times| times.into_iter().max());
         match recovered {
             Some(recovered) if recovered <= since + timeout => return Some(Decision::Met),
             None if view.run.now() <= since + timeout => return None,
             _ => {}
         }
-        let late = series.iter().copied().find(|at| view.faults[*at].recovered().is_none());
+        let late = series
+            .iter()
+            .copied()
+            .find(|fault| view.faults[*fault].recovered().is_none());
         let returning = view.recovery().unrecovered_nodes(late.unwrap_or(last));
         if late.is_some() {
             if let Some(i) = returning.iter().find(|i| view.nodes[**i].is_disconnected()) {
@@ -163,7 +166,7 @@ impl Rule for RecoveryRule {
             .faults
             .series(&self.of)
             .last()
-            .map(|at| view.faults[*at].recovery_start());
+            .map(|fault| view.faults[*fault].recovery_start());
         vec![self.began.max(start.unwrap_or_default()) + self.timeout]
     }
 
@@ -174,30 +177,30 @@ impl Rule for RecoveryRule {
     fn describe(&self, view: &View) -> String {
         let of = &self.of;
         let series = view.faults.series(of);
-        let late = |at: &&FaultId| view.faults[**at].recovered().is_none();
-        let Some(&at) = series.iter().find(late).or(series.last()) else {
+        let late = |fault: &&FaultId| view.faults[**fault].recovered().is_none();
+        let Some(&fault) = series.iter().find(late).or(series.last()) else {
             return format!("\"{of}\" is unknown");
         };
-        let tracked = &view.faults[at];
+        let tracked = &view.faults[fault];
         let of = &tracked.fault().id;
         match (tracked.revert_verified(), tracked.recovered(), tracked.catch_up()) {
             (Some(since), Some(recovered), _) => {
                 format!("recovered {} after the revert", format_duration(recovered.since(since)))
             }
-            (Some(_), None, Some(_)) if view.recovery().unrecovered_nodes(at).is_empty() => {
+            (Some(_), None, Some(_)) if view.recovery().unrecovered_nodes(fault).is_empty() => {
                 format!("other faults still affect every node that must recover from \"{of}\"")
             }
             (Some(_), None, Some(catch_up)) => {
                 let mark = catch_up.mark();
                 let returning = join_list(
                     view.recovery()
-                        .unrecovered_nodes(at)
+                        .unrecovered_nodes(fault)
                         .into_iter()
                         .map(|i| view.nodes[i].describe()),
                 );
                 let quorum = view.chain.quorum_height();
                 format!("waiting for {returning} to pass height {mark} and stay caught up; quorum height is {quorum}")
-                    + &view.recovery().describe_awaited_votes(at)
+                    + &view.recovery().describe_awaited_votes(fault)
             }
             _ => format!("the revert of \"{of}\" is not verified"),
         }

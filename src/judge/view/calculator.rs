@@ -49,7 +49,7 @@ impl Calculator<'_> {
         let absent = self.nodes.absent();
         let (while_recovering, without_quorum) = self.analyze(&set);
         // A reverted fault lets its targets lag for a while, but no longer lets the chain halt.
-        let active = Vec::from_iter(set.iter().copied().filter(|at| self.faults[*at].is_declared()));
+        let active = Vec::from_iter(set.iter().copied().filter(|fault| self.faults[*fault].is_declared()));
         let offline = self.nodes.ids_where(|i| self.nodes[i].may_be_offline());
         let (mut required, _) = self.analyze_without(&active, &offline);
         let finalizes = required == ExpectedLiveness::MustProgress;
@@ -66,7 +66,7 @@ impl Calculator<'_> {
                 allowance = allowance + limit.since(max_stall);
             }
             let mut remaining = set.clone();
-            remaining.retain(|at| self.faults[*at].revert_verified().is_none());
+            remaining.retain(|fault| self.faults[*fault].revert_verified().is_none());
             recovery_needs_finality = self.analyze(&remaining).0 == ExpectedLiveness::MustProgress;
         }
         let overruled_by = self.find_declared_halt(&active);
@@ -94,7 +94,7 @@ impl Calculator<'_> {
     /// Returns the view that follows `previous` if the faults in `set` are certainly active and the nodes `absent` have
     /// not started. Its grace period starts again only if an input has changed.
     fn safety_view(&self, previous: &SafetyView, set: Vec<FaultId>, absent: &[NodeId]) -> SafetyView {
-        let ids: Vec<&str> = set.iter().map(|at| self.faults[*at].first_id()).collect();
+        let ids: Vec<&str> = set.iter().map(|fault| self.faults[*fault].first_id()).collect();
         let overruled_by = find_declared_quorum(self.run.plan(), &ids);
         if set == previous.set
             && absent == previous.absent
@@ -172,7 +172,7 @@ impl Calculator<'_> {
     /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
     fn find_declared_halt(&self, set: &[FaultId]) -> Option<usize> {
         find_declared_halt(self.run.plan(), |id| match self.faults.id_of(id) {
-            Some(_) => set.iter().any(|at| self.faults[*at].matches_id(id)),
+            Some(_) => set.iter().any(|fault| self.faults[*fault].matches_id(id)),
             None => self
                 .memberships
                 .cut_of(self.run, self.faults, id)
@@ -214,7 +214,7 @@ impl Calculator<'_> {
             let only_slows_links = other.impact().on_links && other.impact().only_degrades();
             !only_slows_links || other.step().is_none() && chaos.margin > Ms(0)
         };
-        for other in in_effect.iter().map(|at| &self.faults[*at]).filter(takes_budget) {
+        for other in in_effect.iter().map(|fault| &self.faults[*fault]).filter(takes_budget) {
             let theirs = self.affected_by(other);
             if let Some(node) = targets.intersection(&theirs).next() {
                 let name = self.nodes[*node].name();

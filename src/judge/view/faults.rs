@@ -63,9 +63,9 @@ impl Faults {
         }
     }
 
-    /// Updates the targets of the fault at index `at` from the nodes that a record of this `state` names.
-    pub(super) fn update_targets(&mut self, run: &Run, at: FaultId, state: FaultState, named: &[NodeId]) {
-        let tracked = &mut self.tracks[at.0];
+    /// Updates the targets of `fault` from the nodes that a record of this `state` names.
+    pub(super) fn update_targets(&mut self, run: &Run, fault: FaultId, state: FaultState, named: &[NodeId]) {
+        let tracked = &mut self.tracks[fault.0];
         match state {
             FaultState::Dropped => tracked.dropped_targets.extend(named.iter().map(|i| (*i, run.now()))),
             // The record names the other nodes that the fault has affected.
@@ -76,20 +76,20 @@ impl Faults {
         }
     }
 
-    /// Records that the fault at index `at` has reached a new state, such as injected or reverted.
+    /// Records that `fault` has reached a new state, such as injected or reverted.
     pub(super) fn on_state(
         &mut self,
         run: &Run,
         nodes: &Nodes,
         chain: &Chain,
-        at: FaultId,
+        fault: FaultId,
         state: FaultState,
         detail: &str,
     ) {
         let now = run.now();
         let max_height = chain.max_height();
         let cut = self.cut_baseline(run, chain);
-        let tracked = &mut self.tracks[at.0];
+        let tracked = &mut self.tracks[fault.0];
         // Any other state implies that the fault was planned.
         if !matches!(state, FaultState::AlreadyEnded | FaultState::Skipped) {
             tracked.planned = tracked.planned.or(Some(now));
@@ -120,7 +120,7 @@ impl Faults {
             }
             // Probe results during the teardown are meaningless.
             FaultState::NoEffect | FaultState::ExceededScope | FaultState::RevertFailed if run.closed().is_some() => {}
-            FaultState::RevertFailed => self.on_revert_failed(run, nodes, at),
+            FaultState::RevertFailed => self.on_revert_failed(run, nodes, fault),
             // An extra effect may have caused the chain's failure, so it invalidates results as a missing effect does.
             FaultState::NoEffect | FaultState::ExceededScope => {
                 tracked.no_effect = tracked.no_effect.or(Some(now));
@@ -136,15 +136,15 @@ impl Faults {
 
     /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has
     /// worked.
-    fn on_revert_failed(&mut self, run: &Run, nodes: &Nodes, at: FaultId) {
-        let tracked = &self.tracks[at.0];
+    fn on_revert_failed(&mut self, run: &Run, nodes: &Nodes, fault: FaultId) {
+        let tracked = &self.tracks[fault.0];
         if nodes
             .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(run.now()))
             .is_some()
         {
-            self.tracks[at.0].failed.get_or_insert(run.now());
+            self.tracks[fault.0].failed.get_or_insert(run.now());
         } else {
-            self.tracks[at.0].revert_failed.get_or_insert(run.now());
+            self.tracks[fault.0].revert_failed.get_or_insert(run.now());
         }
     }
 
@@ -189,8 +189,8 @@ impl Faults {
 
     /// Marks the step's upgrade or rollback batches that contain node `i` as failed.
     pub(super) fn fail_batches(&mut self, run: &Run, step: usize, i: NodeId, rollback: bool) {
-        for at in self.batches_of(run, step, i, rollback) {
-            self.tracks[at.0].failed = Some(run.now());
+        for fault in self.batches_of(run, step, i, rollback) {
+            self.tracks[fault.0].failed = Some(run.now());
         }
     }
 
@@ -321,7 +321,7 @@ impl Faults {
         let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
         let faults = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
         let indices = faults.filter_map(|fault| self.id_of(&fault.id));
-        indices.filter(|at| self[*at].targets.contains(&i)).collect()
+        indices.filter(|fault| self[*fault].targets.contains(&i)).collect()
     }
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
@@ -475,7 +475,7 @@ impl Faults {
             let throughout = tracked.verified.is_some_and(|verified| verified <= since);
             tracked.impact.stops_running && tracked.fault.component.is_none() && tracked.applies_to(i) && throughout
         };
-        quorum.safety().set.iter().any(|at| applies(&self[*at]))
+        quorum.safety().set.iter().any(|fault| applies(&self[*fault]))
     }
 
     /// Whether the failure of `step` with this `code` needs no finding, because an existing finding about the step's

@@ -352,7 +352,7 @@ impl View {
     pub fn is_injected(&self, id: &str) -> bool {
         self.faults
             .id_of(id)
-            .is_some_and(|at| self.faults[at].injected().is_some())
+            .is_some_and(|fault| self.faults[fault].injected().is_some())
     }
 
     /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.

@@ -46,8 +46,8 @@ pub(crate) struct RecoveryStatus<'a> {
 impl RecoveryStatus<'_> {
     /// Returns the nodes that must recover from a fault: its targets and dependents, or all nodes for a partition.
     /// Nodes that another fault holds down or disconnects are excluded.
-    pub(super) fn must_recover(&self, at: FaultId) -> Vec<NodeId> {
-        let tracked = &self.faults[at];
+    pub(super) fn must_recover(&self, fault: FaultId) -> Vec<NodeId> {
+        let tracked = &self.faults[fault];
         // A batch still waits for nodes that are only slowed down.
         let batch = tracked.impact().upgrades;
         let takes_out = |impact: &Impact| impact.cuts_links || impact.explains_exit || impact.pauses;
@@ -60,7 +60,7 @@ impl RecoveryStatus<'_> {
                     && (!batch || takes_out(tracked.impact()))
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
-            let by = |other: &FaultTrack| other.id() != at && holds(other);
+            let by = |other: &FaultTrack| other.id() != fault && holds(other);
             let is_cut_off = tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
             // A fault on a seed node ends only when that node has recovered.
             let is_awaited =
@@ -80,9 +80,9 @@ impl RecoveryStatus<'_> {
     }
 
     /// Returns the nodes that have not recovered from a fault yet.
-    pub(crate) fn unrecovered_nodes(&self, at: FaultId) -> Vec<NodeId> {
-        let mut nodes = self.must_recover(at);
-        if let Some(catch_up) = self.faults[at].catch_up() {
+    pub(crate) fn unrecovered_nodes(&self, fault: FaultId) -> Vec<NodeId> {
+        let mut nodes = self.must_recover(fault);
+        if let Some(catch_up) = self.faults[fault].catch_up() {
             // The probe that verified the revert has seen the services pass their readiness checks.
             nodes.retain(|node| !self.nodes.is_service(*node));
             nodes.retain(|node| {
@@ -163,13 +163,13 @@ impl RecoveryStatus<'_> {
         })
     }
 
-    /// Returns a message suffix about the branch, the signatures or the finality that the recovery from the fault at
-    /// index `at` needs; empty if it needs none.
-    pub(crate) fn describe_awaited_votes(&self, at: FaultId) -> String {
-        let Some(height) = self.faults[at].catch_up().map(CatchUp::mark) else {
+    /// Returns a message suffix about the branch, the signatures or the finality that the recovery from
+    /// `fault` needs; empty if it needs none.
+    pub(crate) fn describe_awaited_votes(&self, fault: FaultId) -> String {
+        let Some(height) = self.faults[fault].catch_up().map(CatchUp::mark) else {
             return String::new();
         };
-        let mut silent = self.unrecovered_nodes(at);
+        let mut silent = self.unrecovered_nodes(fault);
         if let Some(divergence) = silent.iter().find_map(|i| self.describe_divergence(*i, height)) {
             return format!("; {divergence}");
         }
@@ -188,10 +188,10 @@ impl RecoveryStatus<'_> {
     /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
     /// height has reached `goal`.
     pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
-        let Some(at) = self.faults.id_of(id) else {
+        let Some(fault) = self.faults.id_of(id) else {
             return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };
-        let tracked = &self.faults[at];
+        let tracked = &self.faults[fault];
         if let Some(node) = self.faults.find_exited(self.nodes, tracked.targets()) {
             return GateStatus::Exited(node);
         }
@@ -200,7 +200,7 @@ impl RecoveryStatus<'_> {
             // A node that caught up once may have stalled since.
             tracked.targets().iter().copied().find(|i| !self.follows_quorum(*i))
         } else {
-            let returning = self.unrecovered_nodes(at);
+            let returning = self.unrecovered_nodes(fault);
             returning.first().or(tracked.targets().first()).copied()
         };
         match lagging {
@@ -208,7 +208,7 @@ impl RecoveryStatus<'_> {
             lagging => {
                 let name = lagging.map(|i| self.nodes[i].name().clone());
                 let heights = self.nodes.describe_heights();
-                let finality = self.describe_awaited_votes(at);
+                let finality = self.describe_awaited_votes(fault);
                 GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
             }
         }
@@ -236,7 +236,7 @@ impl RecoveryStatus<'_> {
         let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
         let progress = |node: &NodeTrack| {
             let i = node.id();
-            let is_held_down = remaining.iter().any(|at| self.faults[*at].applies_to(i));
+            let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(i));
             let is_up =
                 node.started() && !node.has_infra_error() && !self.nodes.has_crashed(self.run, i) && !is_held_down;
             if required != ExpectedLiveness::MustProgress || !is_up || without_quorum.contains(&i) {
