@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use nix::sys::stat::Mode;
@@ -15,7 +17,7 @@ use trialnet_model::assertions::{INVALID, OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE, t
 
 /// A directory for pipes that, unlike `/tmp`, is writable in every container.
 pub(crate) const SHARED_MEMORY: &str = "/dev/shm";
-/// The bytes that tell the reading thread to stop. JSON cannot contain them.
+/// The bytes that tell the reading thread to stop.
 const END: &[u8] = b"\0\n";
 
 /// A named pipe, and the thread that reads it. Dropping it waits until everything written so far has been read.
@@ -23,6 +25,8 @@ const END: &[u8] = b"\0\n";
 pub(crate) struct AssertionPipe {
     pipe: NamedTempFile,
     thread: Option<JoinHandle<()>>,
+    /// Whether [`END`] comes from the drop. A process may write the same bytes.
+    is_closing: Arc<AtomicBool>,
 }
 
 impl AssertionPipe {
@@ -45,10 +49,12 @@ impl AssertionPipe {
         })?;
         command.env(OUTPUT_VARIABLE, pipe.path());
         let mut reader = BufReader::new(pipe.as_file().try_clone()?);
+        let is_closing = Arc::new(AtomicBool::new(false));
+        let closing = Arc::clone(&is_closing);
         let read = move || {
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line).is_ok() {
-                if let Some(last) = line.strip_suffix(END) {
+                if let Some(last) = line.strip_suffix(END).filter(|_| closing.load(Ordering::SeqCst)) {
                     // A killed process may leave half a line.
                     return (to_log_lines(last).filter(|text| !text.starts_with(INVALID))).for_each(on_line);
                 }
@@ -58,12 +64,17 @@ impl AssertionPipe {
             on_line(format!("{INVALID}the pipe could not be read"));
         };
         let thread = Some(std::thread::Builder::new().name("assertions".to_owned()).spawn(read)?);
-        Ok(Self { pipe, thread })
+        Ok(Self {
+            pipe,
+            thread,
+            is_closing,
+        })
     }
 }
 
 impl Drop for AssertionPipe {
     fn drop(&mut self) {
+        self.is_closing.store(true, Ordering::SeqCst);
         if self.pipe.write_all(END).is_ok() {
             drop(self.thread.take().map(JoinHandle::join));
         }

@@ -3,9 +3,9 @@
 //!
 //! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
-#[cfg(target_os = "linux")]
 mod assertions;
 pub mod binary;
+#[cfg(target_os = "linux")]
 mod clock;
 pub mod corrupt;
 pub mod cpu_wait;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{Ibc, Route};
-use trialnet_judge::Judge;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::ibc::{ChannelEscrow, Transfer};
 use trialnet_model::reading::Reading;

@@ -253,17 +253,18 @@ impl Logs {
     /// the index of the `expect.log` step that waits for this, or `None` at the end of the run.
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let search = lock(&self.search).clone();
+        // At the end of the run, the other logs are read too, because a fatal error may be in their last lines.
+        let others = search
+            .sources
+            .iter()
+            .filter(|source| step.is_none() && !source.patterns.is_empty());
+        let mut others = BTreeSet::from_iter(others.map(|source| &source.node));
+        others.retain(|node| !search.nodes.contains(*node));
         let reading = async {
-            if step.is_none() {
-                // A fatal error may be in the last lines, but an unreachable log must not delay the others for long.
-                let others = search.sources.iter().filter(|source| !source.patterns.is_empty());
-                let others = BTreeSet::from_iter(others.map(|source| &source.node));
-                let others = others.into_iter().filter(|node| !search.nodes.contains(*node));
-                let syncing = join_all(others.map(|node| self.backend.sync_logs(node)));
-                drop(tokio::time::timeout(FATAL_SYNC_TIMEOUT.duration().min(timeout.duration() / 2), syncing).await);
-            }
+            let mut gaps = self
+                .sync_briefly(&others, FATAL_SYNC_TIMEOUT.min(Ms(timeout.0 / 2)))
+                .await;
             let synced = join_all(search.nodes.iter().map(|node| self.backend.sync_logs(node))).await;
-            let mut gaps = Gaps::new();
             for reader in &search.readers {
                 gaps.extend(match step {
                     Some(_) => reader.catch_up().await?,
@@ -276,9 +277,22 @@ impl Logs {
         };
         let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
         let late = |node: &NodeName| (node.clone(), format!("reading the log timed out after {timeout}"));
-        let gaps: Gaps = gaps.unwrap_or_else(|| search.nodes.iter().map(late).collect());
-        if search.has_expectation {
+        let gaps: Gaps = gaps.unwrap_or_else(|| search.nodes.iter().chain(others).map(late).collect());
+        if search.has_expectation || !gaps.is_empty() {
             self.engine.record(Record::LogsRead { step, gaps });
         }
+    }
+
+    /// Fetches the last lines of `nodes`, and returns those whose log could not be fetched within `timeout`.
+    async fn sync_briefly(&self, nodes: &BTreeSet<&NodeName>, timeout: Ms) -> Gaps {
+        let sync = async |node: &NodeName| {
+            let reason = match tokio::time::timeout(timeout.duration(), self.backend.sync_logs(node)).await {
+                Ok(synced) => synced.err()?.to_string(),
+                Err(_) => format!("reading the log timed out after {timeout}"),
+            };
+            Some((node.clone(), reason))
+        };
+        let gaps = join_all(nodes.iter().map(|node| sync(node))).await;
+        gaps.into_iter().flatten().collect()
     }
 }

@@ -22,8 +22,8 @@ pub(crate) struct MissingTxs<'a> {
     pub(crate) oldest_indexed: u64,
     /// Whether the node's current process is known to have found the transaction.
     pub(crate) has_kept_running: bool,
-    /// The height up to which the node has been shown to have pruned its blocks.
-    pruned: u64,
+    /// The height below which the node has been shown to have pruned its blocks.
+    pruned_below: u64,
     /// The time by which the index entries of the other nodes must have expired too.
     deadline: Instant,
 }
@@ -36,15 +36,21 @@ impl<'a> MissingTxs<'a> {
             rpc: &network.rpc[node],
             oldest_indexed: u64::MAX,
             has_kept_running: false,
-            pruned: 0,
+            pruned_below: 0,
             deadline: Instant::now() + (LOOKUP_TIMEOUT + network.plan.network.block_time * 2).duration(),
         }
     }
 
     /// Returns whether the node has lost the transaction `hash` of the block at `height`; `None` if that is unknown.
     pub(crate) async fn is_lost(&mut self, hash: &str, height: u64) -> Option<bool> {
-        if height <= self.pruned || find_pruning_boundary(self.rpc, Query::Headers, height).await.is_some() {
-            self.pruned = self.pruned.max(height);
+        if height >= self.pruned_below {
+            // The search begins at the first block, so that a hole at `height` does not count as pruning.
+            let first = self.network.plan.network.initial_height.unwrap_or(1);
+            self.pruned_below = find_pruning_boundary(self.rpc, Query::Headers, first)
+                .await
+                .unwrap_or(0);
+        }
+        if height < self.pruned_below {
             return Some(false);
         }
         if !self.is_missing_from_final_chain(hash, height).await {

@@ -85,12 +85,13 @@ impl FatalLines {
                 pattern, line, written, ..
             } if !assertions::PATTERNS.contains(&pattern.as_str()) => {
                 let at = written.unwrap_or(view.run.now());
-                let searches = Vec::from_iter(log_expectations(view, i).filter(|(own, _)| own.to_string() == *pattern));
-                let is_accounted_for = !searches.is_empty()
+                let is_search = log_expectations(view, i).any(|(_, own, _)| own.to_string() == *pattern);
+                let is_accounted_for = is_search
                     || self.is_caused_by_trialnet(view, i, at)
                     || view.upgrade_halts().may_halt_unrecognized(i);
                 let lines = self.pending.entry(i).or_default();
-                if searches.iter().any(|(_, window)| *window != Window::Never) {
+                if is_expected(view, i, at, pattern, line) {
+                    // A line has one record for each pattern that it matches.
                     lines.retain(|(_, other)| other != line);
                 } else if !is_accounted_for && lines.len() < MAX_PENDING {
                     lines.push((at, line.clone()));
@@ -110,7 +111,11 @@ impl FatalLines {
         }
         let applies = |tracked: &FaultTrack| {
             let impact = tracked.impact();
-            let is_dependency = has_several || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
+            // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
+            let may_hold_lock =
+                impact.removes_pods && (!impact.one_shot || view.run.plan().is_attached(view.nodes[i].name()));
+            let is_dependency =
+                has_several || may_hold_lock || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
             // A fault that explains a node which it does not target acts on a service that the node requires.
             let is_cause = !tracked.targets().contains(&i) || impact.explains_exit && is_dependency;
             let has_just_ended = tracked.revert_verified().is_some_and(|ended| at <= ended + MAX_GAP);
@@ -120,29 +125,43 @@ impl FatalLines {
     }
 }
 
-/// Returns the pattern and the window of each `expect.log` step that searches the log of node `i`.
-fn log_expectations(view: &View, i: NodeId) -> impl Iterator<Item = (&LogPattern, Window)> {
-    let expectations = (0..view.run.plan().steps.len()).filter_map(|step| view.run.expectation(step));
+/// Returns the index, the pattern and the window of each `expect.log` step that searches the log of node `i`.
+fn log_expectations(view: &View, i: NodeId) -> impl Iterator<Item = (usize, &LogPattern, Window)> {
     let name = view.nodes[i].name();
-    expectations
-        .filter(move |expect| expect.nodes.as_ref().is_none_or(|nodes| nodes.contains(name)))
-        .filter_map(|expect| match &expect.condition {
-            Condition::Log(pattern) => Some((pattern, expect.window)),
+    (0..view.run.plan().steps.len()).filter_map(move |step| {
+        let expect = view.run.expectation(step)?;
+        let is_searched = expect.nodes.as_ref().is_none_or(|nodes| nodes.contains(name));
+        match &expect.condition {
+            Condition::Log(pattern) if is_searched => Some((step, pattern, expect.window)),
             _ => None,
-        })
+        }
+    })
 }
 
-/// Reports a fatal line of node `i`, unless the scenario expects it or another finding covers it.
+/// Whether an `expect.log` step asks for a `line` of node `i` that matched `pattern` at the time `at`: the line can
+/// meet that step, or the step names this very fatal error.
+fn is_expected(view: &View, i: NodeId, at: Ms, pattern: &str, line: &str) -> bool {
+    let can_meet = |step: usize| {
+        let has_begun = |earlier: usize| view.steps[earlier].began().is_some_and(|began| began <= at);
+        let last_action = (0..step).rfind(|earlier| !view.run.is_expect(*earlier));
+        last_action.is_none_or(has_begun) && view.steps[step].ended().is_none_or(|ended| at <= ended)
+    };
+    let mut expectations = log_expectations(view, i).filter(|(.., window)| *window != Window::Never);
+    expectations.any(|(step, own, _)| match own {
+        _ if own.to_string() == pattern => can_meet(step),
+        LogPattern::Contains(text) => line.contains(text) && (can_meet(step) || text.contains(pattern)),
+        LogPattern::Matches(_) => false,
+    })
+}
+
+/// Reports a fatal line of node `i`, unless another finding covers it.
 fn judge_line(view: &View, i: NodeId, at: Ms, line: &str, ledger: &mut Ledger) {
-    let is_expected = log_expectations(view, i).any(|(pattern, window)| {
-        window != Window::Never && matches!(pattern, LogPattern::Contains(text) if line.contains(text))
-    });
     let covers =
         |entry: &FindingEntry| entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == i);
     // The finding of a network that never became ready quotes the line.
     let is_covered =
         view.run.ready().is_none() || view.nodes[i].has_infra_error() || ledger.findings().entries().iter().any(covers);
-    if is_expected || is_covered {
+    if is_covered {
         return;
     }
     let draft = DraftFinding::new(

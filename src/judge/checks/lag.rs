@@ -19,6 +19,8 @@ use crate::view::nodes::NodeId;
 const MAX_LAG: CheckId = CheckId::Invariant(Invariant::MaxLag);
 /// A node is reported as lagging once it exceeds `max_lag` in this many consecutive polls.
 const LAG_SAMPLES: u32 = 3;
+/// The sequential messages with which a node fetches one block. If they fit in a block time, a delayed node catches up.
+const MESSAGES_PER_SYNCED_BLOCK: u64 = 4;
 /// By how many blocks a delayed node may fall short of the pace that the delay allows, because blocks arrive in bursts.
 const PACE_TOLERANCE: u64 = 2;
 
@@ -115,6 +117,7 @@ impl NodeLag {
         let held_back = time_per_block.div_ceil(view.run.plan().network.block_time.0.max(1));
         let (since, height) = self.last_in_range;
         let due = height.saturating_add(sample.sent.since(since).0 / time_per_block);
-        excess <= held_back || sample.height.saturating_add(PACE_TOLERANCE) >= due
+        let limits_pace = delay * MESSAGES_PER_SYNCED_BLOCK > view.run.plan().network.block_time;
+        excess <= held_back || limits_pace && sample.height.saturating_add(PACE_TOLERANCE) >= due
     }
 }

@@ -8,7 +8,7 @@ use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
-use crate::obligations::Obligations;
+use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::exemptions::Exemption;
@@ -67,7 +67,14 @@ impl Check for Restarts {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        vec![Obligations::continuous(RESTARTS, each_polled_node(view))]
+        let mut obligations = each_polled_node(view);
+        for (subject, obligation) in &mut obligations {
+            let gap = subject.and_then(|i| view.logs.reads().get(&None)?.get(view.nodes[i].name()));
+            if let (Some(reason), Obligation::Evaluated) = (gap, &obligation) {
+                *obligation = Obligation::Waived(format!("no exit, but the log may hide a fatal error: {reason}"));
+            }
+        }
+        vec![Obligations::continuous(RESTARTS, obligations)]
     }
 }
 

@@ -118,3 +118,24 @@ fn only_a_long_hold_excuses_a_stall() {
         );
     }
 }
+
+#[test]
+fn missing_old_blocks_after_a_disk_fault_are_pruned_only_if_another_node_prunes() {
+    for (pruning, verdict) in [
+        (&[1][..], Verdict::Inconclusive),
+        (&[1, 2], Verdict::Passed),
+        (&[2], Verdict::Passed),
+    ] {
+        let mut plan = plan(4);
+        let step = plan.with_fault("disk", sample::READ_ONLY, &[1], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.inject(step);
+        sim.revert("disk");
+        sim.run(1000);
+        for node in names(pruning) {
+            let (query, below) = (Query::Headers, 4);
+            sim.push(Record::Pruned { node, query, below });
+        }
+        assert_eq!(sim.finish().verdict, verdict, "{pruning:?}");
+    }
+}

@@ -96,7 +96,8 @@ fn a_delay_can_slow_a_node_down_but_cannot_stop_it() {
         summarize(&lag_under_delay(100, 100).findings),
         ["LivenessFailed liveness/lag of 3 at 12"]
     );
-    assert_eq!(lag_under_delay(10, 5).findings[0].code, "liveness/lag");
+    // A delay of a quarter of the block time does not limit the pace.
+    assert_eq!(lag_under_delay(50, 2).findings[0].code, "liveness/lag");
 }
 
 #[test]

@@ -51,6 +51,8 @@ fn a_fault_accounts_for_a_fatal_line_only_if_it_takes_away_what_the_process_need
         (sample::READ_ONLY, 2, false, false),
         (sample::KILL, 1, false, false),
         (sample::KILL, 1, true, true),
+        (sample::remove_pod(Removal::Force), 1, false, true),
+        (sample::remove_pod(Removal::Evict), 1, false, false),
     ] {
         let mut plan = plan(4);
         let step = plan.with_fault("f", fault.clone(), &[target], FaultDuration::UntilHealed);
@@ -105,4 +107,32 @@ fn a_proposal_without_an_upgrade_accounts_for_fatal_lines_only_at_its_height() {
         sim.run(4000);
         assert_eq!(sim.codes(), codes);
     }
+}
+
+#[test]
+fn a_log_expectation_accounts_for_other_text_of_a_fatal_line_only_during_its_step() {
+    for (text, codes) in [("range", &["liveness/fatal-error"][..]), ("panic: ", &[])] {
+        let mut plan = plan(4);
+        let pattern = LogPattern::Contains(format!("{text}{}", PANIC.split_once(text).unwrap().1));
+        let step = plan.with_expect(Condition::Log(pattern.clone()), Some(&[1]), Window::Within(Ms(1000)));
+        let mut sim = Sim::up(&plan);
+        log_line(&mut sim, 1, &pattern.to_string(), "an ordinary line");
+        sim.expect(step, BLOCK);
+        sim.run(1000);
+        log_panic(&mut sim);
+        log_line(&mut sim, 1, &pattern.to_string(), PANIC);
+        sim.run(4000);
+        assert_eq!(sim.codes(), codes, "{pattern}");
+    }
+}
+
+#[test]
+fn an_incomplete_log_does_not_count_as_free_of_fatal_lines() {
+    let mut sim = Sim::up(&plan(4));
+    sim.push(Record::LogsRead {
+        step: None,
+        gaps: [(names(&[1]).concat(), "the stream broke".to_owned())].into(),
+    });
+    let expected = [(ObligationState::Waived, 1), (ObligationState::Held, 3)];
+    assert_eq!(states(&sim.finish(), "restarts"), expected);
 }

@@ -83,7 +83,8 @@ impl View {
 
     /// Returns the latest time at which the quorum height provably had not grown; `None` if too few nodes were
     /// observed.
-    pub(crate) fn stall_confirmed_until(&self) -> Option<Ms> {
+    #[must_use]
+    pub fn stall_confirmed_until(&self) -> Option<Ms> {
         self.chain
             .height_confirmed_until(&self.run, &self.nodes, &self.quorum, self.chain.quorum_height())
     }

@@ -268,6 +268,9 @@ impl Audit {
                 "{} could not be read, starting at {first}",
                 trialnet_model::count(missing.len() as u64, "height")
             ),
+            None if let Some(id) = self.find_damage_like_pruning(view, i, query) => {
+                format!("it lacks its oldest heights after \"{id}\", and no node without a disk fault prunes")
+            }
             None if invariant == Invariant::ParentLink && self.reported[&(i, query)].lacks_parent => {
                 "its headers lack the hash of their parent".to_owned()
             }
@@ -287,6 +290,25 @@ impl Audit {
         };
         let draft = missing_data_draft(view, query, observed + &view.nodes.describe_invalid_response(i, query));
         Obligation::unchecked(draft.on_node(i).at_height(missing.first().copied()))
+    }
+
+    /// Returns the ID of a disk fault that may have damaged the heights which node `i` seems to have pruned. The two
+    /// look alike, so only a node without such a fault shows that the chain prunes.
+    fn find_damage_like_pruning<'a>(&self, view: &'a View, i: NodeId, query: Query) -> Option<&'a str> {
+        let has_pruned = |node: NodeId| {
+            let reported = self.reported.get(&(node, query));
+            reported.is_some_and(|reported| reported.pruned_below > first_height(view))
+        };
+        let find_damage = |node: NodeId| {
+            view.faults.iter().find(|tracked| {
+                let loses_writes = tracked.impact().discards_writes || tracked.impact().blocks_writes;
+                loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
+            })
+        };
+        let damage = find_damage(i).filter(|_| has_pruned(i))?;
+        let undamaged = view.nodes.ids_where(|other| find_damage(other).is_none());
+        let is_alone = !undamaged.is_empty() && !undamaged.into_iter().any(has_pruned);
+        is_alone.then_some(&damage.fault().id)
     }
 
     /// Describes the audited heights, such as `heights 1-212 (validator-2 pruned 1-150)`.
