@@ -21,7 +21,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
 use trialnet_model::process::NodeState;
 use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
-use trialnet_model::{BackendKind, NodeName};
+use trialnet_model::{BackendKind, Invariant, NodeName};
 use trialnet_report::run_dir::{LOGS, RunDir};
 
 #[tokio::main(flavor = "current_thread")]
@@ -34,7 +34,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         backend: BackendKind::Kubernetes,
     };
     let loaded = trialnet_scenario::load(&file, &options)?;
-    let plan = loaded.plan.into_first();
+    let mut plan = loaded.plan.into_first();
+    // The nodes have no processes that could be stopped.
+    plan.invariants.disabled.insert(Invariant::CleanShutdown);
     let Some(path) = args.next() else {
         return Ok(server::serve(&plan).await?);
     };

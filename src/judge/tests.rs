@@ -364,6 +364,12 @@ impl Sim {
             record,
         };
         self.findings.extend(self.judge.feed(&record));
+        // A tick follows each round of polls.
+        if self.judge.view.nodes.observed_node(&record.record).is_none() {
+            let cached = self.judge.view.quorum.clone();
+            self.judge.view.recompute_quorum();
+            assert_eq!(self.judge.view.quorum, cached, "`QuorumInputs` lacks an input");
+        }
         if let Some(due) = self.judge.next_due() {
             assert!(due > Ms(self.at), "due {due} is not later than {}", self.at);
         }

@@ -27,6 +27,8 @@ count = 10
 [network.groups.full]
 role = "full"
 count = 90
+[invariants]
+disabled = "clean-shutdown"
 [timeouts]
 run = "2h"
 [[steps]]

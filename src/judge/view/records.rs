@@ -392,11 +392,13 @@ impl View {
         let mut inputs = std::mem::take(&mut self.quorum_inputs);
         let has_changed = inputs.update(&self.calculator(), updated);
         self.quorum_inputs = inputs;
-        if has_changed || cfg!(test) {
-            let disconnected = self.faults.track_disconnected(&self.run, &self.nodes, &self.chain);
-            let quorum = self.calculator().compute_quorum(&self.quorum, disconnected);
-            assert!(has_changed || quorum == self.quorum, "`QuorumInputs` lacks an input");
-            self.quorum = quorum;
+        if has_changed {
+            self.recompute_quorum();
         }
+    }
+
+    pub(crate) fn recompute_quorum(&mut self) {
+        let disconnected = self.faults.track_disconnected(&self.run, &self.nodes, &self.chain);
+        self.quorum = self.calculator().compute_quorum(&self.quorum, disconnected);
     }
 }

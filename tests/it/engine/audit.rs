@@ -25,7 +25,7 @@ async fn run_with_defects(plan: Plan, defects: &[(From, &[usize], NodeDefect)]) 
     } else {
         trialnet_chain::chain_by_name("devnode")
     };
-    run_with_chain(chain, plan, Tamper::None, |memory, _, event| {
+    let run = run_with_chain(chain, plan, Tamper::None, |memory, _, event| {
         let Event::Record(TimedRecord { record, .. }) = event else {
             return;
         };
@@ -42,8 +42,8 @@ async fn run_with_defects(plan: Plan, defects: &[(From, &[usize], NodeDefect)]) 
                 memory.add_defect(&format!("validator-{node}"), defect);
             }
         }
-    })
-    .await
+    });
+    Box::pin(run).await
 }
 
 fn wait(seconds: u64) -> (&'static str, Action) {

@@ -1,7 +1,7 @@
 //! Detects when the [`Quorum`](super::Quorum) must be computed again, by comparing its inputs with the previous ones.
 //!
-//! The calculation is too slow to run for every record. The unit tests do run it every time, and fail if its result
-//! changes while these inputs do not.
+//! The calculation is too slow to run for every record. The unit tests run it more often, and fail if its result
+//! has changed while these inputs have not.
 
 use std::sync::Arc;
 
