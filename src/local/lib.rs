@@ -258,6 +258,7 @@ impl Shared {
             );
         }
         // A node that waits for its disk server is not ready to run, so only the server shows the lack of CPU time.
+        #[cfg(target_os = "linux")]
         for (name, server) in lock(&self.disk_servers).iter() {
             nodes.insert(server.pid(), (name.clone(), "disk server".to_owned()));
         }

@@ -81,10 +81,12 @@ fn describe(assertion: &Assertion) -> String {
     if assertion.hit && is_true {
         format!("{REACHED}{message}")
     } else if assertion.hit && is_required {
-        let file = location["file"].as_str().unwrap_or("?");
+        let location = (location["file"].as_str()).map(|file| format!("; at {file}:{}", location["begin_line"]));
+        let details = (!details.is_null()).then(|| format!("; details: {details}"));
         format!(
-            "{FAILED}{message}; at {file}:{}; details: {details}",
-            location["begin_line"]
+            "{FAILED}{message}{}{}",
+            location.unwrap_or_default(),
+            details.unwrap_or_default()
         )
     } else if *must_hit {
         format!("{GOAL}{message}")

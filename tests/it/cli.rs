@@ -318,7 +318,11 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(?m)^ *\+?\d+\.\d+s  ", "   TIME  "),
     (r"\d+(\.\d+)?m?s after ready", "TIME after ready"),
     (r"\(\d+(\.\d+)?s\)", "(TIME)"),
-    // The width of the numbers decides where this line wraps.
+    // The width of the numbers decides where these lines wrap.
+    (
+        r"exempt\s+for\s+\S+\s+of\s+\S+\s+\(kill\s+",
+        "exempt for TIME of TIME (kill ",
+    ),
     (r"(?m)^(  faults .*)\n {13}", "$1 "),
     (
         r"(up|verified|recovered|for|in) (after |in )?(\d+\.\d+s|\d+ ms)",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, Sample};
-use trialnet_model::{Invariant, Ms};
+use trialnet_model::{Invariant, Ms, count};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
@@ -45,7 +45,8 @@ impl Check for Lag {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        vec![Obligations::continuous(MAX_LAG, each_polled_node(view))]
+        let extent = format!("limit {}", count(view.run.plan().invariants.max_lag, "block"));
+        vec![Obligations::continuous(MAX_LAG, each_polled_node(view)).with_extent(extent)]
     }
 }
 

@@ -110,7 +110,7 @@ impl Responses {
 }
 
 fn zero_power_draft(view: &View, i: NodeId, since: Ms, until: Ms) -> DraftFinding {
-    let expected = "a validator set with voting power, as no fault targets this node";
+    let expected = "a validator set with voting power, as no active fault prevents it";
     let observed = format!(
         "the node reported a validator set without any voting power for {}",
         format_duration(until.since(since))
@@ -174,7 +174,7 @@ fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
         true => "a connection from trialnet to the node",
         false => "an RPC response",
     };
-    let expected = format!("{expected} at least every {timeout}, as no fault targets this node");
+    let expected = format!("{expected} at least every {timeout}, as no active fault prevents it");
     let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
     draft.on_node(i).at_height(node.polls().max_height()).into()
 }

@@ -70,7 +70,7 @@ fn pruned_heights_are_reported_and_not_requested() {
     });
     let report = sim.tear_down();
     assert_passed(&report);
-    assert_eq!(extent(&report, "fork"), "heights 1-27 (validator-2 pruned 1-10)");
+    assert_eq!(extent(&report, "fork"), "heights 1-27 (validator-2 later pruned 1-10)");
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn the_nodes_that_must_recover_depend_on_the_fault() {
         let unrecovered = view
             .recovery()
             .unrecovered_nodes(view.faults.iter().next().unwrap().id());
-        assert_eq!(view.nodes.names(&unrecovered), names(&awaited), "{targets:?}");
+        assert_eq!(view.nodes.names(&unrecovered), names(awaited), "{targets:?}");
     }
 }
 

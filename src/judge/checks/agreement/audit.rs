@@ -333,7 +333,14 @@ impl Audit {
         );
         if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
             let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(i, _)| i)), 2);
-            extent = format!("{extent} ({names} pruned {first}-{})", last.min(below - 1));
+            let pruned = first..=last.min(below - 1);
+            let was_read = |(i, _): &(NodeId, u64)| self.reported[&(*i, query)].ever.gaps(&pruned).next().is_none();
+            let verb = if pruning.iter().all(was_read) {
+                "later pruned"
+            } else {
+                "pruned"
+            };
+            extent = format!("{extent} ({names} {verb} {first}-{})", pruned.end());
         }
         extent
     }
