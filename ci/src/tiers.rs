@@ -1,5 +1,6 @@
 //! The four test tiers of the CI gate. `CONTRIBUTING.md` says what belongs in each.
 
+use std::collections::HashSet;
 use std::process::Command;
 
 use crate::command::{self, cargo, run};
@@ -8,11 +9,11 @@ use crate::nextest::{self, Nextest};
 /// Names the kubeconfig context that tests may use. Without it, nothing here contacts a cluster.
 pub(crate) const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 
-/// Checks formatting, lints, documentation, licences, the features of a release, and that other platforms compile.
+/// Checks formatting, lints, documentation, licences, the features of dependencies, and that other platforms compile.
 pub(crate) fn run_static() -> Result<(), String> {
     command::require_subcommand("deny")?;
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
-    check_release_features()?;
+    check_shared_features()?;
     // `--all-targets` leaves out the test targets that have `test = false`.
     for targets in ["--all-targets", "--test=*"] {
         run(cargo(&["clippy", "--workspace", targets, "--quiet"]).args(["--", "-D", "warnings"]))?;
@@ -23,14 +24,19 @@ pub(crate) fn run_static() -> Result<(), String> {
     run(cargo(&["deny", "--all-features", "check"]).args(["bans", "licenses", "sources"]))
 }
 
-/// Checks that no released binary has the `test-support` feature, which can disable fault injection.
-fn check_release_features() -> Result<(), String> {
-    let mut command = cargo(&["tree", "--package=trialnet", "--package=trialnet-pod"]);
-    let tree = command::read_output(command.args(["--edges=normal", "--prefix=none", "--format={lib} {f}"]))?;
-    let has_feature = |line: &&str| line.starts_with("trialnet") && line.contains("test-support");
-    match tree.lines().find(has_feature) {
+/// Checks that the tests use each crate of the binary with the same features, so that `cargo test` compiles none again.
+fn check_shared_features() -> Result<(), String> {
+    let list_crates = |selection: [&str; 2]| {
+        let tree = command::read_output(cargo(&["tree", "--prefix=none", "--format={p} {f}"]).args(selection));
+        // Cargo marks a crate that it has listed before.
+        tree.map(|tree| tree.replace(" (*)", ""))
+    };
+    let of_binary = list_crates(["--package=trialnet", "--edges=normal,build"])?;
+    let of_tests = list_crates(["--workspace", "--edges=normal,build,dev"])?;
+    let of_tests: HashSet<&str> = of_tests.lines().collect();
+    match of_binary.lines().find(|line| !of_tests.contains(line)) {
         Some(line) => Err(format!(
-            "a release build enables `test-support` ({line}); enable it only in [dev-dependencies]"
+            "the tests add features to `{line}`; enable them in the [dependencies] of the root package too"
         )),
         None => Ok(()),
     }

@@ -37,8 +37,6 @@ pub mod snapshots;
 mod sockets;
 pub mod stress;
 pub mod supervise;
-#[cfg(feature = "test-support")]
-pub mod test_support;
 pub mod tunnel;
 pub mod udp_probe;
 #[cfg(target_os = "linux")]

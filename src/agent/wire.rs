@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 
-pub use self::client::Client;
+pub use self::client::{Client, REQUEST_REWRITER};
 pub use self::helper::Helper;
 pub use self::server::{Responder, Server};
 

@@ -32,7 +32,7 @@ mod render;
 mod rlp;
 mod rlpx;
 pub mod rpc;
-#[cfg(any(test, feature = "test-support"))]
+#[doc(hidden)]
 pub mod sample;
 pub mod saved_state;
 pub mod service;

@@ -41,7 +41,7 @@ pub mod query;
 pub mod quorum;
 pub mod reading;
 pub mod record;
-#[cfg(any(test, feature = "test-support"))]
+#[doc(hidden)]
 pub mod sample;
 pub mod secrets;
 pub mod sent;

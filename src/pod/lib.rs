@@ -44,9 +44,6 @@ pub enum Command {
     MonitorClusters(monitor::MonitorArgs),
     /// Run a node of the built-in test chain.
     Devnode(trialnet_devnode::DevnodeArgs),
-    /// Run a fake node for trialnet's own tests.
-    #[cfg(feature = "test-support")]
-    Testnode(trialnet_agent::test_support::testnode::TestnodeArgs),
 }
 
 impl Command {
@@ -68,8 +65,6 @@ impl Command {
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
             Self::ObservePod(args) => observe::pod::run(&args, |name| Registry::current().get(name)),
-            #[cfg(feature = "test-support")]
-            Self::Testnode(args) => trialnet_agent::test_support::testnode::run(args),
             Self::Devnode(args) => match trialnet_devnode::main(args) {
                 Ok(()) => ExitCode::SUCCESS,
                 // The devnode has already logged the error.

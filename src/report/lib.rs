@@ -25,6 +25,5 @@ mod timings;
 pub mod ui;
 mod view;
 
-#[cfg(any(test, feature = "test-support"))]
 #[doc(hidden)]
 pub mod sample;

@@ -7,7 +7,7 @@ pub mod annotation;
 pub mod paint;
 pub mod progress;
 
-#[cfg(any(test, feature = "test-support"))]
+#[doc(hidden)]
 pub mod mock;
 
 use std::error::Error;

@@ -81,9 +81,9 @@ expect.recovery = { of = "stopped", within = "60s" }
 
 /// Runs the `trialnet` binary in `dir`. `tamper` selects a defect of the local supervisor; empty means none.
 fn trialnet(dir: &Path, arguments: &[&str], tamper: &str) -> Output {
-    support::trialnet(dir)
+    support::isolated_command(&support::instrumented_exe(), dir)
         .args(arguments)
-        .env(trialnet_agent::test_support::tamper::VARIABLE, tamper)
+        .env(support::TAMPER, tamper)
         .output()
         .unwrap()
 }

@@ -32,7 +32,7 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::spec::{Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::volume::Damage;
 
-use crate::support::{LAUNCHER, exe};
+use crate::support::{LAUNCHER, instrumented_exe};
 
 /// Hang guard, far longer than any operation here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -121,7 +121,7 @@ impl Net {
             args,
             lease,
         } = config;
-        let mut options = LocalOptions::new(exe(), dir.join("run"), run_id(dir));
+        let mut options = LocalOptions::new(instrumented_exe(), dir.join("run"), run_id(dir));
         options.state_dir = Some(dir.join("state"));
         // Nothing renews the lease in these tests, so by default it outlasts them.
         options.lease = lease.unwrap_or(Ms::secs(3600));

@@ -58,7 +58,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         node: "n-0".to_owned(),
         component: "node".to_owned(),
         version: "test".to_owned(),
-        agent_command: vec![exe().display().to_string()],
+        agent_command: vec![support::instrumented_exe().display().to_string()],
         program: None,
         args: ["testnode"].iter().chain(args).map(|arg| (*arg).to_owned()).collect(),
         env: BTreeMap::new(),

@@ -25,12 +25,31 @@ pub(crate) fn exe() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_trialnet"))
 }
 
+/// The environment variable that makes an injector of [`instrumented_exe`] do nothing.
+pub(crate) const TAMPER: &str = "TRIALNET_TAMPER";
+
+/// The build of `tests/instrumented`: `trialnet` with the subcommand `testnode`, and with [`TAMPER`].
+pub(crate) fn instrumented_exe() -> PathBuf {
+    let path = exe().with_file_name("examples").join("trialnet-instrumented");
+    assert!(
+        path.is_file(),
+        "{} is missing: run the tests without `--test`, so that cargo builds it",
+        path.display()
+    );
+    path
+}
+
 /// A `trialnet` command that runs in `dir`, keeps its state in `dir/state` and cannot find the user's clusters.
 ///
 /// It inherits no `TRIALNET_*` variable, and its seed is [`seed`]. `trialnet gc` also looks for clusters through
 /// `kind`, so give that command an empty `PATH`.
 pub(crate) fn trialnet(dir: &Path) -> Command {
-    let mut command = Command::new(exe());
+    isolated_command(&exe(), dir)
+}
+
+/// Like [`trialnet`], for any build of it.
+pub(crate) fn isolated_command(exe: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(exe);
     isolate(&mut command, dir).current_dir(dir);
     command
 }

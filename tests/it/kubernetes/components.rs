@@ -25,7 +25,7 @@ use trialnet_model::{Ms, Persistence, Removal, Resources};
 use super::cluster::wait_until;
 use super::containers::{component_in, pod_of};
 use super::opt_in::cluster;
-use crate::support::exe;
+use crate::support::instrumented_exe;
 
 /// The services of a CITA-Cloud node and their ports. Each dials the next one; `network` also dials its peer's
 /// `network`.
@@ -43,7 +43,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
         related_runs: Vec::new(),
         kube_node_demand: KubeNodeDemand::default(),
-        exe: exe(),
+        exe: instrumented_exe(),
         run_dir: dir.path().to_path_buf(),
         run_id: format!("{:08x}", rand::random::<u32>()),
         scenario: "six-components".to_owned(),

@@ -169,7 +169,7 @@ async fn an_agent_that_injects_nothing_is_detected() {
             &api,
             &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"),
             |command, _| {
-                command.env(trialnet_agent::test_support::tamper::VARIABLE, "cut-nothing");
+                command.env(crate::support::TAMPER, "cut-nothing");
             },
         );
         let code = run.wait_for_exit(RUN_TIMEOUT).await;

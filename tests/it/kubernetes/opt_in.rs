@@ -63,9 +63,11 @@ pub(super) async fn client_config() -> Config {
 }
 
 /// Returns a [`support::trialnet`] command that can reach the test cluster and create kind clusters.
+///
+/// It runs the instrumented build, which some cluster tests need. With one build, the cluster loads one agent image.
 pub(super) fn trialnet(dir: &Path) -> Command {
     test_cluster();
-    let mut command = support::trialnet(dir);
+    let mut command = support::isolated_command(&support::instrumented_exe(), dir);
     for name in ["KUBECONFIG", env::NODE_IMAGE] {
         match std::env::var_os(name) {
             Some(value) => command.env(name, value),

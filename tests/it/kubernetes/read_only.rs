@@ -46,7 +46,7 @@ async fn a_read_only_fault_without_effect_is_detected() {
         "[timeouts]\nstart = \"3m\"\n",
     );
     let mut run = Run::start_with(&api, &text, |command, _| {
-        command.env(trialnet_agent::test_support::tamper::VARIABLE, "cut-nothing");
+        command.env(crate::support::TAMPER, "cut-nothing");
     });
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(96), "{}", run.output());

@@ -13,7 +13,7 @@ use trialnet_model::env;
 
 use super::harness::{RUN_TIMEOUT, four_devnodes};
 use super::opt_in::{tool, trialnet};
-use crate::support::{exe, isolate, repetitions, require_binary, rng};
+use crate::support::{instrumented_exe, isolate, repetitions, require_binary, rng};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/shared-cluster");
 /// The kinds of the objects that a run creates, apart from its namespace and its volumes.
@@ -87,7 +87,7 @@ impl SharedCluster {
             )
         };
         for (binary, image) in [
-            (exe().display().to_string(), "trialnet:1"),
+            (instrumented_exe().display().to_string(), "trialnet:1"),
             (String::new(), "trialnet-agent:1"),
             (cometbft("0.38.17"), "cometbft:0.38.17"),
             (cometbft("0.38.26"), "cometbft:0.38.26"),
@@ -313,7 +313,7 @@ fn a_killed_ci_job_leaves_nothing() {
     );
     let mut unshare = tool("unshare");
     isolate(&mut unshare, cluster.dir.path()).args(["-pf", "--mount-proc", "sh", "-c", &script]);
-    cluster.execute(unshare.arg(exe()), "", 0);
+    cluster.execute(unshare.arg(instrumented_exe()), "", 0);
     assert!(cluster.list_objects("killed").contains("pod/validator-0-0"));
     let took = wait_until_empty(REMOVAL_TIMEOUT, || {
         cluster.list_objects("killed") + &cluster.kubectl("get pv -o name")

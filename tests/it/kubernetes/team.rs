@@ -90,7 +90,7 @@ impl Drop for Applied {
 
 /// Loads the image with the agent into the cluster, and returns its name.
 async fn load_agent_image() -> String {
-    let built = image::from_agent(&support::exe()).unwrap();
+    let built = image::from_agent(&support::instrumented_exe()).unwrap();
     image::load(&test_cluster(), std::slice::from_ref(&built))
         .await
         .unwrap();

@@ -158,7 +158,7 @@ async fn concurrent_runs_share_no_address() {
 async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     let dir = tempfile::tempdir().unwrap();
     let (tx, _records) = mpsc::unbounded_channel();
-    let mut options = LocalOptions::new(exe(), dir.path().join("none"), run_id(dir.path()));
+    let mut options = LocalOptions::new(instrumented_exe(), dir.path().join("none"), run_id(dir.path()));
     options.state_dir = Some(dir.path().join("state"));
     let before = Local::new(options, tx);
     assert!(before.destroy(NO_GRACE).await.is_empty());

@@ -1,17 +1,14 @@
 //! Makes the fault injectors report success without acting, by rewriting trialnet's requests to them. Tests use this to
 //! check that trialnet detects a fault that had no effect or was not reverted.
 
-use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The environment variable that selects the malfunction: `cut-nothing` (no link, packet or mount fault is injected),
 /// `heal-nothing` (link faults are not reverted), `pause-nothing`, `resume-nothing`, `skew-nothing` or `disk-nothing`.
-pub const VARIABLE: &str = "TRIALNET_TAMPER";
+const VARIABLE: &str = "TRIALNET_TAMPER";
 
-/// Serializes `request` to JSON. If the environment variable [`VARIABLE`] disables this kind of request, returns a
-/// request that does nothing instead.
-pub(crate) fn rewrite(request: &impl Serialize) -> Value {
-    let request = serde_json::to_value(request).unwrap_or_default();
+/// Returns `request`, or a request that does nothing if [`VARIABLE`] disables this kind of request.
+pub(crate) fn rewrite(request: Value) -> Value {
     let has = |variant: &str| request.get(variant).is_some();
     match std::env::var(VARIABLE).unwrap_or_default().as_str() {
         "cut-nothing" if has("Apply") || has("Mount") => json!({ "Apply": { "lease": 1, "pods": [] } }),

@@ -11,35 +11,35 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Arguments of the subcommand `testnode`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct TestnodeArgs {
+#[derive(Clone, Debug, clap::Parser)]
+pub(crate) struct TestnodeArgs {
     /// An address to listen on
     #[arg(long)]
-    pub listen: Vec<SocketAddr>,
+    listen: Vec<SocketAddr>,
     /// An address to dial, and to redial whenever the connection closes
     #[arg(long)]
-    pub dial: Vec<SocketAddr>,
+    dial: Vec<SocketAddr>,
     /// Connect to this address once, and exit with 1 if that fails within three seconds
     #[arg(long)]
-    pub connect: Option<SocketAddr>,
+    connect: Option<SocketAddr>,
     /// Bytes to write to standard output at startup
     #[arg(long, default_value_t = 0)]
-    pub spam: usize,
+    spam: usize,
     /// The interval in milliseconds between the heartbeat bytes sent on each connection
     #[arg(long, default_value_t = 10)]
-    pub beat: u64,
+    beat: u64,
     /// Ignore SIGTERM
     #[arg(long)]
-    pub stubborn: bool,
+    stubborn: bool,
     /// Start a child process in a new Unix session, so that it escapes signals to this process group
     #[arg(long)]
-    pub escape: bool,
+    escape: bool,
     /// Exit with this code after startup
     #[arg(long)]
-    pub exit: Option<u8>,
+    exit: Option<u8>,
     /// Start a new Unix session (setsid); used by the child process of `--escape`
     #[arg(long)]
-    pub session: bool,
+    session: bool,
 }
 
 /// How long the test node waits before it dials a peer again.
