@@ -142,7 +142,7 @@ pub mod chain {
         Misbehavior, NodeClient, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
     };
     pub use trialnet_chain::template::PLACEHOLDER;
-    pub use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
+    pub use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Ibc, Jailing, JobOutputs,
@@ -150,14 +150,14 @@ pub mod chain {
         Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
         chain_id, parse_definition,
     };
-    pub use trialnet_model::binary::Download;
-    pub use trialnet_model::command::{CommandLine, Exec};
+    pub use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
-    pub use trialnet_model::ibc::{ChannelEscrow, PacketState, Transfer};
-    pub use trialnet_model::membership::PowerChange;
+    pub use trialnet_model::plan::binary::Download;
+    pub use trialnet_model::plan::command::{CommandLine, Exec};
+    pub use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
+    pub use trialnet_model::plan::membership::PowerChange;
+    pub use trialnet_model::plan::upgrade::Proposal;
     pub use trialnet_model::quorum::ConsensusModel;
     pub use trialnet_model::record::{Header, RpcFailure};
-    pub use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
-    pub use trialnet_model::upgrade::Proposal;
     pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
 }

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use trialnet_chain::endpoint::Endpoint;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, async_trait, unsupported,
 };
 use trialnet_engine::{Cancel, Keep, Setup};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
-use trialnet_model::process::NodeState;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::record::process::NodeState;
 use trialnet_model::{BackendKind, Invariant, NodeName};
 use trialnet_report::run_dir::{LOGS, RunDir};
 

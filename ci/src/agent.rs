@@ -29,7 +29,7 @@ fn build_for(target: &str, dirs: &[&str]) -> Result<u64, String> {
     let linker = format!("--config=target.{target}.linker='rust-lld'");
     let mut build = cargo(&[
         "rustc",
-        "--package=trialnet-pod",
+        "--package=trialnet-agent",
         "--bin=trialnet-agent",
         "--profile=agent",
     ]);
@@ -60,7 +60,7 @@ pub(crate) fn check_other_platforms() -> Result<(), String> {
     let no_c_toolchain = ["CC", "AR"].map(|tool| (format!("{tool}_{}", MACOS.replace('-', "_")), "true"));
     run(check("trialnet", MACOS).envs(no_c_toolchain))?;
     add_target(ARM64_AGENT)?;
-    run(&mut check("trialnet-pod", ARM64_AGENT))
+    run(&mut check("trialnet-agent", ARM64_AGENT))
 }
 
 /// Installs the standard library for a target, unless it is installed already.

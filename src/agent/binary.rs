@@ -4,8 +4,8 @@ mod version;
 
 use std::path::{Path, PathBuf};
 
-use trialnet_model::binary::{Download, split_version};
 use trialnet_model::list;
+use trialnet_model::plan::binary::{Download, split_version};
 
 pub use self::version::read_version;
 

@@ -3,44 +3,17 @@
 //!
 //! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
-mod assertions;
 pub mod binary;
-#[cfg(target_os = "linux")]
-mod clock;
-pub mod corrupt;
-pub mod cpu_wait;
-#[cfg(target_os = "linux")]
-pub mod disk;
-pub mod files;
-pub mod gateway;
+pub mod command;
+pub mod data;
 pub mod host;
-pub mod large_files;
-pub mod launch;
 pub mod lease;
-pub mod link_probe;
-pub mod monitor;
-#[cfg(target_os = "linux")]
-mod netlink;
+pub mod net;
 pub mod node_agent;
-pub mod ownership;
-pub mod process_group;
-pub mod process_table;
-pub mod proxy;
-pub mod reachability;
+pub mod process;
 pub mod registry;
-pub mod relay;
 pub mod runner;
-mod secrets;
-pub mod shim;
-pub mod snapshots;
-#[cfg(target_os = "linux")]
-mod sockets;
-pub mod stress;
 pub mod supervise;
-pub mod tunnel;
-pub mod udp_probe;
-#[cfg(target_os = "linux")]
-mod usage;
 pub mod wire;
 
 use std::io::{self, Write as _};
@@ -66,7 +39,7 @@ pub const SUPERVISE: [&str; 2] = ["supervise", "--spec"];
 /// The subcommand that copies trialnet's binary for the pod's other containers. Its argument is the destination.
 pub const INSTALL: &str = "supervise-install";
 
-/// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::spec::ObserverFile`].
+/// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::definition::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
 /// Runs `server` as the main process of a container, until SIGTERM or until it fails. Logs its error.

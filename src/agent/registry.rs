@@ -10,12 +10,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
-use trialnet_model::confined::ConfinedDir;
 use trialnet_model::env::STATE_DIR;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::files::confined::ConfinedDir;
 
-use super::files::{self, ignore_not_found};
-use super::process_table::{self, ProcessId};
+use crate::data::files::{self, ignore_not_found};
+use crate::process::process_table::{self, ProcessId};
 
 /// The name of the file that marks the parent of the nodes' home directories with the run ID. Trialnet never removes a
 /// directory without this file.

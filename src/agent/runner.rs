@@ -20,17 +20,18 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
 use trialnet_model::Ms;
-use trialnet_model::assertions::PATTERNS;
-use trialnet_model::command::{Exec, ExecOutput, Exit, format_command};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit, format_command};
+use trialnet_model::record::assertions::PATTERNS;
 use trialnet_model::sync::lock;
 
 pub use self::pod::{JobRequest, JobSpec};
-use crate::assertions::{AssertionPipe, SHARED_MEMORY};
-use crate::process_group::{self, Signals};
-use crate::secrets;
+use crate::RUN_VARIABLE;
+use crate::process::assertions::{AssertionPipe, SHARED_MEMORY};
+use crate::process::process_group::{self, Signals};
+use crate::process::secrets;
+use crate::process::{launch, process_table};
 use crate::wire::{Connection, Helper};
-use crate::{RUN_VARIABLE, launch, process_table};
 
 /// The subcommand that starts the runner.
 pub const SUBCOMMAND: &str = "run-task";
@@ -67,7 +68,7 @@ pub struct Task {
     /// The working directory.
     pub directory: PathBuf,
     /// The files to write before the first command, by their path in `directory`.
-    #[serde(with = "trialnet_model::spec::base64_files")]
+    #[serde(with = "trialnet_model::definition::spec::base64_files")]
     pub files: BTreeMap<String, Vec<u8>>,
     /// Glob patterns for the files in `directory` to return if all commands succeed.
     pub outputs: Vec<String>,
@@ -85,7 +86,7 @@ pub struct TaskOutput {
     /// All commands that ran, each followed by its output.
     log: String,
     /// The files that match [`Task::outputs`].
-    #[serde(with = "trialnet_model::spec::base64_files")]
+    #[serde(with = "trialnet_model::definition::spec::base64_files")]
     files: BTreeMap<String, Vec<u8>>,
 }
 
@@ -300,7 +301,7 @@ mod tests {
 
     #[test]
     fn a_violation_is_kept_after_any_number_of_other_assertions() {
-        use trialnet_model::assertions::{FAILED, REACHED};
+        use trialnet_model::record::assertions::{FAILED, REACHED};
         let mut assertions = Assertions::default();
         for line in [&format!("{REACHED}{}", "x".repeat(MAX_OUTPUT)), REACHED, FAILED, FAILED] {
             assertions.push(line);

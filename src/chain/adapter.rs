@@ -1,15 +1,21 @@
 //! The trait that every chain implements.
 
+pub(crate) mod capabilities;
+pub(crate) mod config;
+pub(crate) mod info;
+pub(crate) mod layout;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use trialnet_model::definition::Definition;
-use trialnet_model::spec::{Addresses, JobOutput};
+use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
 
+use crate::definition::topology;
 use crate::rpc::{ClientFactory, Connection, NodeClient};
-use crate::workload::Workload;
-use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys, Queries, capabilities, topology};
+use crate::tx::workload::Workload;
+use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys, Queries};
 
 /// The output of the finished setup jobs, by name: `JOB`, or `JOB/NODE` if the job ran for each node.
 pub type JobOutputs = BTreeMap<String, JobOutput>;

@@ -1,21 +1,30 @@
 //! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
+pub(crate) mod accounts;
+pub(crate) mod file;
+pub(crate) mod genesis;
 mod jobs;
+mod overrides;
+pub(crate) mod path;
 mod program;
+pub(crate) mod render;
+mod rlpx;
+pub mod service;
+pub(crate) mod topology;
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::definition::{self, Definition, Handshake};
-use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::{Network, Node, Plan, Resources, Start};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
 pub(crate) use self::program::service_program;
-use crate::service::render_initial;
+use crate::definition::service::render_initial;
 use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
-use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey, overrides, rlpx};
+use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey};
 
 /// The output of [`render_network`]: everything that is needed to start and probe the nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

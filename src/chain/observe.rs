@@ -7,10 +7,12 @@
 //!
 //! The observer runs either in trialnet's process or in a pod ([`pod`]), whose records [`mod@stream`] fetches.
 
+pub mod clock;
 mod details;
 mod frequent_error;
 mod hash_history;
 mod head;
+pub mod history;
 pub mod logs;
 mod membership;
 pub mod pod;
@@ -33,8 +35,8 @@ use trialnet_model::{Ms, NodeName};
 
 pub use self::frequent_error::find_frequent_error;
 use self::secondary::SecondaryQuery;
-use crate::clock::Clock;
-use crate::endpoint::Endpoint;
+use crate::observe::clock::Clock;
+use crate::rpc::endpoint::Endpoint;
 use crate::rpc::{Client, ClientFactory, Rpc, RpcError, Status};
 
 /// The interval at which a node's status is recorded again although it has not changed.

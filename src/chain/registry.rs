@@ -6,17 +6,17 @@ use crate::Chain;
 
 /// The built-in chains, in the order in which help texts list them.
 static BUILTIN: &[&dyn Chain] = &[
-    &crate::devnode::Devnode,
-    &crate::cometbft::Cometbft,
-    &crate::ethereum::ProofOfStake,
-    &crate::ethereum::Clique,
-    &crate::cosmos::CosmosSdk,
-    &crate::declarative::CITA_CLOUD,
-    &crate::declarative::CITA_CLOUD_RAFT,
-    &crate::declarative::LITECOIN,
-    &crate::declarative::LITECOIN_ON_DEMAND,
-    &crate::declarative::AVALANCHEGO,
-    &crate::declarative::CUSTOM,
+    &crate::builtin::devnode::Devnode,
+    &crate::builtin::cometbft::Cometbft,
+    &crate::builtin::ethereum::ProofOfStake,
+    &crate::builtin::ethereum::Clique,
+    &crate::builtin::cosmos::CosmosSdk,
+    &crate::builtin::declarative::CITA_CLOUD,
+    &crate::builtin::declarative::CITA_CLOUD_RAFT,
+    &crate::builtin::declarative::LITECOIN,
+    &crate::builtin::declarative::LITECOIN_ON_DEMAND,
+    &crate::builtin::declarative::AVALANCHEGO,
+    &crate::builtin::declarative::CUSTOM,
 ];
 
 static INSTALLED: OnceLock<Registry> = OnceLock::new();
@@ -109,6 +109,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "the chain `devnode` is already registered")]
     fn a_name_cannot_be_registered_twice() {
-        drop(Registry::builtin().register(&crate::devnode::Devnode));
+        drop(Registry::builtin().register(&crate::builtin::devnode::Devnode));
     }
 }

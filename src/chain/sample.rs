@@ -9,8 +9,8 @@ use trialnet_model::{
     Action, BackendKind, Invariants, Ms, Network, Node, Persistence, Plan, Role, Start, Step, Timeouts, Tx,
 };
 
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, NodeAddresses};
+use trialnet_model::definition::spec::{Addresses, NodeAddresses};
+use trialnet_model::fault::link::LinkId;
 
 use crate::{ChainError, HOME, P2P, RPC, Rendered, chain_by_name, render_network};
 
@@ -52,7 +52,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         .collect();
     let links = definition.topology(&nodes);
     Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: trialnet_model::FORMAT,
         scenario: "a-test".into(),
         description: None,
@@ -72,7 +72,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             nodes,
             links,
             version: version.clone(),
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

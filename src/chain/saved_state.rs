@@ -12,10 +12,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Plan;
-use trialnet_model::archive::{self, Selection, reject};
-use trialnet_model::confined::ConfinedDir;
-use trialnet_model::data::SavedHashes;
-use trialnet_model::spec::JobOutput;
+use trialnet_model::definition::spec::JobOutput;
+use trialnet_model::files::archive::{self, Selection, reject};
+use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::plan::data::SavedHashes;
 
 use crate::{Chain, HOME};
 

@@ -14,7 +14,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value};
 use serde_json::Value as Json;
-use trialnet_model::command::CommandLine;
+use trialnet_model::plan::command::CommandLine;
 
 pub use self::network::{NetworkVariables, placeholder_addresses};
 pub use self::objects::RenderedGroup;

@@ -1,12 +1,15 @@
 //! Encoding of the transactions that trialnet sends: `tx` steps, and load for CometBFT's kvstore applications and the
 //! devnode.
 
+pub mod membership;
+pub mod workload;
+
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use trialnet_model::membership::PowerChange;
+use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{Action, Call, Load, Plan, Step, Tx, TxBody};
 
-use super::membership::power_tx;
+use self::membership::power_tx;
 use super::rpc::Rpc;
 use super::{Chain, ChainError, ExternalKeys, Transactions};
 use crate::rpc::BatchFuture;

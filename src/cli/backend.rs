@@ -10,8 +10,8 @@ use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
-use trialnet_model::effects::nets_of;
 use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::quorum::effects::nets_of;
 use trialnet_model::record::Record;
 use trialnet_model::{
     Action, BackendKind, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction, Removal,

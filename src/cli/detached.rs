@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::process_table::ProcessId;
+use trialnet_agent::process::process_table::ProcessId;
 use trialnet_engine::Cancel;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
 use trialnet_model::record::{Event, Record, json_line};

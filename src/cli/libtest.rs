@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_program;
 use trialnet_kubernetes::provider::{self, Flags};
-use trialnet_model::spec::Program;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Kubernetes, Plan, ScenarioPlan, env};
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;

@@ -34,13 +34,13 @@ enum Internal {
     RunDetached,
     Reaper(ReaperArgs),
     #[command(flatten)]
-    Pod(trialnet_pod::Command),
+    Pod(trialnet_agent::command::Command),
 }
 
 /// Runs an internal subcommand if this process was started as one, and returns the code to exit with.
 #[must_use]
 pub fn run_subcommand() -> Option<ExitCode> {
-    Some(match parse_internal(&trialnet_pod::args())? {
+    Some(match parse_internal(&trialnet_agent::command::args())? {
         Ok(Internal::SuperviseLocal) => trialnet_agent::supervise::local::run(),
         Ok(Internal::RunDetached) => {
             let ui = Ui::new(trialnet_report::ui::Color::Never);

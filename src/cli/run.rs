@@ -14,7 +14,7 @@ use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::CreatedCluster;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
-use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};

@@ -43,10 +43,10 @@ use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use trialnet_model::misbehave::Spec;
+use trialnet_model::fault::misbehave::Spec;
 use types::{Hash, Validator, ValidatorSet, address_of, sha256};
 
-/// The exit code of a node with the [crash](trialnet_model::misbehave::Misbehaviour::Crash) misbehavior.
+/// The exit code of a node with the [crash](trialnet_model::fault::misbehave::Misbehaviour::Crash) misbehavior.
 const CRASH_EXIT_CODE: u8 = 13;
 
 /// How long a node waits for another process to release its data directory.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trialnet_model::misbehave::{Misbehaviour, Spec, Value};
+use trialnet_model::fault::misbehave::{Misbehaviour, Spec, Value};
 
 use crate::types::{Hash, digest};
 

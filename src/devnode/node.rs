@@ -29,7 +29,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use self::byzantine::Byzantine;
 use self::gossip::SeenFrames;

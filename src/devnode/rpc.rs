@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use crate::event::Event;
 

@@ -12,21 +12,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use async_trait::async_trait;
-use trialnet_chain::endpoint::{Dialer, Endpoint};
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::command::{Exec, ExecOutput};
-use trialnet_model::disk::DiskCommand;
-use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
-use trialnet_model::dns::{DnsFault, DnsResult};
+use trialnet_chain::rpc::endpoint::{Dialer, Endpoint};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
+use trialnet_model::fault::dns::{DnsFault, DnsResult};
+use trialnet_model::fault::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
 };
-use trialnet_model::objects::{Change, ComponentImage};
-use trialnet_model::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
-use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::kubernetes::objects::{Change, ComponentImage};
+use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::record::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{AgentRequirements, Ms, NodeName, Outage, Removal, Stress};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed.
@@ -109,7 +109,7 @@ pub trait Deployer: Send + Sync {
     }
 
     /// Checks the resources that the run depends on, and returns an error if one is exhausted (see
-    /// [`trialnet_model::exhaustion`]). Called every second from the start of the run until its teardown.
+    /// [`trialnet_model::record::exhaustion`]). Called every second from the start of the run until its teardown.
     async fn exhausted_resource(&self) -> Option<InfraError> {
         None
     }
@@ -407,7 +407,7 @@ pub trait Disks: Send + Sync {
     /// Repeats an operation on a test file in the volume, through the same mount as the node.
     async fn probe_disk(&self, node: &str, operation: DiskOperation) -> Result<DiskSample, InfraError>;
 
-    /// Writes the two marker files of [`trialnet_model::disk`], through the same mount as the node.
+    /// Writes the two marker files of [`trialnet_model::fault::disk`], through the same mount as the node.
     async fn write_markers(&self, node: &str) -> Result<(), InfraError>;
 }
 

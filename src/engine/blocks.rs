@@ -10,9 +10,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use trialnet_chain::SENDERS;
 use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_model::Ms;
+use trialnet_model::definition::query::Query;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::query::Query;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Load, Node, NodeName, Plan, Start};
 

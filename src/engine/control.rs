@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::sent::SentStep;
+use trialnet_model::plan::sent::SentStep;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::StepReport;
 

@@ -14,7 +14,7 @@ use trialnet_chain::Chain;
 use trialnet_chain::rpc::{Connection, MAX_BODY, Rpc};
 use trialnet_chain::template::{NetworkVariables, Variables};
 use trialnet_model::definition::Definition;
-use trialnet_model::query::Query;
+use trialnet_model::definition::query::Query;
 use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::prepare::RenderInputs;
@@ -107,11 +107,11 @@ mod tests {
     use std::sync::Arc;
 
     use futures::future::BoxFuture;
-    use trialnet_chain::endpoint::{Endpoint, NodeAccess};
     use trialnet_chain::rpc::Client;
+    use trialnet_chain::rpc::endpoint::{Endpoint, NodeAccess};
     use trialnet_chain::{BuiltinClient, RPC, chain_by_name, sample};
-    use trialnet_model::command::{CommandLine, Exec, ExecOutput, Exit};
-    use trialnet_model::query::{Operation, Request};
+    use trialnet_model::definition::query::{Operation, Request};
+    use trialnet_model::plan::command::{CommandLine, Exec, ExecOutput, Exit};
 
     use super::*;
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::Chain;
-use trialnet_model::binary::Download;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::progress::Progress;
-use trialnet_model::spec::Program;
+use trialnet_model::files::progress::Progress;
+use trialnet_model::plan::binary::Download;
 use trialnet_model::{BackendKind, Plan, env};
 
 use crate::prepare::run_blocking;

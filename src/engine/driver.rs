@@ -9,15 +9,15 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::clock::Clock;
-use trialnet_chain::endpoint::Dialer;
+use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::observe::stream;
+use trialnet_chain::rpc::endpoint::Dialer;
 use trialnet_chain::{Chain, observe};
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::service::ServiceStart;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 

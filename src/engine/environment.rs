@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::json;
 use trialnet_chain::chain_id;
 use trialnet_chain::template::Variables;
-use trialnet_model::command::{ExecOutput, Place, Run};
+use trialnet_model::definition::spec::Addresses;
+use trialnet_model::plan::command::{ExecOutput, Place, Run};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::spec::Addresses;
 
 use crate::coordinator::{Coordinator, PublishedNetwork};
 use crate::network::Network;

@@ -33,8 +33,8 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trialnet_model::error::InfraError;
-use trialnet_model::evidence::Evidence;
 use trialnet_model::record::FaultState;
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
 use trialnet_model::{Network, NodeName, Plan};
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use itertools::Itertools as _;
 use tokio::time::timeout;
-use trialnet_model::command::{Exec, ExecOutput};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::record::process::{NodeState, RunState};
 use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::environment::Environment;

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
-use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::clock::Clock;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::Report;
 use trialnet_model::{FORMAT, Ms, Plan};

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
-use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::observe::logs::{Gaps, Reader, Source};
-use trialnet_model::assertions;
-use trialnet_model::command::ExecOutput;
+use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::record::Record;
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::record::assertions;
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Step, Window};
 

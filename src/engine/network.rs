@@ -6,16 +6,16 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::clock::Clock;
 use trialnet_chain::observe::Target;
+use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_judge::StepOutcome;
-use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::InfraError;
+use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::{Record, StepState};
-use trialnet_model::spec::Addresses;
 use trialnet_model::{Ms, NodeName, Plan, Start};
 
 use crate::access;

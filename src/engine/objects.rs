@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use itertools::Itertools as _;
 use trialnet_chain::template::{NetworkVariables, RenderedGroup, Variables};
 use trialnet_chain::{Chain, JobOutputs};
+use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::objects::{Change, GroupState};
-use trialnet_model::spec::Addresses;
+use trialnet_model::kubernetes::objects::{Change, GroupState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Plan, Step};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use serde_json::{Value, json};
-use trialnet_model::command::ExecOutput;
+use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::sync::lock;
 
 /// The output of each `run` step that has an ID, by that ID.

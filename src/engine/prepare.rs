@@ -5,22 +5,23 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::try_join_all;
 use tokio::runtime::{Handle, RuntimeFlavor};
+use trialnet_chain::definition::service::service_layout;
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::saved_state::Manifest;
-use trialnet_chain::service::service_layout;
 use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{
     Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_config_templates,
     render_network, validator_key,
 };
-use trialnet_model::command::CommandLine;
+use trialnet_model::definition::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::overrides::ProcessSettings;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::overrides::ProcessSettings;
+use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
+use trialnet_model::quorum::effects;
 use trialnet_model::record::Query;
-use trialnet_model::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
 use trialnet_model::sync::lock;
-use trialnet_model::upgrade::{KeyMove, Upgrade};
-use trialnet_model::{Action, Attach, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode, effects};
+use trialnet_model::{Action, Attach, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;

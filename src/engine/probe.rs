@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use trialnet_chain::Handshakes;
 use trialnet_chain::rpc::Rpc;
 use trialnet_model::error::InfraError;
-use trialnet_model::evidence::Evidence;
 use trialnet_model::record::FaultState;
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{Ms, NodeName};
 
 pub(crate) use self::clock::unix_ms;

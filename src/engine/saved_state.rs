@@ -10,11 +10,11 @@ use trialnet_chain::saved_state::{MANIFEST, Manifest, SavedFiles, saved_paths, v
 use trialnet_chain::{Chain, HOME};
 use trialnet_judge::Judge;
 use trialnet_model::Plan;
-use trialnet_model::archive::Selection;
+use trialnet_model::definition::spec::{Content, File, NodeSpec, WritePolicy};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
-use trialnet_model::progress::Progress;
-use trialnet_model::spec::{Content, File, NodeSpec, WritePolicy};
-use trialnet_model::volume::SnapshotOp;
+use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::files::archive::Selection;
+use trialnet_model::files::progress::Progress;
 
 use crate::network::Network;
 

@@ -1,8 +1,9 @@
 //! Translates faults into inputs for the quorum analysis, and computes which nodes can still reach each other.
 
+use trialnet_model::quorum::effects;
 pub(crate) use trialnet_model::quorum::holds_quorum;
 use trialnet_model::quorum::{Effect, NetworkModel};
-use trialnet_model::{Fault, Ms, Plan, Targets, effects, quorum};
+use trialnet_model::{Fault, Ms, Plan, Targets, quorum};
 
 /// Returns how many blocks already in progress may still be committed after nodes lose their quorum.
 pub(crate) fn in_flight_blocks(net: &NetworkModel) -> u64 {

@@ -9,7 +9,7 @@ pub(crate) mod starvation;
 
 use trialnet_model::Ms;
 use trialnet_model::codes::{Dependency, InfraCode};
-use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::Class;
 

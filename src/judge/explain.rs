@@ -3,8 +3,8 @@
 
 use trialnet_model::Ms;
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
-use trialnet_model::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
-use trialnet_model::exhaustion::is_exhaustion;
+use trialnet_model::record::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
+use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
 
 use crate::excuses::Cause;

@@ -28,7 +28,7 @@ mod view;
 mod tests;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::data::SavedHashes;
+use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::{AuditRequest, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, NodeName, Plan};

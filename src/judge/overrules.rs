@@ -5,7 +5,7 @@
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::codes::scenario::CONTRADICTION;
-use trialnet_model::timeline::{FaultTimeline, Point};
+use trialnet_model::fault::timeline::{FaultTimeline, Point};
 use trialnet_model::{Action, Condition, Finality, Plan, Step};
 
 /// Whether the step expects the chain to commit or to finalize no blocks.

@@ -125,7 +125,7 @@ fn plan(nodes: usize) -> Plan {
         sync: trialnet_model::SyncMode::Blocks,
     };
     Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "test".to_owned(),
         description: None,
@@ -142,7 +142,7 @@ fn plan(nodes: usize) -> Plan {
             block_time: Ms(BLOCK),
             initial_height: Some(1),
             persistence: Persistence::Volume,
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

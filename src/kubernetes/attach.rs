@@ -19,11 +19,12 @@ use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
 use tokio::sync::mpsc;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait, unsupported};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::link::LinkId;
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::kubernetes::labels;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
-use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName, labels};
+use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName};
 
 pub(crate) use self::network::AttachedNetwork;
 use crate::api::access::{self, Need};

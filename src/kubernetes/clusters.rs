@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex};
 use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
-use trialnet_chain::endpoint::Dialer;
+use trialnet_chain::rpc::endpoint::Dialer;
 use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::objects::Change;
-use trialnet_model::placement::Placement;
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::kubernetes::objects::Change;
+use trialnet_model::kubernetes::placement::Placement;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, AgentRequirements, NodeName, NodePorts, Plan, ScenarioPlan};
 
@@ -352,7 +352,7 @@ mod tests {
         assert_eq!(placement(&scenario, 1).contexts(), [Some("west")]);
         scenario.networks_mut()[1]
             .services
-            .push(trialnet_model::service::Service {
+            .push(trialnet_model::plan::service::Service {
                 name: "relayer".to_owned(),
                 ..Default::default()
             });

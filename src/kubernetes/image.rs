@@ -25,9 +25,9 @@ use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
 use trialnet_agent::binary::{AGENT_PATH, find_program};
+use trialnet_model::definition::spec::Program;
 use trialnet_model::env::XDG_CACHE_HOME;
 use trialnet_model::error::{BoxError, InfraCode, InfraError};
-use trialnet_model::spec::Program;
 
 /// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.
 const REGISTRY: &str = "trialnet.local";
@@ -172,7 +172,7 @@ pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
         // A dynamically linked binary must be started as `ld.so --library-path DIRS BINARY`, and there is no shell. The
         // kernel builds that command line from two nested scripts (execve(2)), each of which adds its interpreter, one
         // argument and its own path. So the inner script's path doubles as DIRS, a list separated by colons, and
-        // `trialnet_pod::args` removes the outer one's.
+        // `trialnet_agent::command::args` removes the outer one's.
         let (ld, lib) = (format!("{AGENT_DIR}/ld.so"), format!("{AGENT_DIR}/lib"));
         let (inner, program) = (format!("{lib}:/start"), format!("{AGENT_DIR}/trialnet"));
         add_executable(files, AGENT_PATH, Content::Text(format!("#!{inner} {program}\n")));

@@ -24,14 +24,14 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_chain::endpoint::{ByteStream, Dialer};
+use trialnet_chain::rpc::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
+use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::objects::{Change, ComponentImage};
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::kubernetes::objects::{Change, ComponentImage};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Isolation, Ms};
 

@@ -29,9 +29,9 @@ use itertools::Itertools as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, Secret, Service};
 use serde_json::{Value, json};
+use trialnet_model::definition::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
+use trialnet_model::fault::link::{LinkId, LinkShape};
 use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret, containers};
 
 pub(crate) use self::files::{find_supervisor_spec, select_uploads};

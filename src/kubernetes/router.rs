@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
-use trialnet_agent::proxy::unknown_link;
-use trialnet_chain::endpoint::Endpoint;
+use trialnet_agent::net::proxy::unknown_link;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     Clocks, ClusterFaults, Disks, Dns, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Objects, Pods,
     ProcessOp, Stressors, Volumes, async_trait,
 };
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::command::{Exec, ExecOutput};
-use trialnet_model::disk::{DiskActivity, DiskCommand, DiskFault, DiskOperation, DiskSample};
-use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
-use trialnet_model::objects::Change;
-use trialnet_model::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::{DiskActivity, DiskCommand, DiskFault, DiskOperation, DiskSample};
+use trialnet_model::fault::dns::{DnsFault, DnsResult};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::kubernetes::objects::Change;
+use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::record::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
-use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::{Ms, NodeName, Removal, Stress};
 
 /// Passes each operation on a node to the backend that has the node.

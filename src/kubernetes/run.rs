@@ -13,10 +13,10 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::supervise::protocol::token_digest;
+use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
 
 pub use self::created_cluster::CreatedCluster;

@@ -11,11 +11,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::proxy::{ThroughputProbe, unknown_link};
+use trialnet_agent::net::proxy::{ThroughputProbe, unknown_link};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
+use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
+use trialnet_model::fault::link::LinkId;
 
 use super::{Local, REQUEST_TIMEOUT, blocking};
 
@@ -261,7 +261,7 @@ fn volumes(homes: &Path, node: &NodeRequest) -> BTreeMap<String, PathBuf> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use trialnet_model::spec::Port;
+    use trialnet_model::definition::spec::Port;
 
     use super::*;
 

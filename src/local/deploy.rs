@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use trialnet_agent::host;
-use trialnet_agent::proxy::LinkDef;
+use trialnet_agent::net::proxy::LinkDef;
 use trialnet_agent::runner::{self, Task, TaskOutput};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
+use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
+use trialnet_model::fault::link::LinkId;
 use trialnet_model::sync::lock;
 
 use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};

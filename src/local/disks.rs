@@ -1,17 +1,17 @@
-//! Disk faults of local nodes, each through its own [disk server](trialnet_agent::disk::server).
+//! Disk faults of local nodes, each through its own [disk server](trialnet_agent::data::disk::server).
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::process::Command;
-use trialnet_agent::disk::probe;
-use trialnet_agent::disk::server::{DiskRequest, SUBCOMMAND};
+use trialnet_agent::data::disk::probe;
+use trialnet_agent::data::disk::server::{DiskRequest, SUBCOMMAND};
 use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Disks, async_trait, unsupported};
-use trialnet_model::disk::DiskCommand;
-use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::sync::lock;
 
 use crate::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT};

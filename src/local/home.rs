@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{find_program, is_executable};
-use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE, files, large_files};
-use trialnet_model::confined::ConfinedDir;
+use trialnet_agent::data::{files, large_files};
+use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE};
+use trialnet_model::definition::spec::{Content, NodeSpec, Program, SCRATCH};
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::spec::{Content, NodeSpec, Program, SCRATCH};
+use trialnet_model::files::confined::ConfinedDir;
 
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///
@@ -111,7 +112,7 @@ pub(super) fn working_directory(home: &Path, volumes: &[String]) -> PathBuf {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use trialnet_model::spec::{Component, File, WritePolicy};
+    use trialnet_model::definition::spec::{Component, File, WritePolicy};
 
     use super::*;
 

@@ -23,16 +23,16 @@ use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::sync::{OnceCell, mpsc};
-use trialnet_agent::cpu_wait::CpuWaitMeter;
 use trialnet_agent::host::{self, OomKills};
-use trialnet_agent::process_table::{self, ProcessId};
+use trialnet_agent::process::cpu_wait::CpuWaitMeter;
+use trialnet_agent::process::process_table::{self, ProcessId};
 use trialnet_agent::registry;
 use trialnet_agent::supervise::local::protocol::{LocalRequest, SUBCOMMAND, Setup};
 use trialnet_agent::supervise::protocol::Event;
 use trialnet_agent::wire::Helper;
+use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{Addresses, NodeSpec};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
@@ -49,7 +49,7 @@ const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
     /// The executable that implements the subcommands `supervise-local` and `shim`, and
-    /// [`trialnet_model::spec::Program::Trialnet`].
+    /// [`trialnet_model::definition::spec::Program::Trialnet`].
     pub exe: PathBuf,
     /// The run directory, which contains the node homes and logs.
     pub run_dir: PathBuf,

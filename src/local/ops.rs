@@ -5,25 +5,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use trialnet_agent::proxy::LinkRateLimit;
+use trialnet_agent::data::{corrupt, files, snapshots};
+use trialnet_agent::net::proxy::LinkRateLimit;
 use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_agent::{corrupt, files, snapshots};
-use trialnet_chain::endpoint::Endpoint;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     Clocks, LinkState, Links, Nodes, ProcessOp, Volumes, async_trait, unknown_component, unsupported,
 };
 use trialnet_model::NodeName;
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::definition::spec::Component;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
-use trialnet_model::process::{ComponentState, NodeState, RunState};
-use trialnet_model::spec::Component;
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
+use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp};
+use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::record::process::{ComponentState, NodeState, RunState};
+use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
-use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp};
 
 use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, probe, throughput, traffic};
 

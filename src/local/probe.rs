@@ -1,10 +1,10 @@
 //! Probes the links of a local run.
 
-use trialnet_agent::link_probe::{self, LinkProbe};
-use trialnet_agent::proxy::unknown_link;
+use trialnet_agent::net::link_probe::{self, LinkProbe};
+use trialnet_agent::net::proxy::unknown_link;
+use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
-use trialnet_model::spec::Addresses;
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions};
 
 use super::address::{link_source, port_address, probe_source};
 

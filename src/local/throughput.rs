@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout, timeout_at};
 use trialnet_model::NodeName;
+use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::link::{DATAGRAM_HEADERS, PacketEvidence, ProbeBurst, wire_size};
-use trialnet_model::spec::Addresses;
+use trialnet_model::fault::link::{DATAGRAM_HEADERS, PacketEvidence, ProbeBurst, wire_size};
 
 use super::address;
 

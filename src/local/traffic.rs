@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use trialnet_agent::ownership;
+use trialnet_agent::net::socket_owners;
 use trialnet_model::NodeName;
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::Addresses;
-use trialnet_model::traffic::{Bypass, Socket, Traffic, Transport, direct_routes};
+use trialnet_model::definition::spec::Addresses;
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::record::traffic::{Bypass, Socket, Traffic, Transport, direct_routes};
 
 use super::address::{link_source, port_address, probe_source, throughput_probe};
 
@@ -23,7 +23,7 @@ pub(super) struct Baseline(BTreeSet<(SocketAddr, SocketAddr)>);
 impl Baseline {
     /// Records all of this host's current connections. Call it before any node has started. Blocks.
     pub(super) fn read() -> Self {
-        let sockets = ownership::socket_table().into_iter().flatten();
+        let sockets = socket_owners::socket_table().into_iter().flatten();
         let connections = sockets.filter(Socket::is_connected);
         Self(connections.map(|socket| (socket.local, socket.remote)).collect())
     }
@@ -32,10 +32,10 @@ impl Baseline {
 /// Returns which link proxies are in use and which connections bypass them; `None` if sockets cannot be listed. `roots`
 /// maps the PIDs of the nodes' main processes to node names. Connections in `baseline` are ignored. Blocks.
 pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, baseline: &Baseline) -> Option<Traffic> {
-    let mut sockets = ownership::socket_table()?;
+    let mut sockets = socket_owners::socket_table()?;
     sockets.retain(|socket| !baseline.0.contains(&(socket.local, socket.remote)));
     let mut by_node: BTreeMap<NodeName, Vec<Socket>> = BTreeMap::new();
-    for (root, own) in ownership::held_by(&roots.keys().copied().collect(), &sockets) {
+    for (root, own) in socket_owners::held_by(&roots.keys().copied().collect(), &sockets) {
         by_node.entry(roots[&root].clone()).or_default().extend(own);
     }
     Some(classify(addresses, &sockets, &by_node))
@@ -105,7 +105,7 @@ fn classify(addresses: &Addresses, sockets: &[Socket], by_node: &BTreeMap<NodeNa
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::spec::NodeAddresses;
+    use trialnet_model::definition::spec::NodeAddresses;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 pub mod need;
 
-use crate::command::Place;
+use crate::plan::command::Place;
 use crate::{
     Action, BackendKind, Disruption, Fault, FaultDuration, Impairment, NodeName, Plan, ProcessAction, VolumeCondition,
 };

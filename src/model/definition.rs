@@ -2,13 +2,16 @@
 //!
 //! Strings described as templates are rendered with the variables that `docs/templates.md` lists.
 
+pub mod query;
+pub mod spec;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::binary::Download;
-use crate::command::CommandLine;
-use crate::query::{Queries, Query};
+use crate::definition::query::{Queries, Query};
+use crate::plan::binary::Download;
+use crate::plan::command::CommandLine;
 use crate::{Ms, Plan, Role};
 
 /// A validated chain definition, with the contents of the files that it refers to.
@@ -68,7 +71,7 @@ pub struct Definition {
     pub equal_votes: bool,
     /// What `trialnet explore` may vary on this chain.
     #[serde(skip_serializing_if = "crate::is_default")]
-    pub explore: crate::explore::SearchSpace,
+    pub explore: crate::plan::explore::SearchSpace,
 }
 
 impl Definition {

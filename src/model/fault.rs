@@ -4,8 +4,15 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+pub mod clock;
+pub mod disk;
 mod disruption;
+pub mod dns;
 mod impact;
+pub mod link;
+pub mod misbehave;
+pub mod timeline;
+pub mod volume;
 
 use std::collections::BTreeMap;
 
@@ -13,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::disruption::*;
 pub use self::impact::Impact;
-use crate::upgrade::Proposal;
+use crate::plan::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
 /// A fault in a plan: its actions, target nodes and duration.

@@ -1,11 +1,15 @@
 //! Settings of the Kubernetes backend.
 
+pub mod labels;
+pub mod objects;
+pub mod placement;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::NodeName;
-use crate::objects::DeployedGroup;
+use crate::kubernetes::objects::DeployedGroup;
 
 /// The settings in `[backend.kubernetes]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,80 +3,47 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
-pub mod archive;
-pub mod assertions;
-pub mod binary;
 pub mod capability;
-pub mod clock;
 pub mod codes;
-pub mod command;
-pub mod confined;
-pub mod crash;
-pub mod data;
 pub mod definition;
-pub mod disk;
-pub mod dns;
 pub mod duration;
-pub mod effects;
 pub mod env;
 pub mod error;
-pub mod evidence;
-pub mod exhaustion;
-pub mod explore;
-pub mod ibc;
-pub mod labels;
-pub mod link;
-pub mod load;
-pub mod membership;
-pub mod misbehave;
-pub mod networks;
+pub mod fault;
+pub mod files;
+pub mod kubernetes;
 pub mod number;
-pub mod objects;
-pub mod oom;
-pub mod overrides;
-pub mod placement;
-pub mod process;
-pub mod progress;
-pub mod query;
+pub mod plan;
 pub mod quorum;
-pub mod reading;
 pub mod record;
 #[doc(hidden)]
 pub mod sample;
-pub mod secrets;
-pub mod sent;
-pub mod service;
-pub mod spec;
 pub mod sync;
-pub mod timeline;
-pub mod topology;
-pub mod traffic;
-pub mod trigger;
-pub mod upgrade;
 pub mod verdict;
-pub mod volume;
-pub mod workload;
 
-mod expect;
-mod fault;
-mod keys;
 mod keyword;
-mod kubernetes;
-mod network;
-mod plan;
-mod step;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 pub use duration::Ms;
-pub use expect::*;
-pub use fault::*;
-pub use keys::{KeySecret, KeySeed};
-pub use kubernetes::*;
-pub use network::*;
-pub use networks::ScenarioPlan;
-pub use plan::*;
-pub use step::*;
+pub use fault::{
+    Chaos, Disruption, Fault, FaultDuration, Fill, Impact, Impairment, KubeNodeAction, LinkSet, OnRestart, Outage,
+    PacketAnomaly, ProcessAction, Removal, Repeat, ScheduledFault, Stress, Targets, VolumeCondition, format_rate,
+    format_size,
+};
+pub use kubernetes::{
+    AgentRequirements, Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, MEMORY_STORAGE, NodePorts, ObjectPatch,
+    ObserveFrom, PatchKind, Provider, PullPolicy, PullSecret, Resources, containers,
+};
+pub use plan::expect::*;
+pub use plan::keys::{KeySecret, KeySeed};
+pub use plan::network::*;
+pub use plan::networks::ScenarioPlan;
+pub use plan::step::*;
+pub use plan::{
+    BLOCKED_DRAIN_TIME, BackendKind, DRAIN_TIMEOUT, FORMAT, LEADER_TIMEOUT, MAX_API_OUTAGE, OUTAGE_TIMEOUT, Outcome,
+    PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, STOP_GRACE, StepQuorum, TWIN_SYNC_TIMEOUT, Timeouts,
+};
 
 /// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
 #[must_use]

@@ -1,5 +1,24 @@
 //! The plan: a validated scenario, and the queries on it that several crates share.
 
+pub mod binary;
+pub mod command;
+pub mod data;
+pub(crate) mod expect;
+pub mod explore;
+pub mod ibc;
+pub(crate) mod keys;
+pub mod membership;
+pub(crate) mod network;
+pub mod networks;
+pub mod overrides;
+pub mod secrets;
+pub mod sent;
+pub mod service;
+pub(crate) mod step;
+pub mod topology;
+pub mod trigger;
+pub mod upgrade;
+
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
@@ -8,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Action, AgentRequirements, Chaos, Disruption, Fault, FaultDuration, Impairment, Invariants, KubeNodeAction,
     Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, Tx, TxBody, Version,
-    VolumeCondition, membership, upgrade, verdict,
+    VolumeCondition, verdict,
 };
 
 /// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
@@ -49,7 +68,7 @@ pub struct Plan {
     pub saved_from: Option<Box<Self>>,
     /// The processes that run next to the network, in start order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub services: Vec<crate::service::Service>,
+    pub services: Vec<crate::plan::service::Service>,
     /// The versions that the plan uses, by name.
     pub versions: IndexMap<String, Version>,
     /// The timeouts for starting the network, running the steps and recovering.
@@ -71,7 +90,7 @@ pub struct Plan {
     pub outcome: Option<Outcome>,
     /// The scenario's own `[explore]` table, which only `trialnet explore` reads.
     #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub explore: crate::explore::SearchSpace,
+    pub explore: crate::plan::explore::SearchSpace,
     /// The quorum analysis of each step, for display.
     pub quorum: Vec<StepQuorum>,
     /// The values that the scenario's `[matrix]` gives this run, by key, such as `groups.validator.count`.
@@ -243,7 +262,7 @@ impl Plan {
     }
 
     /// Returns the transfers to other networks, each with the ID of its step.
-    pub fn transfers(&self) -> impl Iterator<Item = (&str, &crate::ibc::Transfer)> {
+    pub fn transfers(&self) -> impl Iterator<Item = (&str, &crate::plan::ibc::Transfer)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Tx(Tx {
                 id,
@@ -371,7 +390,7 @@ impl Plan {
             return self.node_indices(&fault.twins());
         }
         let powers: Vec<u64> = self.network.nodes.iter().map(|node| node.power).collect();
-        let cut_off = crate::effects::cut_off_nodes(self, fault, &powers);
+        let cut_off = crate::quorum::effects::cut_off_nodes(self, fault, &powers);
         cut_off.unwrap_or_else(|| self.node_indices(fault.targets.nodes()))
     }
 
@@ -457,7 +476,7 @@ impl Plan {
         let mut nodes = &targets | &self.network.preparation.disks;
         for step in &self.steps {
             if let Some(crate::StartCondition::Trigger(trigger)) = &step.when
-                && let crate::trigger::TriggerEvent::Fsync(_) = trigger.event
+                && let crate::plan::trigger::TriggerEvent::Fsync(_) = trigger.event
             {
                 nodes.extend(trigger.nodes.iter().cloned());
             }

@@ -6,6 +6,7 @@
 //! links, directly or through other nodes. A validator is a key: its power counts once in each component with a node
 //! that signs with it. Unless nodes share a key, at most one component holds a quorum of a BFT, Clique or Raft chain.
 
+pub mod effects;
 mod fraction;
 mod pick;
 #[cfg(test)]

@@ -4,13 +4,24 @@
 //! `records.jsonl` stores them. The judge receives exactly the stored records in the stored order, so judging the file
 //! again gives the same verdict. Unchanged samples are written only once per second, as a heartbeat.
 
+pub mod assertions;
+pub mod crash;
+pub mod evidence;
+pub mod exhaustion;
+pub mod load;
+pub mod oom;
+pub mod process;
+pub mod reading;
+pub mod traffic;
+pub mod workload;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::codes::FindingCode;
 use crate::error::InfraError;
-use crate::reading::Reading;
+use crate::record::reading::Reading;
 use crate::verdict::{Finding, Report};
 use crate::{BackendKind, Ms, NodeName};
 
@@ -87,7 +98,7 @@ pub enum Record {
     /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
     /// A step was sent to the run, and is now the last step of its plan.
-    StepSent(Box<crate::sent::SentStep>),
+    StepSent(Box<crate::plan::sent::SentStep>),
     /// The run has failed, and its network stays up for inspection. The records end without a teardown.
     Held,
     /// An event of a node's process.
@@ -161,7 +172,7 @@ pub enum Record {
         /// The name of the other network.
         counterparty: String,
         /// The totals of each open channel, or the reason why they could not be read.
-        channels: Result<Vec<crate::ibc::ChannelEscrow>, String>,
+        channels: Result<Vec<crate::plan::ibc::ChannelEscrow>, String>,
     },
     /// The newest blocks of a node's current branch, on a chain whose nodes may diverge. They need not be final.
     Branch {
@@ -297,7 +308,7 @@ pub enum Record {
         /// The step's new state.
         state: StepState,
     },
-    /// A step has stopped waiting for its [trigger](crate::trigger::Trigger).
+    /// A step has stopped waiting for its [trigger](crate::plan::trigger::Trigger).
     Trigger {
         /// The step's index in the plan.
         step: usize,
@@ -308,7 +319,7 @@ pub enum Record {
     SyncHold {
         /// The node whose sync and later writes wait.
         node: NodeName,
-        /// Whether the sync is held, which lasts for at most [`crate::disk::MAX_SYNC_HOLD`].
+        /// Whether the sync is held, which lasts for at most [`crate::fault::disk::MAX_SYNC_HOLD`].
         is_held: bool,
     },
     /// What the clients of a checked load, or its audit, have observed since the previous such record.
@@ -316,7 +327,7 @@ pub enum Record {
         /// The ID of the `load` step.
         id: String,
         /// The observations, in order.
-        events: Vec<crate::workload::WorkloadEvent>,
+        events: Vec<crate::record::workload::WorkloadEvent>,
     },
     /// A fault changes state.
     Fault {
@@ -330,7 +341,7 @@ pub enum Record {
         detail: String,
         /// What the probes observed, if they confirmed the state.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        evidence: Vec<crate::evidence::Evidence>,
+        evidence: Vec<crate::record::evidence::Evidence>,
     },
     /// A node's upgrade or rollback enters a new state.
     Upgrade {
@@ -413,7 +424,7 @@ pub enum Record {
         /// What the step requires, as text.
         expected: String,
         /// The test of each attempt's value.
-        predicate: Box<crate::reading::Predicate>,
+        predicate: Box<crate::record::reading::Predicate>,
     },
     /// One execution of the command of a `run` step, or one read of the object of an `expect.resource` step.
     Attempt {
@@ -439,7 +450,7 @@ pub enum Record {
         id: String,
         /// The totals so far.
         #[serde(flatten)]
-        counts: crate::load::LoadCounts,
+        counts: crate::record::load::LoadCounts,
     },
     /// A node reports its height, but its `version` or `syncing` query has begun to fail.
     SecondaryQueryFailed {
@@ -460,12 +471,12 @@ pub enum Record {
         /// How long ago a quorum was first observed at this height.
         age: Ms,
         /// The time from when each transaction was due until then.
-        latencies: crate::load::Latencies,
+        latencies: crate::record::load::Latencies,
         /// The same time for the accepted transactions that were in no block yet.
-        waiting: crate::load::Latencies,
+        waiting: crate::record::load::Latencies,
         /// The failed and unmatched transactions.
         #[serde(default, skip_serializing_if = "crate::is_default")]
-        results: crate::load::BlockResults,
+        results: crate::record::load::BlockResults,
     },
     /// A lookup has found a tracked transaction of a `load` step in a block, which may not be final yet.
     LoadTxResult {
@@ -690,7 +701,7 @@ pub enum NodeEvent {
         requested: bool,
         /// The last lines of the process's log, at most 20; empty if trialnet requested the exit.
         tail: Vec<String>,
-        /// The log line that states why the process exited, if there is one; see [`crate::crash`].
+        /// The log line that states why the process exited, if there is one; see [`crate::record::crash`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },

@@ -165,7 +165,7 @@ pub struct Report {
     pub faults: Vec<FaultReport>,
     /// The performance of each load: in total, and before, during and after each fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub load: Vec<crate::load::LoadPeriod>,
+    pub load: Vec<crate::record::load::LoadPeriod>,
     /// The result of each `upgrade` step, with a timeline for each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrades: Vec<UpgradeReport>,

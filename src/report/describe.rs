@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 use itertools::Itertools;
-use trialnet_model::command::Place;
 pub use trialnet_model::count;
-use trialnet_model::membership::ChangeMethod;
-use trialnet_model::objects::StepChange;
-use trialnet_model::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
+use trialnet_model::kubernetes::objects::StepChange;
+use trialnet_model::plan::command::Place;
+use trialnet_model::plan::membership::ChangeMethod;
+use trialnet_model::plan::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
     Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,

@@ -6,7 +6,7 @@ use std::path::Path;
 use indexmap::IndexMap;
 use serde_json::{Value, json};
 use trialnet_model::count;
-use trialnet_model::explore::{CandidateResult, Entry, Failure, Feature};
+use trialnet_model::plan::explore::{CandidateResult, Entry, Failure, Feature};
 
 use crate::describe::strip_controls;
 
@@ -255,7 +255,7 @@ fn describe_rate(group: &Group) -> String {
 #[cfg(test)]
 mod tests {
     use trialnet_model::Ms;
-    use trialnet_model::explore::{Candidate, FeatureKind};
+    use trialnet_model::plan::explore::{Candidate, FeatureKind};
 
     use super::*;
 

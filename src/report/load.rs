@@ -1,7 +1,7 @@
 //! The terminal's table of load rates and latencies.
 
 use trialnet_model::Ms;
-use trialnet_model::load::{LoadPeriod, format_rate};
+use trialnet_model::record::load::{LoadPeriod, format_rate};
 
 use crate::describe::{prefixed, table_with_header};
 

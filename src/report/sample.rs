@@ -42,7 +42,7 @@ pub fn plan() -> Plan {
         }
     };
     Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "kill-one".into(),
         description: Some(
@@ -61,7 +61,7 @@ pub fn plan() -> Plan {
             block_time: Ms(200),
             initial_height: Some(1),
             persistence: Persistence::Volume,
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

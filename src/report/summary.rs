@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
-use trialnet_model::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::definition::Definition;
 use trialnet_model::error::InfraCode;
-use trialnet_model::exhaustion::is_exhaustion;
 use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
+use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
@@ -237,7 +237,7 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
         if !plan.matrix.contains_key(&format!("params.{name}")) {
             params.push(format!(
                 " --set {name}={}",
-                quote(&trialnet_model::reading::text_of(value))
+                quote(&trialnet_model::record::reading::text_of(value))
             ));
         }
     }

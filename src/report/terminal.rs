@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
-use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::{Class, Report, StepEnd};
 use trialnet_model::{Ms, Plan, ScenarioPlan};
 

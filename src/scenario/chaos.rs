@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::effects::{effects_of, net_of};
+use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
 use trialnet_model::{Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 

@@ -14,7 +14,7 @@ mod settings;
 mod tests;
 
 use trialnet_model::Plan;
-use trialnet_model::explore::{Candidate, Feature};
+use trialnet_model::plan::explore::{Candidate, Feature};
 
 pub use self::base::Base;
 use self::builder::Builder;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::effects::linked_nodes;
+use trialnet_model::quorum::effects::linked_nodes;
 use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, NodeName, Plan, Targets};
 
 use crate::fault_type::FaultType;

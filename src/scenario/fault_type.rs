@@ -10,10 +10,10 @@ use crate::diag::{Problem, Span};
 use crate::raw::read::{At, Input};
 use crate::raw::table::{Definitions, Field, Fields, Table, define_table, keywords, read_table, tables};
 use crate::raw::value::{NodeCount, Selectors, to_json};
-use crate::validate::checked::CheckedNetwork;
-use crate::validate::context::StepContext;
+use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
-use crate::validate::timeline::Timeline;
+use crate::validate::steps::context::StepContext;
+use crate::validate::steps::timeline::Timeline;
 
 /// A fault's own TOML keys (all but the [`SharedKeys`]), with their validation and translation to backend actions.
 pub(crate) trait FaultTable {

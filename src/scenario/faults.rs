@@ -36,6 +36,6 @@ mod prelude {
 
     pub(super) use crate::fault_type::{FaultStep, FaultTable, FaultType, Lowered};
     pub(super) use crate::raw::{At, OptionalKey as _, Selectors, keywords, tables};
-    pub(super) use crate::validate::checked::Nodes;
+    pub(super) use crate::validate::phase_results::Nodes;
     pub(super) use crate::validate::reporter::Reporter;
 }

@@ -246,7 +246,11 @@ pub fn with_cluster_file(
 ) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let text = runs.first().map_or("", |run| &run.text);
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-    load_all_text(name, &validate::cluster::set_cluster_file(text, &file), options)
+    load_all_text(
+        name,
+        &validate::network::cluster::set_cluster_file(text, &file),
+        options,
+    )
 }
 
 /// Returns whether `text` is a cluster file rather than a scenario: it has only keys of `[backend.kubernetes]`.
@@ -377,9 +381,9 @@ fn build_plan<'a>(
         mut root,
         ..
     } = case;
-    validate::cluster::merge_cluster_file(&mut root, source, options)?;
-    let settings = validate::cluster::read_settings(&root);
-    let group_context = validate::cluster::find_group_context(&root);
+    validate::network::cluster::merge_cluster_file(&mut root, source, options)?;
+    let settings = validate::network::cluster::read_settings(&root);
+    let group_context = validate::network::cluster::find_group_context(&root);
     let (mut plan, mut warnings) = if root.contains_key("networks") {
         validate::networks::validate_networks(root, source, options, random_seed)?
     } else {
@@ -391,7 +395,7 @@ fn build_plan<'a>(
         let (network, warnings) = validate::validate(&raw, source, problems, options, seed)?;
         (ScenarioPlan::from(network), warnings)
     };
-    warnings.extend(validate::cluster::apply_settings(
+    warnings.extend(validate::network::cluster::apply_settings(
         &settings,
         group_context.as_ref(),
         &mut plan,

@@ -1,7 +1,7 @@
 //! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a risky
 //! one gets a warning. Each message shows the quorum calculation that led to it.
 //!
-//! The [fault timeline](trialnet_model::timeline) says which faults are active at each step. Each step is evaluated
+//! The [fault timeline](trialnet_model::fault::timeline) says which faults are active at each step. Each step is evaluated
 //! twice: the best case has only the certainly active faults, and the worst case adds the possibly active ones. More
 //! faults never improve liveness, so the chain must halt if it halts in the best case, and must make progress if it
 //! does so in the worst case. Only those two results lead to errors; the judge decides the rest during the run.
@@ -20,11 +20,11 @@ mod tests;
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::membership::Membership;
+use trialnet_model::fault::timeline::{Activity, Point};
+use trialnet_model::plan::membership::Membership;
+use trialnet_model::plan::upgrade::{Proposal, Upgrade};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::quorum::{ConsensusModel, Effect, evaluate};
-use trialnet_model::timeline::{Activity, Point};
-use trialnet_model::upgrade::{Proposal, Upgrade};
 use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 
 pub(crate) use self::allow::read_allowed_codes;

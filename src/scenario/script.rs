@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::sent::SentStep;
+use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Ms, Plan};
 
 pub use self::document::{PreparedNodes, PreparedResource};

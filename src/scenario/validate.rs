@@ -3,63 +3,21 @@
 //! [`check_scenario`] runs the phases. Each reads the results of the earlier ones, returns its own, and adds problems
 //! to a [`Reporter`]. A phase continues after an error, so that all problems are reported at once.
 
+mod chain;
 mod chaos;
-pub(crate) mod checked;
-pub(crate) mod cluster;
-mod complete;
+mod completeness;
 mod component;
-pub(crate) mod context;
-mod data;
-mod definition;
-mod deploy;
-mod expect;
 mod explore;
-mod extends;
-pub(crate) mod fault;
-mod finality;
 mod format;
-mod gateways;
-mod ibc;
-mod initial_data;
-mod jail;
-pub(crate) mod kubernetes;
-mod latency;
-mod load_goals;
-mod membership;
-mod mining;
-mod move_key;
-mod network;
+mod needs;
+pub(crate) mod network;
 pub(crate) mod networks;
-mod objects;
-mod overrides;
-mod owner;
-mod patches;
-mod prepare;
-mod query;
-mod readings;
-mod references;
-mod repeat;
+pub(crate) mod phase_results;
 pub(crate) mod reporter;
-mod run;
-mod scale;
-mod select;
-mod services;
 mod settings;
-mod shared_keys;
-pub(crate) mod step_keys;
-mod steps;
-mod support;
+pub(crate) mod steps;
 mod template;
-pub(crate) mod timeline;
-mod topology;
-mod transactions;
-mod trigger;
-pub(crate) mod twins;
-mod upgrade;
-mod vacuous;
 pub(crate) mod values;
-mod versions;
-mod window;
 
 #[cfg(test)]
 mod short_form_tests;
@@ -68,18 +26,18 @@ pub(crate) mod tests;
 
 use trialnet_model::{Chaos, FORMAT, Plan};
 
+use self::chain::validate_chain;
 use self::chaos::validate_chaos;
-use self::checked::Networks;
-use self::complete::check_complete;
-use self::context::CheckedSteps;
-use self::definition::validate_chain;
-use self::deploy::check_deploy_templates;
+use self::completeness::check_complete;
 use self::format::{is_newer_format, report_other_format};
+use self::network::deploy::check_deploy_templates;
+use self::network::services::{service_tables, validate_service_start};
+use self::network::shared_keys::check_shared_keys_stay;
 use self::network::validate_network;
+use self::phase_results::Networks;
 use self::reporter::Reporter;
-use self::services::{service_tables, validate_service_start};
 use self::settings::validate_settings;
-use self::shared_keys::check_shared_keys_stay;
+use self::steps::context::CheckedSteps;
 use self::steps::validate_steps;
 use crate::diag::{Problem, Severity, Span};
 use crate::options::Options;
@@ -180,7 +138,7 @@ fn assemble_plan(
         check_deploy_templates(&steps.net, groups, out);
         check_shared_keys_stay(&steps.net, groups, out);
     }
-    initial_data::check_steps(&steps.net, raw, out);
+    network::initial_data::check_steps(&steps.net, raw, out);
     steps.net.plan
 }
 

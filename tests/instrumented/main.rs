@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
-    let args = trialnet_pod::args();
+    let args = trialnet_agent::command::args();
     if args.get(1).is_some_and(|subcommand| subcommand == "testnode") {
         return testnode::run(testnode::TestnodeArgs::parse_from(&args[1..]));
     }

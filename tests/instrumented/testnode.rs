@@ -47,7 +47,7 @@ const RETRY: Duration = Duration::from_millis(10);
 
 /// Runs the test node until it is terminated.
 #[tokio::main(flavor = "current_thread")]
-pub async fn run(args: TestnodeArgs) -> ExitCode {
+pub(crate) async fn run(args: TestnodeArgs) -> ExitCode {
     node(args).await.unwrap_or_else(|error| {
         drop(writeln!(io::stderr(), "testnode: {error}"));
         ExitCode::FAILURE

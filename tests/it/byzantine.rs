@@ -730,7 +730,7 @@ fn the_table_covers_every_misbehavior_and_code() {
     let covered: BTreeSet<&str> = behaviors
         .map(|behavior| behavior.split(['=', ':', '@']).next().unwrap())
         .collect();
-    let all: BTreeSet<&str> = trialnet_model::misbehave::ALL
+    let all: BTreeSet<&str> = trialnet_model::fault::misbehave::ALL
         .iter()
         .map(|known| known.name())
         .collect();

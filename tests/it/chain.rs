@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use indexmap::IndexMap;
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::clock::Clock;
+use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::observe::{Config, Target, observe};
 use trialnet_chain::rpc::{Client, ClientFactory, Rpc, Status};
 use trialnet_chain::{chain_by_name, render_network, validator_key};
-use trialnet_model::link::LinkId;
+use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeSpec, Program};
+use trialnet_model::fault::link::LinkId;
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::{
     BackendKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts, Tx, TxBody,
 };
@@ -206,7 +206,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
     let full = (0..full).map(|index| ("full", Role::Full, index, 0));
     let nodes: Vec<Node> = validators.chain(full).map(node).collect();
     Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "real-programs".into(),
         description: None,
@@ -223,7 +223,7 @@ fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: 
             block_time,
             initial_height: Some(1),
             persistence: Persistence::Volume,
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

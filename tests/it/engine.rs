@@ -73,7 +73,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         action,
     };
     Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "double".to_owned(),
         description: None,
@@ -90,7 +90,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             block_time: Ms(50),
             initial_height: Some(1),
             persistence: Persistence::Volume,
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

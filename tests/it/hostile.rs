@@ -23,7 +23,7 @@ use rand::RngExt as _;
 use serde_json::json;
 use trialnet_chain::BuiltinClient;
 use trialnet_chain::rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
-use trialnet_model::query::{BlockQuery, Operation, Queries, Query, Request};
+use trialnet_model::definition::query::{BlockQuery, Operation, Queries, Query, Request};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
 use trialnet_report::run_dir::RunDir;

@@ -331,8 +331,8 @@ pub(crate) fn kill_both(trialnet: u64, supervisor_pid: u64) {
     send_signal(trialnet, Signal::SIGSTOP);
     let pid = u32::try_from(trialnet).unwrap();
     let start = Instant::now();
-    while !trialnet_agent::process_table::process_status(pid)
-        .is_some_and(|process| process.run == trialnet_model::process::RunState::Paused)
+    while !trialnet_agent::process::process_table::process_status(pid)
+        .is_some_and(|process| process.run == trialnet_model::record::process::RunState::Paused)
     {
         assert!(start.elapsed() < TIMEOUT, "process {pid} did not pause");
         std::thread::sleep(Duration::from_millis(1));

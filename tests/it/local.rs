@@ -20,17 +20,20 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
+use trialnet_agent::process::process_table;
+use trialnet_agent::registry;
 use trialnet_agent::registry::RunEntry;
-use trialnet_agent::{process_table, registry};
 use trialnet_engine::backend::{Deployer, LinkState, Links, Nodes, ProcessOp, Teardown};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::Ms;
+use trialnet_model::definition::spec::{
+    Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy,
+};
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, ProbeBurst};
-use trialnet_model::process::RunState;
+use trialnet_model::fault::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, ProbeBurst};
+use trialnet_model::fault::volume::Damage;
+use trialnet_model::record::process::RunState;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::{Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy};
-use trialnet_model::volume::Damage;
 
 use crate::support::{LAUNCHER, instrumented_exe};
 

@@ -23,18 +23,19 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use trialnet_agent::process::process_table;
 use trialnet_agent::supervise::protocol::{
     Event, Hello, ProcessState, Spec, SpecFile, SpecLink, SupervisorRequest, token_digest,
 };
 use trialnet_agent::wire::{self, Call, Message, Response, VERSION};
-use trialnet_agent::{INSTALL, SUPERVISE, process_table};
+use trialnet_agent::{INSTALL, SUPERVISE};
 use trialnet_model::Ms;
+use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkShape};
-use trialnet_model::process::RunState;
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkShape};
+use trialnet_model::fault::volume::{Damage, Digest};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::spec::WritePolicy;
-use trialnet_model::volume::{Damage, Digest};
+use trialnet_model::record::process::RunState;
 
 use crate::support::{self, exe, isolate};
 

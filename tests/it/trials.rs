@@ -18,7 +18,7 @@ pub(crate) use script::SeededRng;
 use script::{Planted, RACES_A_FAULT, UNDER_FAULT, generate_scenario};
 use trialnet_chain::{ExternalKeys, validator_key};
 use trialnet_engine::{Cancel, Keep, Setup};
-use trialnet_model::exhaustion::Resource;
+use trialnet_model::record::exhaustion::Resource;
 use trialnet_model::record::{Event, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
 use trialnet_model::{

@@ -6,24 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use trialnet_chain::endpoint::Endpoint;
 use trialnet_chain::rpc::ClientFactory;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp, Stressors,
     Teardown, Volumes, async_trait, unsupported,
 };
-use trialnet_model::command::{Exec, ExecOutput, Exit};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{
+use trialnet_model::fault::link::{
     DATAGRAM_HEADERS, LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst, rate_burst,
 };
-use trialnet_model::process::{
+use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
+use trialnet_model::record::process::{
     ComponentState, ContainerIdentity, KubeNodeEvidence, KubeNodeState, NodeState, Replacement, RunState,
     StressEvidence, StressUsage,
 };
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
-use trialnet_model::traffic::Traffic;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
+use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Removal, Stress};
 
 use crate::rpc::Rpc;

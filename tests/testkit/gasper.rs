@@ -1,7 +1,7 @@
 //! A simulated proof-of-stake chain, in which each side of a partition builds its own branch.
 
-use trialnet_model::process::RunState;
 use trialnet_model::quorum::connected_components;
+use trialnet_model::record::process::RunState;
 
 use crate::NodeDefect;
 use crate::world::World;

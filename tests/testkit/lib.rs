@@ -16,11 +16,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::exhaustion::Resource;
-use trialnet_model::process::RunState;
+use trialnet_model::record::exhaustion::Resource;
+use trialnet_model::record::process::RunState;
+use trialnet_model::record::traffic::Transport;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::traffic::Transport;
 use trialnet_model::{BackendKind, Ms, Plan};
 
 use crate::world::{MemoryNode, World};

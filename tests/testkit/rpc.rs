@@ -12,7 +12,7 @@ use trialnet_chain::rpc::{
     ValidatorSet,
 };
 use trialnet_model::Ms;
-use trialnet_model::process::RunState;
+use trialnet_model::record::process::RunState;
 use trialnet_model::record::{Header, RpcFailure};
 
 use crate::world::MemoryNode;

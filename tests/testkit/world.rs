@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 use trialnet_engine::backend::KubeNodeDisruption;
-use trialnet_model::effects::net_of;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::exhaustion::Resource;
-use trialnet_model::link::{LinkId, LinkShape, PacketShape};
-use trialnet_model::process::RunState;
+use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
+use trialnet_model::quorum::effects::net_of;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
+use trialnet_model::record::exhaustion::Resource;
+use trialnet_model::record::process::RunState;
+use trialnet_model::record::traffic::{Bypass, Traffic};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::traffic::{Bypass, Traffic};
 use trialnet_model::{NodeName, Plan, Stress, quorum};
 
 use crate::gasper::Branch;

@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal;
-use trialnet_model::binary::as_version;
+use trialnet_model::plan::binary::as_version;
 use trialnet_model::sync::lock;
 
-use crate::process_table;
+use crate::process::process_table;
 
 /// The arguments that make a binary print its version. The flag comes first, because a program without subcommands
 /// might ignore a word and start.

@@ -20,7 +20,7 @@ use trialnet_model::{Ms, PacketAnomaly};
 
 use super::nft;
 use super::protocol::Rules;
-use crate::netlink::{self, Attributes, NLM_F_ACK, field};
+use crate::net::netlink::{self, Attributes, NLM_F_ACK, field};
 
 /// The number of trialnet's NFQUEUE, chosen to avoid conflicts. Queue numbers are per network namespace.
 pub(super) const QUEUE: u16 = 20_900;

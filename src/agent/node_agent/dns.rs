@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
-use trialnet_model::dns::{DnsFault, DnsResult};
+use trialnet_model::fault::dns::{DnsFault, DnsResult};
 
 use super::delays::Verdict;
 use super::pods;

@@ -19,8 +19,8 @@ use trialnet_model::sync::lock;
 
 use super::pods;
 use super::protocol::{DiskRule, VOLUMES};
-use crate::disk::{self, Disk, Mount};
-use crate::process_table;
+use crate::data::disk::{self, Disk, Mount};
+use crate::process::process_table;
 
 /// The mounts that the node agent has made read-only.
 #[derive(Default)]

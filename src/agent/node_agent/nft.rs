@@ -12,8 +12,8 @@ use trialnet_model::{Ms, PacketAnomaly};
 
 use super::protocol::{AnomalyRule, DelayRule, EgressLimit, LossRule, Rules};
 use super::{delays, dns, tc};
-use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
-use crate::udp_probe::HANDSHAKE;
+use crate::net::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
+use crate::net::udp_probe::HANDSHAKE;
 
 /// The name of trialnet's nf_tables table.
 const TABLE: &str = "trialnet";

@@ -14,11 +14,11 @@ use nix::errno::Errno;
 use nix::sys::ptrace::{self, Options};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getppid};
-use trialnet_model::process::RunState;
+use trialnet_model::record::process::RunState;
 use trialnet_model::sync::lock;
 
 use super::pods;
-use crate::process_table;
+use crate::process::process_table;
 
 /// How long to wait for all threads of the containers to stop after ptrace interrupts them.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

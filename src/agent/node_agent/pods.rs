@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::process_table;
+use crate::process::process_table;
 
 /// Returns the PIDs of the processes of each pod in `uids`, found by their cgroup paths. Omits pods without processes.
 pub(super) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {

@@ -8,12 +8,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout_at};
 use trialnet_model::Ms;
-use trialnet_model::process::RunState;
+use trialnet_model::record::process::RunState;
 
 use super::pods;
 use super::protocol::{ConnectionReport, OpenConnection};
-use crate::udp_probe::{echo_briefly, in_netns};
-use crate::{process_table, sockets};
+use crate::net::sockets;
+use crate::net::udp_probe::{echo_briefly, in_netns};
+use crate::process::process_table;
 
 /// Reads the byte counters of a pod's connections, then measures the round-trip time from the pod to each address.
 pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<ConnectionReport> {
@@ -91,7 +92,7 @@ mod tests {
     use trialnet_testutil::{HANG_GUARD, reserve_port};
 
     use super::*;
-    use crate::udp_probe::{ProbeListeners, UdpProbe};
+    use crate::net::udp_probe::{ProbeListeners, UdpProbe};
 
     #[tokio::test]
     async fn connect_time_is_reported_only_for_open_ports() {

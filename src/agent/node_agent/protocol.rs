@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::disk::DiskCommand;
-use trialnet_model::disk::DiskFault;
-use trialnet_model::dns::DnsFault;
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::disk::DiskFault;
+use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::{Ms, PacketAnomaly};
 
 use super::token::Token;
-use crate::udp_probe::UdpProbe;
+use crate::net::udp_probe::UdpProbe;
 
 /// The node agent's port. It serves on its pod's 127.0.0.1, which a port-forward can reach but other pods cannot, and
 /// refuses connections to the pod IP.
@@ -92,7 +92,7 @@ pub enum AgentRequest {
         /// The command.
         command: DiskCommand,
     },
-    /// Returns the [`DiskActivity`](trialnet_model::disk::DiskActivity) of a pod.
+    /// Returns the [`DiskActivity`](trialnet_model::fault::disk::DiskActivity) of a pod.
     ReadDiskActivity {
         /// The UID of the pod.
         pod: String,

@@ -22,8 +22,8 @@ use super::protocol::{AgentInfo, AgentRequest, Feature, POD_LOGS, PORT, PodRules
 use super::stressors::{self, Stressors};
 use super::token::Claims;
 use super::{AgentArgs, mounts, nft, pods, probes, tc};
-use crate::process_table::ProcessId;
-use crate::udp_probe::ProbeListeners;
+use crate::net::udp_probe::ProbeListeners;
+use crate::process::process_table::ProcessId;
 use crate::wire::{Connection, Response, encode};
 
 /// How long to wait for processes to exit after SIGKILL.
@@ -112,7 +112,10 @@ fn find_unsupported() -> BTreeMap<Feature, String> {
             Feature::Duplicate,
             in_netns("the nf_tables `dup` statement", nft::probe_duplicate),
         ),
-        (Feature::Disk, directly("FUSE", || crate::disk::open_device().map(drop))),
+        (
+            Feature::Disk,
+            directly("FUSE", || crate::data::disk::open_device().map(drop)),
+        ),
         (Feature::RateLimit, rate_limit),
         (Feature::Pause, directly("ptrace of another process", pause::probe)),
         (Feature::Stress, stress),

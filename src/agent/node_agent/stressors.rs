@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
-use trialnet_model::process::StressUsage;
+use trialnet_model::record::process::StressUsage;
 use trialnet_model::sync::lock;
 
 use super::pods;
 use super::protocol::CpuStressor;
-use crate::process_table::ProcessId;
-use crate::{process_table, stress, usage};
+use crate::process::process_table::ProcessId;
+use crate::process::{process_table, stress, usage};
 
 /// The cluster node's cgroup root, accessed through PID 1 because a container may see only its own cgroups.
 const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";
@@ -115,7 +115,9 @@ impl Stressors {
 /// Returns the command line that runs trialnet's binary: this process's arguments before its subcommand.
 fn own_command() -> io::Result<Vec<String>> {
     let line = fs::read_to_string("/proc/self/cmdline")?;
-    let args = line.split('\0').take_while(|arg| !["agent", "stress"].contains(arg));
+    let args = line
+        .split('\0')
+        .take_while(|arg| !["node-agent", "stress"].contains(arg));
     Ok(args.map(str::to_owned).collect())
 }
 

@@ -9,9 +9,9 @@ use std::io;
 
 use nix::net::if_::if_nameindex;
 use nix::sys::socket::SockProtocol;
-use trialnet_model::link::{rate_burst, rate_queue};
+use trialnet_model::fault::link::{rate_burst, rate_queue};
 
-use crate::netlink::{self, Attributes, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
+use crate::net::netlink::{self, Attributes, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
 
 /// The handle of trialnet's qdisc, chosen to avoid conflicts. The low 16 bits identify classes.
 const HANDLE: u32 = 0x7417_0000;

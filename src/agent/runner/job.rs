@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use trialnet_model::command::Exit;
-use trialnet_model::confined::ConfinedDir;
+use trialnet_model::definition::spec::{File, Job, JobOutput, WritePolicy};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::spec::{File, Job, JobOutput, WritePolicy};
+use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::plan::command::Exit;
 
 use super::{Task, TaskOutput};
-use crate::files;
+use crate::data::files;
 
 /// The maximum total size of a job's output files, in bytes. They must fit into one message of the wire protocol.
 const MAX_FILES: u64 = 32 << 20;

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use serde::{Deserialize, Serialize};
 
 use super::{Task, run_task};
-use crate::launch;
-use crate::process_group::{self, Signals};
+use crate::process::launch;
+use crate::process::process_group::{self, Signals};
 use crate::supervise::protocol::check_token;
 use crate::wire::Server;
 

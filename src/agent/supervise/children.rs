@@ -12,8 +12,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::node::Exit;
-use crate::assertions::AssertionPipe;
-use crate::process_table;
+use crate::process::assertions::AssertionPipe;
+use crate::process::process_table;
 
 /// The source of the exits of all children of this process.
 pub(super) struct Children {

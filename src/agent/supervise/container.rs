@@ -22,19 +22,22 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::link::{LinkId, LinkProbeOptions};
+use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
+use trialnet_model::record::crash::ExitLog;
 
 use self::platform::Container;
 use super::node::{Exit, Node};
 use super::probe::ProberRequest;
 use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, check_token};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
-use crate::cpu_wait::CpuWaitMeter;
-use crate::link_probe::LinkProbe;
+use crate::data::{files, large_files};
+use crate::net::link_probe::LinkProbe;
+use crate::net::{proxy, tunnel};
+use crate::process::cpu_wait::CpuWaitMeter;
+use crate::process::launch;
 use crate::wire::{self, Responder, Server};
-use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE, files, large_files, launch, proxy, tunnel};
+use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 
 /// Arguments of the subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]
@@ -114,7 +117,7 @@ fn try_run(spec: &Path) -> io::Result<u8> {
         }
     }
     #[cfg(target_os = "linux")]
-    while spec.needs_fuse && !crate::disk::is_mounted(&spec.home) {
+    while spec.needs_fuse && !crate::data::disk::is_mounted(&spec.home) {
         std::thread::sleep(Duration::from_millis(50));
     }
     // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.

@@ -13,20 +13,21 @@ use std::process::ExitCode;
 
 use tokio::runtime::Handle;
 use trialnet_model::Ms;
-use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
+use trialnet_model::record::crash::ExitLog;
 
 use self::protocol::{LocalRequest, Setup};
 use super::children::Children;
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
-use crate::process_group::{self, Signals};
-use crate::process_table::{self, Member};
+use crate::data::files;
+use crate::process::process_group::{self, Signals};
+use crate::process::process_table::{self, Member};
+use crate::process::shim;
 use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder};
-use crate::{files, shim};
 
 /// The nodes' time between SIGTERM and SIGKILL when the local supervisor cleans up without a teardown request.
 const ORPHAN_GRACE: Ms = Ms(1000);
@@ -200,7 +201,7 @@ impl Platform for Host {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path.clone(), start);
             let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
-            let mask = crate::secrets::set_env(command.env_clear(), &component.env)?;
+            let mask = crate::process::secrets::set_env(command.env_clear(), &component.env)?;
             let (output, copied): (OwnedFd, _) = if mask.is_empty() {
                 (log.into(), None)
             } else {

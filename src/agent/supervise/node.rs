@@ -10,15 +10,15 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use trialnet_model::Ms;
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::START_MARKER;
+use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::record::NodeEvent;
+use trialnet_model::record::crash::ExitLog;
+use trialnet_model::record::process::START_MARKER;
 
 use super::protocol::{ComponentDef, NodeDef};
 use super::supervisor::Platform;
-use crate::process_table::{self, Member, ProcessId};
+use crate::process::process_table::{self, Member, ProcessId};
 use crate::wire::Responder;
 
 /// How long to wait for processes to exit after SIGKILL.
@@ -234,9 +234,9 @@ impl Node {
         for &Member { pid, .. } in members.iter().filter(is_own) {
             let apply = || {
                 if inspect {
-                    crate::clock::check_program(pid)?;
+                    crate::process::clock::check_program(pid)?;
                 }
-                crate::clock::set_skew(pid, self.clock, self.paused)
+                crate::process::clock::set_skew(pid, self.clock, self.paused)
             };
             // The process may just be exiting or calling `exec`.
             let retry = |_| {

@@ -11,15 +11,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::process::RunState;
-use trialnet_model::volume::Writable;
+use trialnet_model::fault::volume::Writable;
+use trialnet_model::record::process::RunState;
 
 use super::protocol::{ProcessState, SocketReport, SpecLink};
-use crate::link_probe::LinkProbe;
-use crate::process_table::ProcessId;
-use crate::udp_probe::{ProbeListeners, UdpProbe};
+use crate::data::corrupt;
+use crate::net::link_probe::LinkProbe;
+use crate::net::udp_probe::{ProbeListeners, UdpProbe};
+use crate::net::{link_probe, reachability, socket_owners};
+use crate::process::process_table::ProcessId;
+use crate::remove_markers;
 use crate::wire::{Client, Connection, Response, encode};
-use crate::{corrupt, link_probe, ownership, reachability, remove_markers};
 
 /// The source IP of the prober's connections, by which they are told apart from the node's.
 const SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 255, 255));
@@ -47,7 +49,7 @@ pub(super) enum ProberRequest {
     Volume(PathBuf),
     /// Repeats an operation on a test file in this directory.
     #[cfg(target_os = "linux")]
-    MeasureDisk(PathBuf, trialnet_model::disk::DiskOperation),
+    MeasureDisk(PathBuf, trialnet_model::fault::disk::DiskOperation),
     /// Writes the marker files of a power loss into this directory.
     #[cfg(target_os = "linux")]
     WriteMarkers(PathBuf),
@@ -87,12 +89,14 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
             encode(check_writable(&root).context(InfraCode::Prober, "cannot test whether the volume is writable")?)
         }
         #[cfg(target_os = "linux")]
-        ProberRequest::MeasureStress(Some(process)) => encode(crate::usage::measure(process).await),
+        ProberRequest::MeasureStress(Some(process)) => encode(crate::process::usage::measure(process).await),
         ProberRequest::MeasureStress(_) => encode(None::<()>),
         #[cfg(target_os = "linux")]
-        ProberRequest::MeasureDisk(root, operation) => encode(crate::disk::probe::measure(root, operation).await?),
+        ProberRequest::MeasureDisk(root, operation) => {
+            encode(crate::data::disk::probe::measure(root, operation).await?)
+        }
         #[cfg(target_os = "linux")]
-        ProberRequest::WriteMarkers(root) => encode(crate::disk::probe::write_markers(root).await?),
+        ProberRequest::WriteMarkers(root) => encode(crate::data::disk::probe::write_markers(root).await?),
         ProberRequest::TestPeers(peers) => encode(reachability::test_peers(&peers).await),
         ProberRequest::Udp(probe) => {
             (listeners.run(probe, None).await).context(InfraCode::Prober, "a UDP probe failed")
@@ -116,12 +120,12 @@ fn check_writable(dir: &Path) -> io::Result<Writable> {
 }
 
 fn socket_report(main_pid: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
-    let sockets = ownership::socket_table()?;
+    let sockets = socket_owners::socket_table()?;
     let is_used = |link: &SpecLink| {
         let mut clients = sockets.iter().filter_map(|socket| socket.client_of(link.listen));
         clients.any(|client| client.ip() != SOURCE)
     };
-    let held = ownership::held_by(&main_pid.into_iter().collect(), &sockets);
+    let held = socket_owners::held_by(&main_pid.into_iter().collect(), &sockets);
     let held = held.into_values().flatten();
     Some(SocketReport {
         proxied: links.into_iter().filter(is_used).map(|link| link.link).collect(),

@@ -10,19 +10,19 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::command::Exec;
-use trialnet_model::disk::DiskOperation;
+use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkId, LinkProbeOptions, LinkShape};
-use trialnet_model::process::RunState;
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::DiskOperation;
+use trialnet_model::fault::link::{LinkId, LinkProbeOptions, LinkShape};
+use trialnet_model::fault::volume::{Damage, SnapshotOp};
+use trialnet_model::plan::command::Exec;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::spec::WritePolicy;
-use trialnet_model::traffic::Socket;
-use trialnet_model::volume::{Damage, SnapshotOp};
+use trialnet_model::record::process::RunState;
+use trialnet_model::record::traffic::Socket;
 use trialnet_model::{Ms, NodeName, Stress};
 
-use crate::udp_probe::UdpProbe;
+use crate::net::udp_probe::UdpProbe;
 use crate::wire::Outbox;
 
 /// The SHA-256 digest of a token, in hex.
@@ -82,7 +82,7 @@ pub struct Spec {
     pub links: Vec<SpecLink>,
     /// The port on 127.0.0.1 at which the supervisor accepts trialnet's requests.
     pub control: u16,
-    /// The port on 127.0.0.1 at which the supervisor accepts [tunnels](crate::tunnel) to the pod's ports.
+    /// The port on 127.0.0.1 at which the supervisor accepts [tunnels](crate::net::tunnel) to the pod's ports.
     pub tunnel: u16,
     /// The [`token_digest`] of the token that clients must send in [`SupervisorRequest::Hello`].
     pub token_digest: String,
@@ -115,7 +115,7 @@ pub struct SpecFile {
     pub secret: bool,
     /// Whether the file is written once, written before every start, or removed.
     pub write: WritePolicy,
-    /// Whether `to` is a symbolic link to `from` instead of a copy; see [`crate::large_files`].
+    /// Whether `to` is a symbolic link to `from` instead of a copy; see [`crate::data::large_files`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub link: bool,
 }
@@ -213,7 +213,7 @@ pub enum SupervisorRequest {
     /// Confirms receipt of the [`Event::Error`] with this ID, so that the supervisor does not send it again.
     Acknowledge(u64),
     /// Renews the fault lease, so that active faults are not reverted. The response is an `Option<Ms>`: how long the
-    /// node has waited for a CPU since the last renewal, if it was [starved](crate::cpu_wait).
+    /// node has waited for a CPU since the last renewal, if it was [starved](crate::process::cpu_wait).
     Renew,
     /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
@@ -263,7 +263,7 @@ pub enum SupervisorRequest {
     /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from the pod.
     Udp(UdpProbe),
     /// Connects to other pods, bypassing the link proxies. Returns an `Option<String>` for each: why it failed.
-    TestPeers(Vec<crate::reachability::Peer>),
+    TestPeers(Vec<crate::net::reachability::Peer>),
 }
 
 /// The reply to [`SupervisorRequest::Hello`].

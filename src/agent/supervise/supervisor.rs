@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkShape;
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::link::LinkShape;
+use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::volume::SnapshotOp;
+use trialnet_model::record::crash::ExitLog;
 use trialnet_model::{Ms, NodeName};
 
 use super::node::{Exit, Node, Process};
 use super::protocol::{ComponentDef, NodeDef, SupervisorRequest};
+use crate::data::{corrupt, snapshots};
 use crate::lease::Lease;
-use crate::process_table::Member;
-use crate::proxy::{LinkRateLimit, Links};
+use crate::net::proxy::{LinkRateLimit, Links};
+use crate::process::process_table::Member;
 use crate::wire::{self, Responder, Response};
-use crate::{corrupt, snapshots};
 
 /// How often the supervisor checks for remaining processes of a component whose main process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -11,11 +11,11 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::RunState;
+use trialnet_model::record::process::RunState;
 
 use super::{Client, Connection, Error, decode};
-use crate::process_group;
-use crate::process_table;
+use crate::process::process_group;
+use crate::process::process_table;
 
 /// A helper process that serves requests of type `Q`. Dropping this closes the connection, which tells the helper to
 /// clean up and exit.

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use trialnet_model::definition::spec::{Addresses, File, Job, JobOutput, WritePolicy};
 use trialnet_model::definition::{self, Definition};
-use trialnet_model::spec::{Addresses, File, Job, JobOutput, WritePolicy};
 use trialnet_model::{Node, Plan};
 
 use super::program::{resolve_job, with_program};
 use super::{file, render_env, render_files};
+use crate::definition::overrides;
 use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
-use crate::{Chain, ChainError, HOME, JobOutputs, overrides};
+use crate::{Chain, ChainError, HOME, JobOutputs};
 
 /// File contents by relative path.
 type Contents = BTreeMap<String, Vec<u8>>;

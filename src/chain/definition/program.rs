@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::binary::split_version;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::definition::{Component, Definition, Executable, Job};
-use trialnet_model::service::Service;
-use trialnet_model::spec::Program;
+use trialnet_model::plan::binary::split_version;
+use trialnet_model::plan::service::Service;
 use trialnet_model::{BackendKind, Node, Plan};
 
 use crate::template::Variables;

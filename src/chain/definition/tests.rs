@@ -1,9 +1,9 @@
-use trialnet_model::command::CommandLine;
 use trialnet_model::definition::Executable;
-use trialnet_model::spec::{Job, JobOutput};
+use trialnet_model::definition::spec::{Job, JobOutput};
+use trialnet_model::plan::command::CommandLine;
 
 use super::*;
-use crate::declarative::CUSTOM;
+use crate::builtin::declarative::CUSTOM;
 use crate::sample::{addresses, plan};
 use crate::{P2P, RPC};
 

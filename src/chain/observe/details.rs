@@ -11,7 +11,7 @@ use trialnet_model::record::{Header, Query, Record, RpcFailure};
 use super::hash_history::HashHistory;
 use super::head::HeadBranch;
 use super::{Closed, Config, NodeView, QueryRecorder};
-use crate::history::{find_next_served, read_double_signs};
+use crate::observe::history::{find_next_served, read_double_signs};
 use crate::rpc::{MAX_HEADERS, Rpc, RpcError};
 
 /// The polling interval for application states.

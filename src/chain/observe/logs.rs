@@ -18,13 +18,13 @@ use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use trialnet_model::reading::compile_regex;
+use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::record::Record;
-use trialnet_model::secrets::Secrets;
+use trialnet_model::record::reading::compile_regex;
 use trialnet_model::{LogPattern, Ms, NodeName};
 
 use self::expressions::{ExpressionSearch, MAX_LINE};
-use crate::clock::Clock;
+use crate::observe::clock::Clock;
 
 /// The interval at which the log files are checked for new content.
 const INTERVAL: Duration = Duration::from_millis(200);

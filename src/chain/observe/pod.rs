@@ -24,14 +24,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
+use trialnet_model::definition::spec::ObserverFile;
 use trialnet_model::record::{Record, json_line};
-use trialnet_model::spec::ObserverFile;
 
 use super::spool::{Reader, Spool};
 use super::{Config, Target, observe};
-use crate::clock::Clock;
-use crate::endpoint::{Endpoint, NodeAccess};
+use crate::observe::clock::Clock;
 use crate::rpc::ClientFactory;
+use crate::rpc::endpoint::{Endpoint, NodeAccess};
 use crate::{Chain, Queries};
 
 /// The version of the in-cluster observer's settings file and of its protocol with trialnet.

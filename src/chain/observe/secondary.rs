@@ -93,7 +93,7 @@ mod tests {
 
     use tokio::time::sleep;
     use trialnet_model::Ms;
-    use trialnet_model::query::Queries;
+    use trialnet_model::definition::query::Queries;
 
     use super::*;
     use crate::rpc::Client;

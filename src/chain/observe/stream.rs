@@ -19,9 +19,9 @@ use trialnet_model::error::with_causes;
 use trialnet_model::record::Record;
 
 use super::pod::{ObserverMessage, ObserverRequest, PROTOCOL};
-use crate::clock::Clock;
-use crate::endpoint::{ByteStream, Dialer};
+use crate::observe::clock::Clock;
 use crate::rpc::MAX_BODY;
+use crate::rpc::endpoint::{ByteStream, Dialer};
 
 /// The interval between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

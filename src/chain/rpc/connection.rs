@@ -13,8 +13,8 @@ use reqwest::header::HeaderMap;
 use reqwest::{ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use trialnet_model::definition::query::{Request, Tls};
 use trialnet_model::error::with_causes;
-use trialnet_model::query::{Request, Tls};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
@@ -24,7 +24,7 @@ use super::json::{from_json, quote, truncate};
 use super::json::{parse_responses, request};
 use super::tls::{self, TlsPeer};
 use super::{ClientFactory, Rpc, RpcError};
-use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
+use crate::rpc::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
 
 /// The state that the RPC clients of all nodes share. Created once per run and cheap to clone.
 #[derive(Clone, Debug, Default)]

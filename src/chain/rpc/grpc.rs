@@ -9,7 +9,7 @@ use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use reqwest::header::HeaderMap;
 use serde_json::Value;
-use trialnet_model::query::Request;
+use trialnet_model::definition::query::Request;
 use trialnet_model::sync::lock;
 
 use super::connection::{Received, http_client};
@@ -259,7 +259,7 @@ mod tests {
         DescriptorProto, FieldDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto,
     };
     use serde_json::json;
-    use trialnet_model::query::Operation;
+    use trialnet_model::definition::query::Operation;
     use trialnet_testutil::HANG_GUARD;
 
     use super::*;

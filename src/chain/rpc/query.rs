@@ -6,7 +6,9 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
-use trialnet_model::query::{BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery};
+use trialnet_model::definition::query::{
+    BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery,
+};
 use trialnet_model::record::{Header, RpcFailure};
 
 use super::beacon::BeaconClient;

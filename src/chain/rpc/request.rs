@@ -2,9 +2,9 @@
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
 use serde_json::Value;
-use trialnet_model::command::{Exec, Exit};
+use trialnet_model::definition::query::{Operation, Request, Tls};
 use trialnet_model::number::{significant_digits, would_round};
-use trialnet_model::query::{Operation, Request, Tls};
+use trialnet_model::plan::command::{Exec, Exit};
 use trialnet_model::record::RpcFailure;
 
 use super::connection::Received;

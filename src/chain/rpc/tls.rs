@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use reqwest::{ClientBuilder, Url};
-use trialnet_model::query::Tls;
+use trialnet_model::definition::query::Tls;
 
 use super::RpcError;
 

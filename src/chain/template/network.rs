@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use minijinja::Value;
 use serde_json::{Map, Value as Json, json};
-use trialnet_model::link::LinkId;
-use trialnet_model::service::Service;
-use trialnet_model::spec::{Addresses, JobOutput, NodeAddresses};
+use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses};
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::plan::service::Service;
 use trialnet_model::{Node, Plan};
 
 use super::{List, PLACEHOLDER, Table, TemplateError, Variables, from_json, libp2p, tls};
+use crate::definition::render::{NETWORK_ID, network_id};
 use crate::keys::{Key, Purpose, secp256k1, secret};
-use crate::render::{NETWORK_ID, network_id};
 use crate::{Chain, ChainVariables, HOME, RPC, chain_id, describe_accounts};
 
 /// The template variables of a network and of each of its nodes.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 use trialnet_model::Plan;
-use trialnet_model::objects::{Change, ComponentImage, GroupState};
-use trialnet_model::spec::{Addresses, Content, NodeSpec};
+use trialnet_model::definition::spec::{Addresses, Content, NodeSpec};
+use trialnet_model::kubernetes::objects::{Change, ComponentImage, GroupState};
 
 use super::{NetworkVariables, TemplateError, Variables};
 use crate::{Chain, ChainError, JobOutputs, RPC, render_network};
@@ -73,7 +73,7 @@ impl RenderedGroup {
 }
 
 /// Returns the component that serves RPC requests.
-fn main_component(spec: &NodeSpec) -> Option<&trialnet_model::spec::Component> {
+fn main_component(spec: &NodeSpec) -> Option<&trialnet_model::definition::spec::Component> {
     (spec.components.iter()).find(|component| component.ports.iter().any(|port| port == RPC))
 }
 

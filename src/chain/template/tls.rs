@@ -11,7 +11,7 @@ use ed25519_consensus::SigningKey;
 use p256::ecdsa::signature::Signer as _;
 use serde_json::{Value, json};
 use trialnet_model::KeySeed;
-use trialnet_model::spec::Addresses;
+use trialnet_model::definition::spec::Addresses;
 
 use crate::keys::{Purpose, secret};
 

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand, ValueHint};
 use trialnet_chain::template::Variables;
-use trialnet_model::query::Queries;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::{Report, Verdict};
@@ -21,9 +21,9 @@ use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
 
 use self::queries::QueryWatcher;
 use super::context::Context;
-use super::load::print_diagnostics;
 use super::options::{Backend, ClusterArgs, ClusterFileArg};
 use super::run::print_leftovers;
+use super::scenarios::print_diagnostics;
 use crate::error::{self, CommandError};
 use crate::{exit, run};
 

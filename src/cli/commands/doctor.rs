@@ -14,8 +14,8 @@ use trialnet_report::describe::{count, wrap_indented};
 use trialnet_report::ui::paint;
 
 use super::context::Context;
-use super::load::LoadArgs;
 use super::options::{Backend, ClusterArgs, ClusterFileArg, ParamArgs};
+use super::scenarios::LoadArgs;
 use crate::error::Result;
 use crate::exit;
 

@@ -12,8 +12,8 @@ use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_scenario::explore::Generator;
 
 use super::context::Context;
-use super::load::LoadArgs;
 use super::options::{Backend, ClusterArgs};
+use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
 use crate::exit;

@@ -7,7 +7,7 @@ use itertools::Itertools;
 use trialnet_report::describe::{count, ellipsize, prefixed};
 use trialnet_report::ui::{Ui, paint};
 
-use super::load::{find_files, no_scenario_found};
+use super::scenarios::{find_files, no_scenario_found};
 use crate::error::{Result, UsageContext};
 use crate::exit;
 

@@ -17,8 +17,8 @@ use trialnet_report::describe::{
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;
-use super::load::LoadArgs;
 use super::options::Backend;
+use super::scenarios::LoadArgs;
 use crate::error::Result;
 use crate::exit;
 

@@ -12,12 +12,12 @@ use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::objects::images::Images;
 use trialnet_kubernetes::objects::{Image, Options, RunScope};
 use trialnet_kubernetes::{node_agents, objects};
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::spec::NodeSpec;
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan, env};
 
 use super::context::Context;
-use super::load::LoadArgs;
+use super::scenarios::LoadArgs;
 use crate::error::CommandError;
 use crate::{backend, exit};
 

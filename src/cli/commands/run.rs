@@ -26,8 +26,8 @@ use trialnet_report::{markdown, repeated};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use super::context::{Context, print_json};
-use super::load::{FileRun, LoadArgs, print_diagnostics};
 use super::options::{Backend, ClusterArgs};
+use super::scenarios::{FileRun, LoadArgs, print_diagnostics};
 use super::shard::Shard;
 use super::status::render_with_commands;
 use super::watch;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use futures::StreamExt as _;
-use trialnet_agent::process_table::ProcessId;
+use trialnet_agent::process::process_table::ProcessId;
 use trialnet_model::error::BoxError;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
@@ -15,9 +15,9 @@ use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
 
 use super::context::{Context, print_json};
-use super::load::{LoadArgs, reject_scenario};
 use super::options::{Backend, ClusterArgs};
 use super::run::{link_latest_at_start, print_leftovers};
+use super::scenarios::{LoadArgs, reject_scenario};
 use super::status::render_with_commands;
 use crate::control::RunHandle;
 use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};

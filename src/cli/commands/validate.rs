@@ -8,8 +8,8 @@ use trialnet_report::describe::count;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 
-use super::load::{LoadArgs, find_files};
 use super::options::{Backend, ClusterFileArg, ParamArgs};
+use super::scenarios::{LoadArgs, find_files};
 use crate::error::Result;
 use crate::exit;
 

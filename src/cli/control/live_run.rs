@@ -136,7 +136,7 @@ impl LiveRun {
         let is_own = |pid| {
             self.networks
                 .iter()
-                .any(|(run, _)| trialnet_agent::process_table::is_in_run(pid, run))
+                .any(|(run, _)| trialnet_agent::process::process_table::is_in_run(pid, run))
         };
         if pid.is_some_and(is_own) {
             Sender::Step

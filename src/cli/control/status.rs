@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use trialnet_chain::{RPC, chain_by_name, chain_id, describe_accounts};
 use trialnet_engine::{Inspector, NodeSnapshot};
-use trialnet_model::command::Exit;
 use trialnet_model::error::InfraCode;
-use trialnet_model::process::RunState as ProcessState;
+use trialnet_model::plan::command::Exit;
+use trialnet_model::record::process::RunState as ProcessState;
 use trialnet_model::{Ms, Plan};
 use trialnet_report::describe::describe_fault;
 

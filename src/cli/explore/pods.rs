@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 
 use trialnet_kubernetes::workers::{WorkerJob, WorkerSpec};
 use trialnet_model::Plan;
-use trialnet_model::explore::Entry;
-use trialnet_model::spec::Program;
+use trialnet_model::definition::spec::Program;
+use trialnet_model::plan::explore::Entry;
 use trialnet_report::summary::format_leftovers;
 
 use super::search::Limits;

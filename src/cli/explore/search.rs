@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::join_all;
-use trialnet_model::explore::{Candidate, CandidateResult, Entry, Failure, Reproducer};
+use trialnet_model::plan::explore::{Candidate, CandidateResult, Entry, Failure, Reproducer};
 use trialnet_report::exploration::run_path;
 
 use super::shrink::shrink;

@@ -1,6 +1,6 @@
 //! Reduces a failing candidate: fewer actions and settings, fewer triggers, and fewer nodes. It does no I/O.
 
-use trialnet_model::explore::Candidate;
+use trialnet_model::plan::explore::Candidate;
 
 /// Returns the smallest candidate that was found for which `fails` is true.
 pub(super) async fn shrink(mut candidate: Candidate, mut fails: impl AsyncFnMut(&Candidate) -> bool) -> Candidate {
@@ -42,7 +42,7 @@ fn remove_node(candidate: &Candidate) -> Option<Candidate> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::explore::{CandidateStep, Setting};
+    use trialnet_model::plan::explore::{CandidateStep, Setting};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use trialnet_model::explore::{Entry, Failure, Reproducer};
+use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
 use trialnet_model::record::json_line;
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, count};

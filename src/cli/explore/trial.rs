@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use itertools::Itertools as _;
-use trialnet_model::assertions::{GOAL, REACHED};
-use trialnet_model::explore::{Candidate, CandidateResult, Failure};
+use trialnet_model::plan::explore::{Candidate, CandidateResult, Failure};
+use trialnet_model::record::assertions::{GOAL, REACHED};
 use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_malachitebft_core_types::{NilOrVal, VoteType};
 use tokio::time::Instant;
-use trialnet_model::misbehave::{DEADLOCK_WINDOW, Misbehaviour, Spec};
+use trialnet_model::fault::misbehave::{DEADLOCK_WINDOW, Misbehaviour, Spec};
 
 use super::{Host, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message, Signed};

@@ -4,7 +4,7 @@ use arc_malachitebft_core_consensus::{Effect, Input, LivenessMsg, Resumable as _
 use arc_malachitebft_core_types::{CommitCertificate, Round, SignedMessage, SignedVote, Timeout, TimeoutKind};
 use arc_malachitebft_signing_ed25519::Signature;
 use tokio::time::Instant;
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::Host;
 use crate::Error;

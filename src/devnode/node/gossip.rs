@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::{Host, Peer, RECENT_LIMITS};
 use crate::codec::{Flood, Gossip, Message};

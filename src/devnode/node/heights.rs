@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use arc_malachitebft_core_consensus::{Input, ProposedValue};
 use arc_malachitebft_core_types::{SignedProposal, Validity, ValueOrigin, VoteExtensionPolicy};
 use tokio::time::Instant;
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::{Host, LINGER, RECENT_LIMITS, millis};
 use crate::app::{MAX_BLOCK_BYTES, MAX_BLOCK_TXS};

@@ -2,7 +2,7 @@
 
 use arc_malachitebft_core_types::Round;
 use serde_json::{Value, json};
-use trialnet_model::misbehave::{Misbehaviour, Spec};
+use trialnet_model::fault::misbehave::{Misbehaviour, Spec};
 
 use super::responses::{Responses, RpcResult};
 use super::{Host, Node};

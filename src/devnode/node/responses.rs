@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use arc_malachitebft_signing_ed25519::PublicKey;
 use serde_json::{Value, json};
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::{Host, Peer};
 use crate::codec::StoredBlock;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_malachitebft_core_consensus::{Input, PeerId, ProposedValue};
 use arc_malachitebft_core_types::{Round, Validity, ValueOrigin, ValueResponse};
 use tokio::time::Instant;
-use trialnet_model::misbehave::Misbehaviour;
+use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::Host;
 use crate::codec::{Message, StoredBlock};

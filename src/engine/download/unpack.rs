@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use trialnet_model::archive::{Kind, Unpacker, describe_entry};
-use trialnet_model::binary::Download;
-use trialnet_model::confined::ConfinedDir;
-use trialnet_model::progress::Progress;
+use trialnet_model::files::archive::{Kind, Unpacker, describe_entry};
+use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::files::progress::Progress;
+use trialnet_model::plan::binary::Download;
 
 /// The first bytes of an ELF file, a script, a 64-bit Mach-O file and a universal Mach-O file.
 const PROGRAM_SIGNATURES: [&[u8]; 4] = [b"\x7fELF", b"#!", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"];

@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use trialnet_chain::rpc::RpcError;
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::disk::DiskCommand;
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::misbehave;
+use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::record::process::{NodeState, RunState};
 use trialnet_model::record::{NodeEvent, RpcFailure};
-use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
-use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{
     DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction,
-    STOP_GRACE, VolumeCondition, misbehave,
+    STOP_GRACE, VolumeCondition,
 };
 
 use super::FaultController;

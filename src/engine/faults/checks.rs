@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use trialnet_model::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
-use trialnet_model::disk::DiskFault;
-use trialnet_model::dns::DnsFault;
-use trialnet_model::evidence::Evidence;
-use trialnet_model::link::{Handshakes, LinkId, PacketShape, TYPICAL_MTU, rate_queue};
+use trialnet_model::fault::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
+use trialnet_model::fault::disk::DiskFault;
+use trialnet_model::fault::dns::DnsFault;
+use trialnet_model::fault::link::{Handshakes, LinkId, PacketShape, TYPICAL_MTU, rate_queue};
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{
     BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
     ProcessAction, Stress, VolumeCondition,

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::disk::DiskFault;
-use trialnet_model::dns::DnsFault;
-use trialnet_model::link::{LinkId, LinkShape, PacketShape};
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::DiskFault;
+use trialnet_model::fault::dns::DnsFault;
+use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
+use trialnet_model::fault::misbehave;
 use trialnet_model::{
-    Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition, misbehave,
+    Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition,
 };
 
 use super::state::{ActiveFault, ImpairedLinks, State};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::evidence::Evidence;
-use trialnet_model::process::{NodeState, RunState};
+use trialnet_model::record::evidence::Evidence;
+use trialnet_model::record::process::{NodeState, RunState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{

@@ -1,7 +1,7 @@
 //! Lists and compares the links of a plan.
 
 use trialnet_model::Plan;
-use trialnet_model::link::LinkId;
+use trialnet_model::fault::link::LinkId;
 
 /// Returns every link of the plan: one for each dialing node, dialed node and peer port.
 pub fn all_links(plan: &Plan) -> Vec<LinkId> {

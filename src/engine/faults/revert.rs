@@ -5,11 +5,11 @@ use std::sync::Arc;
 use backon::Retryable as _;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::evidence::{Evidence, describe_masking};
-use trialnet_model::process::Replacement;
 use trialnet_model::record::FaultState;
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::record::evidence::{Evidence, describe_masking};
+use trialnet_model::record::process::Replacement;
 use trialnet_model::{Disruption, Ms, NodeName};
 
 use super::apply::for_each;

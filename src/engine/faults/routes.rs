@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use trialnet_model::definition::Definition;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::traffic::{Bypass, Traffic, Transport};
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::record::traffic::{Bypass, Traffic, Transport};
 use trialnet_model::{Fault, Ms, NodeName, Plan, SyncMode};
 
 use super::FaultController;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use trialnet_model::link::LinkId;
-use trialnet_model::service::ServiceStart;
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start};
 
 use super::desired::{DesiredRunState, DesiredState};

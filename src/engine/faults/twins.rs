@@ -1,10 +1,11 @@
 //! Verifies twins: second instances of validators, with the same consensus key.
 
 use trialnet_model::error::InfraError;
-use trialnet_model::evidence::Evidence;
+use trialnet_model::fault::volume::Digest;
+use trialnet_model::quorum::effects;
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
-use trialnet_model::volume::Digest;
-use trialnet_model::{Ms, Node, NodeName, Plan, TWIN_SYNC_TIMEOUT, effects, quorum};
+use trialnet_model::{Ms, Node, NodeName, Plan, TWIN_SYNC_TIMEOUT, quorum};
 
 use super::FaultController;
 use super::state::ActiveFault;

@@ -7,9 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep};
 use trialnet_chain::rpc::RpcError;
-use trialnet_model::clock::{ClockSkew, format_offset};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::evidence::Evidence;
+use trialnet_model::fault::clock::{ClockSkew, format_offset};
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
 
 use super::{ProbeFailure, Probed, Prober, VERIFY_TIMEOUT, poll_until};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::Ms;
-use trialnet_model::evidence::Evidence;
-use trialnet_model::link::{LinkEvidence, LinkId};
+use trialnet_model::fault::link::{LinkEvidence, LinkId};
+use trialnet_model::record::evidence::Evidence;
 
 use super::links::{MAX_LINKS, endpoints_by_count};
 use super::{Attempts, ProbeFailure, Probed, Prober, SampleSize, median, sample_evenly};

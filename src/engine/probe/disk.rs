@@ -1,8 +1,8 @@
 //! Probes of a node's disk I/O. They use files in the node's home, through the same mount as the node.
 
 use trialnet_model::Ms;
-use trialnet_model::disk::{DiskFault, SYNCED_MARKER, UNSYNCED_MARKER, combined_effect};
-use trialnet_model::evidence::Evidence;
+use trialnet_model::fault::disk::{DiskFault, SYNCED_MARKER, UNSYNCED_MARKER, combined_effect};
+use trialnet_model::record::evidence::Evidence;
 
 use super::{ProbeFailure, Probed, Prober};
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
 use trialnet_model::error::InfraError;
-use trialnet_model::evidence::Evidence;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions};
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{Ms, NodeName};
 
 use super::delay::{BASELINE_FACTOR, MIN_MEASURABLE_DELAY, baseline_beats, count_trips};

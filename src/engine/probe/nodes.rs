@@ -3,13 +3,14 @@
 //! A `check_*` method makes one attempt, which the caller repeats with [`poll_probe`].
 
 use futures::future::try_join_all;
-use trialnet_model::dns::{DnsFault, DnsResult};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::evidence::{Evidence, RpcState};
-use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
+use trialnet_model::fault::dns::{DnsFault, DnsResult};
+use trialnet_model::fault::misbehave;
+use trialnet_model::fault::volume::VolumeEvidence;
 use trialnet_model::record::RpcFailure;
-use trialnet_model::volume::VolumeEvidence;
-use trialnet_model::{Ms, NodeName, Stress, format_size, misbehave};
+use trialnet_model::record::evidence::{Evidence, RpcState};
+use trialnet_model::record::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
+use trialnet_model::{Ms, NodeName, Stress, format_size};
 
 use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
 

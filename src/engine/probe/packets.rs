@@ -5,10 +5,10 @@ use std::sync::Mutex;
 
 use itertools::Itertools as _;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::evidence::{Evidence, format_permille};
-use trialnet_model::link::{
+use trialnet_model::fault::link::{
     DATAGRAM_HEADERS, PacketEvidence, PacketShape, ProbeBurst, TYPICAL_MTU, rate_burst, rate_queue,
 };
+use trialnet_model::record::evidence::{Evidence, format_permille};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, PacketAnomaly, format_rate};
 

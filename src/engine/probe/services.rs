@@ -2,11 +2,11 @@
 
 use trialnet_chain::rpc::{Connection, RpcError};
 use trialnet_chain::template::Variables;
-use trialnet_model::process::START_MARKER;
-use trialnet_model::query::Request;
+use trialnet_model::definition::query::Request;
+use trialnet_model::plan::secrets::Secrets;
+use trialnet_model::plan::service::{Readiness, Service};
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
-use trialnet_model::secrets::Secrets;
-use trialnet_model::service::{Readiness, Service};
+use trialnet_model::record::process::START_MARKER;
 
 use super::{ProbeFailure, Prober};
 

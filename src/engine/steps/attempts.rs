@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
-use trialnet_model::reading::Reading;
 use trialnet_model::record::Record;
+use trialnet_model::record::reading::Reading;
 use trialnet_model::{Ms, Window};
 
 use super::failure::StepFailure;

@@ -7,8 +7,8 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::fault::volume::{Damage, Digest};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::volume::{Damage, Digest};
 
 use super::failure::StepFailure;
 use crate::network::Network;

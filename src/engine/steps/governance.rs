@@ -4,9 +4,9 @@ use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
-use trialnet_model::evidence::Evidence;
+use trialnet_model::plan::upgrade::Proposal;
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record};
-use trialnet_model::upgrade::Proposal;
 use trialnet_model::{Fault, Ms, NodeName};
 
 use super::failure::StepFailure;

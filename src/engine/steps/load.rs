@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{MAX_BATCH, RpcError};
 use trialnet_chain::{SENDERS, Transactions};
-use trialnet_model::load::LoadCounts;
+use trialnet_model::record::load::LoadCounts;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms};

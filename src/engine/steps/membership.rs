@@ -12,10 +12,10 @@ use trialnet_chain::{
 };
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
 use trialnet_model::sync::lock;
-use trialnet_model::upgrade::KeyMove;
 use trialnet_model::{Ms, NodeName};
 
 use super::failure::StepFailure;

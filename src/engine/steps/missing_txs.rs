@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-use trialnet_chain::history::{find_pruning_boundary, is_absence, serves};
+use trialnet_chain::observe::history::{find_pruning_boundary, is_absence, serves};
 use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;

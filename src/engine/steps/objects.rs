@@ -7,10 +7,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::objects::{ResourceCheck, StepChange};
-use trialnet_model::reading::Reading;
+use trialnet_model::fault::timeline::{FaultTimeline, Point};
+use trialnet_model::kubernetes::objects::{ResourceCheck, StepChange};
+use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{FaultState, Record};
-use trialnet_model::timeline::{FaultTimeline, Point};
 use trialnet_model::{Action, Fault, Ms, NodeName, Plan, Step};
 
 use super::attempts::record_attempts;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
-use trialnet_chain::prometheus::{read_metric, read_series};
+use trialnet_chain::rpc::prometheus::{read_metric, read_series};
 use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
+use trialnet_model::definition::query::Request;
 use trialnet_model::error::{BoxError, InfraCode};
-use trialnet_model::query::Request;
-use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Condition, Expect, Ms, NodeName};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trialnet_chain::template::TemplateError;
-use trialnet_model::command::{Exec, Exit, Place, Run, format_command};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::reading::{Predicate, Reading};
+use trialnet_model::plan::command::{Exec, Exit, Place, Run, format_command};
 use trialnet_model::record::Record;
+use trialnet_model::record::reading::{Predicate, Reading};
 use trialnet_model::{Step, Window};
 
 use super::attempts::record_attempts;
@@ -72,7 +72,7 @@ impl Commands {
         env.extend(network.plan.invariants.assertion_variable());
         // A command on the host would inherit these anyway. A reference makes the runner mask them.
         for variable in network.plan.secret_variables().iter().filter(|_| on_host) {
-            env.insert(variable.clone(), trialnet_model::secrets::reference(variable));
+            env.insert(variable.clone(), trialnet_model::plan::secrets::reference(variable));
         }
         let variables = self
             .environment

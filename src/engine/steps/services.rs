@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use trialnet_chain::service::render_service;
+use trialnet_chain::definition::service::render_service;
 use trialnet_model::NodeName;
-use trialnet_model::command::{Exec, Exit, format_command};
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::service::{Service, ServiceStart};
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::plan::command::{Exec, Exit, format_command};
+use trialnet_model::plan::service::{Service, ServiceStart};
 
 use super::state_sync::majority_block;
 use crate::backend::ProcessOp;

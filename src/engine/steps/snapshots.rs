@@ -3,8 +3,8 @@
 use futures::future::try_join_all;
 use trialnet_model::Snapshot;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::volume::SnapshotOp;
 
 use super::failure::StepFailure;
 use crate::network::Network;

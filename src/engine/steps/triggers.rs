@@ -6,12 +6,12 @@ use futures::future::select_all;
 use tokio::time::{sleep, timeout};
 use trialnet_judge::Judge;
 use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::disk::{DiskCommand, MAX_SYNC_HOLD};
 use trialnet_model::error::InfraError;
-use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource};
+use trialnet_model::fault::disk::{DiskCommand, MAX_SYNC_HOLD};
+use trialnet_model::plan::trigger::{Trigger, TriggerEvent};
 use trialnet_model::record::Record;
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource};
 use trialnet_model::sync::lock;
-use trialnet_model::trigger::{Trigger, TriggerEvent};
 use trialnet_model::{Action, Ms, NodeName, StartCondition, Step};
 
 use super::failure::StepFailure;

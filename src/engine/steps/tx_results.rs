@@ -5,10 +5,11 @@ use std::borrow::Cow;
 use tokio::time::Instant;
 use trialnet_chain::Queries;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
+use trialnet_model::Ms;
 use trialnet_model::Plan;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::quorum::effects;
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
-use trialnet_model::{Ms, effects};
 
 use crate::network::{Network, RPC_TIMEOUT};
 

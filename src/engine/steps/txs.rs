@@ -8,10 +8,11 @@ use tokio::time::Instant;
 use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::{Balances, ChainError, HOME, parse_messages, tx_bytes};
 use trialnet_model::codes::FindingCode;
-use trialnet_model::command::Exit;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::plan::command::Exit;
+use trialnet_model::quorum::effects;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
-use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Plan, Tx, TxBody, effects};
+use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Plan, Tx, TxBody};
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use futures::future::join_all;
 use trialnet_judge::{GateStatus, HaltStatus, Judge, View};
 use trialnet_model::codes::FindingCode;
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::record::{Record, UpgradeState};
-use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
-use trialnet_model::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::{Fault, Ms, NodeName};
 
 use self::replace::restart_batch;

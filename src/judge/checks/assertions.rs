@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::assertions::{FAILED, INVALID, OUTDATED_SDK, PATTERNS};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
+use trialnet_model::record::assertions::{FAILED, INVALID, OUTDATED_SDK, PATTERNS};
 
 use crate::check::{Check, CheckId};
 use crate::findings::DraftFinding;

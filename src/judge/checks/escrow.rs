@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::ibc::{ChannelEscrow, EscrowedToken};
+use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::record::Record;
 
 use crate::check::{Check, CheckId};

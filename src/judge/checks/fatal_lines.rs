@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::crash::FATAL_LINE_LABEL;
+use trialnet_model::record::assertions;
+use trialnet_model::record::crash::FATAL_LINE_LABEL;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Condition, Invariant, LogPattern, Ms, Window, assertions};
+use trialnet_model::{Condition, Invariant, LogPattern, Ms, Window};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, FindingEntry, Symptom};

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{Invariant, Ms, STOP_GRACE, crash};
+use trialnet_model::{Invariant, Ms, STOP_GRACE};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};

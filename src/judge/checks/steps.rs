@@ -2,8 +2,8 @@
 //! the engine and the backend have recorded.
 
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
+use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{Record, RpcFailure, StepState, UpgradeState};
-use trialnet_model::upgrade::KeyMove;
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Ms, Snapshot, Step};
 

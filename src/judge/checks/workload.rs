@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
-use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, WorkloadEvent};
+use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Submission, WorkloadEvent};
 use trialnet_model::{NodeName, count};
 
 use crate::check::{Check, CheckId};

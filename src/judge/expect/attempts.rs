@@ -3,11 +3,11 @@
 
 use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::command::Run;
-use trialnet_model::ibc::PacketState;
-use trialnet_model::objects::ResourceCheck;
-use trialnet_model::reading::Predicate;
+use trialnet_model::kubernetes::objects::ResourceCheck;
+use trialnet_model::plan::command::Run;
+use trialnet_model::plan::ibc::PacketState;
 use trialnet_model::record::Record;
+use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Expect, Window};
 
 use crate::expect::rule::Decision;

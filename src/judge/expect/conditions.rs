@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::load::LoadGoal;
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::reading::ValueSource;
+use trialnet_model::record::load::LoadGoal;
+use trialnet_model::record::reading::ValueSource;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure};
 use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
 

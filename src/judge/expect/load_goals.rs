@@ -1,8 +1,8 @@
 //! `expect.throughput` and `expect.latency`, which measure a load over their whole window.
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::load::{Latencies, Limit, LoadGoal, format_rate};
 use trialnet_model::record::Record;
+use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
 use trialnet_model::{BackendKind, Condition, Ms};
 
 use crate::excuses::starvation::Starvation;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::reading::{Increase, Reading, ValueSource, text_of};
 use trialnet_model::record::RpcFailure;
+use trialnet_model::record::reading::{Increase, Reading, ValueSource, text_of};
 use trialnet_model::{Condition, Ms, abbreviate};
 
 use crate::expect::window::Observation;

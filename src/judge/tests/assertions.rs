@@ -1,6 +1,6 @@
 //! The assertions that nodes report.
 
-use trialnet_model::assertions::{FAILED, INVALID, OUTDATED_SDK, REACHED};
+use trialnet_model::record::assertions::{FAILED, INVALID, OUTDATED_SDK, REACHED};
 
 use super::*;
 

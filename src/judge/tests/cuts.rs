@@ -1,6 +1,6 @@
 //! Which nodes must not grow under a cut and when, and how long a chain may stall while faults change.
 
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::MembershipState;
 
 use super::*;

@@ -329,7 +329,7 @@ fn a_paused_receiver_excuses_a_short_load() {
         sim.run(1000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            counts: trialnet_model::load::LoadCounts {
+            counts: trialnet_model::record::load::LoadCounts {
                 sent: 49,
                 accepted: 49,
                 refused: 0,

@@ -1,6 +1,6 @@
 //! When and how an expectation is decided, and which node the finding names.
 
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::{BalancesResult, TxEvent};
 
 use super::*;
@@ -469,7 +469,7 @@ fn a_load_that_sends_too_little_is_reported() {
         sim.run(1000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            counts: trialnet_model::load::LoadCounts {
+            counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted,
                 refused: sent - accepted,
@@ -514,7 +514,7 @@ fn an_open_ended_load_ends_with_the_other_steps() {
         sim.run(2000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            counts: trialnet_model::load::LoadCounts {
+            counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted: sent,
                 refused: 0,

@@ -1,7 +1,7 @@
 //! The closing audit of IBC channels.
 
-use trialnet_model::ibc::{ChannelEscrow, EscrowedToken, PacketState, Transfer};
-use trialnet_model::reading::Reading;
+use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken, PacketState, Transfer};
+use trialnet_model::record::reading::Reading;
 
 use super::*;
 

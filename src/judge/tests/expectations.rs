@@ -8,9 +8,9 @@ mod subjects;
 mod transaction_reports;
 mod transactions;
 
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::upgrade::Proposal;
 use trialnet_model::record::{BalancesResult, MembershipState, ProposalState, TxEvent};
-use trialnet_model::upgrade::Proposal;
 
 use super::*;
 

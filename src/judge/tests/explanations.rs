@@ -287,7 +287,7 @@ fn a_step_that_did_not_succeed_shows_what_was_observed() {
 
 #[test]
 fn a_failed_change_of_validators_shows_the_part_that_took_effect() {
-    use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+    use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 
     let changes = names(&[1, 2])
         .into_iter()

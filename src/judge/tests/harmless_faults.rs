@@ -5,9 +5,9 @@
 //! or liveness code needs a row in [`FAILURES`].
 
 use trialnet_model::codes::FindingCode::{self, *};
-use trialnet_model::ibc::{ChannelEscrow, EscrowedToken};
+use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
+use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
 
 use super::*;
 use crate::effects::{effects_of, net_of, sides};
@@ -164,7 +164,7 @@ const FAILURES: &[Failure] = &[
     Failure {
         codes: &[SafetyAssertion],
         applies: |_| true,
-        provoke: |sim, i| log_line(sim, i, trialnet_model::assertions::FAILED, "always"),
+        provoke: |sim, i| log_line(sim, i, trialnet_model::record::assertions::FAILED, "always"),
     },
     Failure {
         codes: &[SafetyDoubleSign],
@@ -360,7 +360,7 @@ fn advance(sim: &mut Sim) {
 /// Starts a network, and injects the fault of its first step. Returns the simulation and the cell of each of [`NODES`].
 fn run_under_fault(plan: &Plan) -> (Sim, [Cell; 2]) {
     let mut sim = Sim::up(plan);
-    while sim.tip < trialnet_model::effects::finality_depth(plan) + 5 {
+    while sim.tip < trialnet_model::quorum::effects::finality_depth(plan) + 5 {
         advance(&mut sim);
     }
     let fault = plan.fault("example").unwrap();

@@ -60,7 +60,7 @@ fn a_node_without_a_block_lags_by_the_blocks_that_exist() {
 fn a_network_with_a_large_genesis_is_ready_once_every_node_has_the_second_block() {
     let mut plan = plan(4);
     plan.network.initial_height = Some(FIRST);
-    plan.network.overrides.genesis_source = Some(trialnet_model::overrides::GenesisSource {
+    plan.network.overrides.genesis_source = Some(trialnet_model::plan::overrides::GenesisSource {
         path: "/export.json".into(),
         size: 1 << 30,
     });

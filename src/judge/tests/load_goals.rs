@@ -1,7 +1,7 @@
 //! `expect.throughput` and `expect.latency`.
 
-use trialnet_model::load::Threshold::{Absolute, Percent};
-use trialnet_model::load::{BlockResults, LoadCounts, LoadGoal};
+use trialnet_model::record::load::Threshold::{Absolute, Percent};
+use trialnet_model::record::load::{BlockResults, LoadCounts, LoadGoal};
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! When a load and the expectations on it are decided, and how the results are described.
 
-use trialnet_model::load::Threshold::{Absolute, Percent};
-use trialnet_model::load::{BlockResults, LoadCounts, LoadGoal};
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::definition::query::BuiltinClient;
+use trialnet_model::record::load::Threshold::{Absolute, Percent};
+use trialnet_model::record::load::{BlockResults, LoadCounts, LoadGoal};
 
 use super::load_rates::{LoadSim, UNKNOWN, accepted, failed, load_plan};
 use super::*;

@@ -1,6 +1,6 @@
 //! The rates, latencies and limits that are computed from the records of a load.
 
-use trialnet_model::load::{BlockResults, Limit, LoadCounts, LoadPeriod};
+use trialnet_model::record::load::{BlockResults, Limit, LoadCounts, LoadPeriod};
 
 use super::*;
 use crate::view::load::rates::LoadView;

@@ -102,7 +102,7 @@ fn every_node_must_log_the_line_unless_one_is_enough() {
 fn an_action_in_another_network_makes_earlier_lines_too_old_but_an_expectation_does_not() {
     for (keyword, is_met) in [("kill", false), ("expect", true)] {
         let mut plan = plan(4);
-        let remote = networks::RemoteStep {
+        let remote = plan::networks::RemoteStep {
             network: "other".to_owned(),
             keyword: keyword.to_owned(),
         };

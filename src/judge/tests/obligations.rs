@@ -239,8 +239,8 @@ fn a_head_that_alternates_between_old_blocks_is_a_stall() {
 
 #[test]
 fn an_attempt_must_succeed_before_its_fault_ends() {
-    use trialnet_model::objects::ResourceCheck;
-    use trialnet_model::reading::{Predicate, Reading};
+    use trialnet_model::kubernetes::objects::ResourceCheck;
+    use trialnet_model::record::reading::{Predicate, Reading};
 
     for (reverts, value, finding) in [
         (false, Some(1), None),
@@ -290,7 +290,7 @@ fn an_attempt_must_succeed_before_its_fault_ends() {
 
 #[test]
 fn a_command_must_succeed_under_its_fault() {
-    use trialnet_model::command::{CommandLine, Place, Run};
+    use trialnet_model::plan::command::{CommandLine, Place, Run};
 
     let mut plan = plan(4);
     let delay = plan.with_delay("d", 10);

@@ -1,6 +1,6 @@
 //! Steps that overrule the quorum calculation, and the contradictions that the quorum analysis leaves to the judge.
 
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::MembershipState;
 
 use super::*;

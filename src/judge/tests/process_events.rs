@@ -1,6 +1,6 @@
 //! What the starts and exits of processes mean for the faults and the findings.
 
-use trialnet_model::upgrade::Proposal;
+use trialnet_model::plan::upgrade::Proposal;
 
 use super::*;
 

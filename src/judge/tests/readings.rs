@@ -1,7 +1,7 @@
 //! `expect.metric` and `expect.rpc`, in each time window and with missing evidence.
 
 use serde_json::json;
-use trialnet_model::reading::{MetricSelector, Predicate, Reading, ValueSource};
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource};
 
 use super::*;
 
@@ -221,8 +221,8 @@ fn a_rendered_predicate_replaces_the_planned_one() {
 
 #[test]
 fn a_value_in_a_response_is_judged_like_a_metric() {
-    let query = query::Query {
-        request: query::Request::get("rpc", "/net_info"),
+    let query = definition::query::Query {
+        request: definition::query::Request::get("rpc", "/net_info"),
         pointer: "/peers".to_owned(),
     };
     let peers = Condition::Value(ValueSource::Response(query.into()), reaches(3));
@@ -233,8 +233,8 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
 #[test]
 fn never_waits_for_a_reading_from_after_the_last_step() {
     for is_violated in [false, true] {
-        let query = query::Query {
-            request: query::Request::get("rpc", "/health"),
+        let query = definition::query::Query {
+            request: definition::query::Request::get("rpc", "/health"),
             pointer: "/errors".to_owned(),
         };
         let mut sim = start(

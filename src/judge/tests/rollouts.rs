@@ -1,6 +1,6 @@
 //! Rollouts, in which a controller replaces pods.
 
-use trialnet_model::objects::{Change, GroupState, StepChange};
+use trialnet_model::kubernetes::objects::{Change, GroupState, StepChange};
 
 use super::*;
 

@@ -99,7 +99,7 @@ fn a_proposal_that_has_not_passed_does_not_excuse_a_halt() {
 
     for (state, stalls) in [(Open, true), (Passed, false)] {
         let mut plan = plan(4);
-        let halt = Disruption::Halt(upgrade::Proposal::default());
+        let halt = Disruption::Halt(plan::upgrade::Proposal::default());
         let step = plan.with_fault("v2", halt, &[0, 1, 2, 3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.began(step);
@@ -138,7 +138,7 @@ fn a_fault_that_is_sent_during_the_run_is_judged_like_one_of_the_file() {
     let mut sent = plan(4);
     let kill = sent.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan(4));
-    sim.push(Record::StepSent(Box::new(sent::SentStep {
+    sim.push(Record::StepSent(Box::new(plan::sent::SentStep {
         step: sent.steps[kill].clone(),
         repeats: Vec::new(),
         versions: indexmap::IndexMap::new(),

@@ -1,6 +1,6 @@
 //! Runs that start from the saved state of an earlier run.
 
-use trialnet_model::data::SavedHashes;
+use trialnet_model::plan::data::SavedHashes;
 
 use super::*;
 

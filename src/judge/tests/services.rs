@@ -1,6 +1,6 @@
 //! A service is never judged as a node, and its failures are not the chain's.
 
-use trialnet_model::service::Service;
+use trialnet_model::plan::service::Service;
 
 use super::*;
 

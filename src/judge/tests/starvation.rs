@@ -122,7 +122,7 @@ fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
         sim.began(load);
         (0..accepted).for_each(|_| sim.push(Record::Followed { id: id() }));
         starve(&mut sim, &[0], 10);
-        let counts = trialnet_model::load::LoadCounts {
+        let counts = trialnet_model::record::load::LoadCounts {
             sent: 20,
             accepted,
             refused: 20 - accepted,
@@ -328,14 +328,17 @@ fn only_its_own_starvation_excuses_a_node_that_lags_or_hangs() {
 
 #[test]
 fn the_host_limits_a_slow_load_if_nodes_wait_for_more_than_a_fifth_of_it() {
-    for (waited, limit) in [(400, load::Limit::SlowResponses), (401, load::Limit::HostCpu)] {
+    for (waited, limit) in [
+        (400, record::load::Limit::SlowResponses),
+        (401, record::load::Limit::HostCpu),
+    ] {
         let mut plan = plan(4);
         let step = plan.with_load(100.0, &[0], 2000);
         let mut sim = Sim::up(&plan);
         sim.began(step);
         sim.run(2000);
         wait_for_cpu(&mut sim, waited, 0, 0);
-        let counts = load::LoadCounts {
+        let counts = record::load::LoadCounts {
             sent: 20,
             accepted: 20,
             ..Default::default()

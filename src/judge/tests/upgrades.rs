@@ -1,7 +1,7 @@
 //! Upgrades: which failures are excused, when a gate is passed, and the contents of the report.
 
+use trialnet_model::plan::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::record::{ProposalState, UpgradeState};
-use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 
 use super::starvation::starve;
 use super::*;

@@ -1,6 +1,6 @@
 //! Checked loads.
 
-use trialnet_model::workload::{BalanceChange, Execution, Operation, Submission, Tokens, WorkloadEvent};
+use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Submission, Tokens, WorkloadEvent};
 
 use super::*;
 use crate::view::load::rates::LoadView;

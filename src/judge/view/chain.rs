@@ -57,7 +57,7 @@ impl Chain {
     pub(super) fn new(plan: &Plan, nodes: &Nodes) -> Self {
         let mut chain = Self {
             net: net_of(plan),
-            finality_depth: trialnet_model::effects::finality_depth(plan),
+            finality_depth: trialnet_model::quorum::effects::finality_depth(plan),
             branch_heights: vec![(0, Ms(0)); nodes.iter().len()],
             ..Self::default()
         };

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::ops::Index;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::plan::topology::disconnected_nodes;
 use trialnet_model::quorum::Effect;
 use trialnet_model::record::{FaultState, Sample};
-use trialnet_model::topology::disconnected_nodes;
 use trialnet_model::{Action, Ms, NodeName, Plan};
 
 use crate::effects::effects_of;

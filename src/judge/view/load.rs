@@ -5,9 +5,9 @@ pub(crate) mod rates;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trialnet_model::load::{FINALITY_BLOCKS, Latencies, LoadCounts};
-use trialnet_model::query::Queries;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::record::Record;
+use trialnet_model::record::load::{FINALITY_BLOCKS, Latencies, LoadCounts};
 use trialnet_model::{Ms, Plan};
 
 use crate::view::load::commits::{Block, CONCLUSIVE_FAILURES, SampleResults};

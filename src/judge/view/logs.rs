@@ -46,7 +46,7 @@ impl Logs {
         let is_expected =
             expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
         self.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
-        if run.closed().is_some() || trialnet_model::assertions::PATTERNS.contains(&pattern) {
+        if run.closed().is_some() || trialnet_model::record::assertions::PATTERNS.contains(&pattern) {
             return;
         }
         if !is_expected && self.fatal_lines.len() < MAX_FATAL_LINES {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::record::{
     FaultState, MembershipState, Phase, ProposalState, Record, RpcFailure, Sample, StepState, TimedRecord, UpgradeState,
 };
-use trialnet_model::upgrade::Upgrade;
 use trialnet_model::{Action, Ms, NodeName, Step};
 
 use crate::effects::in_flight_blocks;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trialnet_model::codes::InfraCode;
-use trialnet_model::membership::Membership;
+use trialnet_model::plan::membership::Membership;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::{Action, Expect, Invariant, Ms, Plan, Step};
 

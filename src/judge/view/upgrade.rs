@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::record::UpgradeState;
-use trialnet_model::upgrade::{KeyMove, Upgrade};
 use trialnet_model::verdict::{MixedReport, MoveReport, UpgradeReport};
 use trialnet_model::{Ms, NodeName, Step};
 

@@ -26,9 +26,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::files::log_path;
-use trialnet_model::crash::ExitLog;
+use trialnet_agent::data::files::log_path;
 use trialnet_model::error::InfraError;
+use trialnet_model::record::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 pub use self::dump::dump;

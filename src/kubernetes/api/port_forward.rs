@@ -34,7 +34,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::endpoint::{ByteStream, Endpoint, PortForwardStatus};
+use trialnet_chain::rpc::endpoint::{ByteStream, Endpoint, PortForwardStatus};
 use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::NodeName;
-use trialnet_model::oom::OomKill;
-use trialnet_model::process::{ComponentState, RunState};
 use trialnet_model::record::NodeEvent;
+use trialnet_model::record::oom::OomKill;
+use trialnet_model::record::process::{ComponentState, RunState};
 
 use crate::api::watch::bindings::PodBinding;
 use crate::api::watch::{Container, CrashedContainer, NamespaceView, Pod, Terminated, strip_runtime_prefix};
@@ -204,7 +204,7 @@ impl Containers {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::labels::Selector;
+    use trialnet_model::kubernetes::labels::Selector;
 
     use super::*;
     use crate::api::watch::bindings::tests::{nodes, pod, view};

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 use trialnet_agent::node_agent::protocol::AgentRequest;
-use trialnet_chain::endpoint::Endpoint;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors, async_trait};
-use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
-use trialnet_model::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
+use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::record::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::spec::NodeSpec;
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Persistence, Removal, Stress};
 

@@ -22,10 +22,10 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::{Event, Hello, SupervisorRequest};
 use trialnet_agent::wire::{self, Client, Connection};
-use trialnet_chain::endpoint::ByteStream;
+use trialnet_chain::rpc::endpoint::ByteStream;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkShape;
-use trialnet_model::oom::OomKill;
+use trialnet_model::fault::link::LinkShape;
+use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Stress};
@@ -157,7 +157,7 @@ struct Shared {
     shapes: Mutex<Option<Vec<LinkShape>>>,
     /// The stressors last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
     stress: Mutex<Option<BTreeMap<String, Stress>>>,
-    clock: Mutex<Option<trialnet_model::clock::ClockSkew>>,
+    clock: Mutex<Option<trialnet_model::fault::clock::ClockSkew>>,
 }
 
 impl Shared {

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde_json::json;
 use tokio::time::Instant;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::KubeNodeState;
+use trialnet_model::record::process::KubeNodeState;
 use trialnet_model::{NodeName, Outage};
 
 use crate::api::watch::NamespaceView;

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
+use trialnet_agent::net::udp_probe::UdpProbe;
 use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenConnection};
-use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_engine::backend::unsupported;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::{Ms, NodeName};
 
 use crate::faults::agents::{DesiredState, NodeAgents};

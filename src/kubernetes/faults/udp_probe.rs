@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use trialnet_agent::udp_probe::{DatagramCounts, ProbePorts, SendTimes, UdpProbe};
+use trialnet_agent::net::udp_probe::{DatagramCounts, ProbePorts, SendTimes, UdpProbe};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{PacketEvidence, ProbeBurst};
+use trialnet_model::fault::link::{PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName, PacketAnomaly};
 
 /// Sends and counts UDP probe datagrams inside pods, through either their supervisors or the node agents.

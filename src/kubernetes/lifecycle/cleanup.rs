@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
+use trialnet_agent::process::process_table;
+use trialnet_agent::registry;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_agent::{process_table, registry};
 use trialnet_model::error::InfraError;
 
 use super::{kube_nodes, node_agents, teardown};

@@ -20,7 +20,7 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_agent::lease::Lease;
-use trialnet_agent::process_group::{self, Signals};
+use trialnet_agent::process::process_group::{self, Signals};
 use trialnet_agent::registry::{self, ClusterLocation, RunEntry};
 use trialnet_agent::wire::{Connection, Helper, Outbox, Responder};
 use trialnet_model::Ms;

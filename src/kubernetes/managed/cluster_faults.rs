@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures::future::try_join_all;
 use trialnet_engine::backend::{ClusterFaults, KubeNodeDisruption, async_trait};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::{KubeNodeEvidence, KubeNodeState};
+use trialnet_model::record::process::{KubeNodeEvidence, KubeNodeState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Outage};
 

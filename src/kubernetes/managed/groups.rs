@@ -13,10 +13,11 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use trialnet_engine::backend::{NodeOps, Objects, async_trait};
+use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::objects::{Change, DeployedGroup};
-use trialnet_model::spec::Addresses;
-use trialnet_model::{Ms, NodeName, labels};
+use trialnet_model::kubernetes::labels;
+use trialnet_model::kubernetes::objects::{Change, DeployedGroup};
+use trialnet_model::{Ms, NodeName};
 
 use crate::api::watch::{NamespaceView, Pod, PodGroup};
 use crate::attach::AttachedNetwork;

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use futures::future::try_join_all;
 use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
+use trialnet_agent::net::udp_probe::UdpProbe;
 use trialnet_agent::supervise::protocol::{SocketReport, SupervisorRequest};
-use trialnet_agent::udp_probe::UdpProbe;
 use trialnet_engine::backend::{LinkState, Links, async_trait, unsupported};
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
-use trialnet_model::traffic::{Bypass, Socket, Traffic, direct_routes};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
+use trialnet_model::record::traffic::{Bypass, Socket, Traffic, direct_routes};
 use trialnet_model::{LinkFaults, NodeName};
 
 use super::network::Network;

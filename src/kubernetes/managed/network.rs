@@ -12,13 +12,13 @@ use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_chain::endpoint::Endpoint;
+use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{NodeOps, Nodes, Pods, ProcessOp, async_trait, unknown_component};
-use trialnet_model::command::{Exec, ExecOutput};
+use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::{ContainerIdentity, NodeState, Replacement};
+use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::Record;
-use trialnet_model::spec::{Component, NodeSpec};
+use trialnet_model::record::process::{ContainerIdentity, NodeState, Replacement};
 use trialnet_model::sync::lock;
 use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, ObserveFrom, Removal};
 

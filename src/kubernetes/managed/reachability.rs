@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use itertools::Itertools as _;
 use tokio::time::Instant;
-use trialnet_agent::reachability::Peer;
+use trialnet_agent::net::reachability::Peer;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_model::Isolation;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkId;
+use trialnet_model::fault::link::LinkId;
 
 use super::network::Network;
 use crate::faults::udp_probe;

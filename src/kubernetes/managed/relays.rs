@@ -9,7 +9,7 @@ use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
-use trialnet_agent::monitor;
+use trialnet_agent::net::monitor;
 use trialnet_model::NodeName;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 

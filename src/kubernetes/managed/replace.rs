@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_engine::backend::unknown_component;
 use trialnet_model::Removal;
+use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::LinkId;
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::fault::link::LinkId;
 use trialnet_model::sync::lock;
 
 use super::network::{Network, Node};

@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_agent::large_files::{self, CHUNK, STALL_TIMEOUT};
+use trialnet_agent::data::large_files::{self, CHUNK, STALL_TIMEOUT};
 use trialnet_model::containers::RECEIVE;
+use trialnet_model::definition::spec::{Content, File, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::progress::Progress;
-use trialnet_model::spec::{Content, File, NodeSpec};
+use trialnet_model::files::progress::Progress;
 
 use crate::api::port_forward;
 use crate::api::watch::Pod;
@@ -110,7 +110,7 @@ async fn send_requested(
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::spec::WritePolicy;
+    use trialnet_model::definition::spec::WritePolicy;
 
     use super::*;
 

@@ -8,13 +8,13 @@ use futures::future::try_join_all;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_engine::backend::{Clocks, Disks, Mounts, Pods, Stressors, Volumes, async_trait, unsupported};
-use trialnet_model::clock::ClockSkew;
-use trialnet_model::disk::DiskCommand;
-use trialnet_model::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::process::StressEvidence;
+use trialnet_model::fault::clock::ClockSkew;
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
+use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
+use trialnet_model::record::process::StressEvidence;
 use trialnet_model::sync::lock;
-use trialnet_model::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::{NodeName, Stress};
 
 use super::network::Network;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Value, json};
-use trialnet_agent::large_files;
+use trialnet_agent::data::large_files;
 use trialnet_agent::supervise::protocol::{Spec, SpecFile, SpecLink};
+use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Component, Content, File, NodeSpec};
+use trialnet_model::fault::link::{LinkId, LinkShape};
 use trialnet_model::{MEMORY_STORAGE, Persistence, format_size};
 
 use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, render_error, tunnel_port};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_program};
+use trialnet_model::definition::spec::{Component, NodeSpec, Program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::spec::{Component, NodeSpec, Program};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
 
 use super::Image;

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::json;
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::runner::{self, JobSpec, Task};
+use trialnet_model::definition::spec::{Job, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::spec::{Job, NodeSpec};
 
 use super::files::MAX_OBJECT_BYTES;
 use super::{Image, Manifest, Options, label_value, meta, node_meta, pod};
@@ -39,7 +39,7 @@ pub fn pod_name(job: &str) -> String {
 pub fn spec(job: &Job) -> NodeSpec {
     NodeSpec {
         name: job.node.clone().unwrap_or_else(|| CONTAINER.to_owned()),
-        components: vec![trialnet_model::spec::Component {
+        components: vec![trialnet_model::definition::spec::Component {
             name: CONTAINER.to_owned(),
             program: job.program.clone(),
             version: String::new(),
@@ -138,7 +138,7 @@ fn claim_name(volume: &str, node: &str, options: &Options) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use trialnet_model::spec::Program;
+    use trialnet_model::definition::spec::Program;
     use trialnet_model::{Ms, PullPolicy};
 
     use super::super::tests::options;

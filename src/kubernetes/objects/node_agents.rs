@@ -165,7 +165,7 @@ impl Agents<'_> {
     fn daemon_set(&self, more: &Value) -> Manifest {
         let container = json!({
             "name": containers::AGENT,
-            "command": pod::agent_command(&["agent", "--keys", KEYS_DIR, "--address", "$(POD_IP)"]),
+            "command": pod::agent_command(&["node-agent", "--keys", KEYS_DIR, "--address", "$(POD_IP)"]),
             "env": [{ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
             "resources": { "requests": { "cpu": CPU_REQUEST, "memory": "16Mi" }, "limits": BTreeMap::from(LIMITS) },
             // It enters the network namespaces of other pods' processes.

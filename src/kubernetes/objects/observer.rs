@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 use trialnet_agent::OBSERVE;
 use trialnet_engine::backend::Observer;
+use trialnet_model::definition::spec::{Addresses, ObserverFile};
 use trialnet_model::error::InfraError;
-use trialnet_model::spec::{Addresses, ObserverFile};
 
 use super::{Manifest, Options, meta, pod, render_error};
 
@@ -82,7 +82,7 @@ pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) ->
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use trialnet_model::spec::{NodeRequest, Port};
+    use trialnet_model::definition::spec::{NodeRequest, Port};
 
     use super::super::tests::{node, options};
     use super::super::{NODE, VOTING, addresses, control_port, pod_name};

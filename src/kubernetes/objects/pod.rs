@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::node_agent::protocol::VOLUMES;
 use trialnet_model::containers::{INSTALL, RECEIVE};
+use trialnet_model::definition::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::error::InfraError;
-use trialnet_model::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
 use super::files::{MountedFiles, large_files_directory, spec_file};
@@ -198,7 +198,8 @@ pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &
     if !options.settings.secret_variables.is_empty() {
         let secret = json!({ "name": options.scope.name(PARAMETER_SECRET) });
         for container in &mut containers {
-            container["envFrom"] = json!([{ "prefix": trialnet_model::secrets::POD_PREFIX, "secretRef": secret }]);
+            container["envFrom"] =
+                json!([{ "prefix": trialnet_model::plan::secrets::POD_PREFIX, "secretRef": secret }]);
         }
     }
     json!({

@@ -70,7 +70,7 @@ pub(crate) fn monitor_service(options: &Options) -> Manifest {
             "type": "NodePort",
             "publishNotReadyAddresses": true,
             "selector": options.select_pods(json!({ MONITOR_LABEL: "true" })),
-            "ports": [{ "port": trialnet_agent::monitor::PORT, "protocol": "TCP" }],
+            "ports": [{ "port": trialnet_agent::net::monitor::PORT, "protocol": "TCP" }],
         },
     }))
 }

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use trialnet_agent::supervise::protocol::Spec;
-use trialnet_model::spec::{File, Port, WritePolicy};
+use trialnet_model::definition::spec::{File, Port, WritePolicy};
 use trialnet_model::{ObjectPatch, PatchKind, Resources};
 
 use super::*;
@@ -511,7 +511,7 @@ fn files_that_do_not_fit_into_an_object_are_uploaded() {
 #[test]
 fn uploads_must_fit_into_the_volume() {
     let error = error_after(|spec| {
-        spec.components[0].files[0].content = trialnet_model::spec::Content::Path {
+        spec.components[0].files[0].content = trialnet_model::definition::spec::Content::Path {
             path: "/genesis.json".into(),
             size: 1 << 40,
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
-use trialnet_model::spec::Program;
+use trialnet_model::definition::spec::Program;
 
 use super::{Image, Manifest, Options, labels, meta, pod};
 

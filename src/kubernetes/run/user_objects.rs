@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use trialnet_engine::backend::{Objects, async_trait};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::objects::Change;
+use trialnet_model::kubernetes::objects::Change;
 
 use super::Environment;
 use crate::api::Api;

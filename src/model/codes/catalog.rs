@@ -7,7 +7,7 @@ const LISTS: &[&[Code]] = &[
     scenario::CODES,
     findings::CODES,
     infra::CODES,
-    crate::misbehave::CODES,
+    crate::fault::misbehave::CODES,
     run_directory::CODES,
 ];
 

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::ClockSkew;
-use crate::disk::DiskFault;
-use crate::dns::DnsFault;
-use crate::upgrade::Proposal;
+use crate::fault::clock::ClockSkew;
+use crate::fault::disk::DiskFault;
+use crate::fault::dns::DnsFault;
+use crate::plan::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
 /// A basic action that a fault consists of, such as killing a process or cutting links. A new variant needs support in

@@ -2,8 +2,8 @@
 //! disruption itself.
 
 use super::{Disruption, Impairment, KubeNodeAction, LinkSet, Outage, ProcessAction, Removal, VolumeCondition};
-use crate::clock::SKEW_VERIFY_TIMEOUT;
-use crate::disk::DiskError;
+use crate::fault::clock::SKEW_VERIFY_TIMEOUT;
+use crate::fault::disk::DiskError;
 use crate::{DRAIN_TIMEOUT, Ms, OUTAGE_TIMEOUT, REMOVAL_TIME, STOP_GRACE, TWIN_SYNC_TIMEOUT};
 
 /// How many disk operations a node is assumed to wait for per consensus message, for its log, signing state and stores.
@@ -150,7 +150,7 @@ impl Impact {
                 self.misbehaves = true;
                 self.byzantine |= byzantine;
                 self.explains_rpc_failure = true;
-                self.explains_exit |= crate::misbehave::name_in(behavior) == "crash";
+                self.explains_exit |= crate::fault::misbehave::name_in(behavior) == "crash";
                 self.waits_for_height |= behavior.contains('@');
             }
             Disruption::DiskIo(fault) => {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
-use trialnet_model::{Node, NodeName, Role, crash};
+use trialnet_model::{Node, NodeName, Role};
 
 use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, safe_integer, shifted};
 use crate::describe::describe_exit;

@@ -6,8 +6,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use trialnet_model::files::progress::{self, Progress};
 use trialnet_model::format_size;
-use trialnet_model::progress::{self, Progress};
 
 use super::Ui;
 

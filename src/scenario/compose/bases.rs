@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_chain::service::BUILTIN_SERVICES;
+use trialnet_chain::definition::service::BUILTIN_SERVICES;
 use trialnet_model::codes::scenario as code;
 
 use super::merge::merge;

@@ -5,7 +5,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::secrets;
+use trialnet_model::plan::secrets;
 
 use super::params::{Values, is_identifier, to_toml};
 use crate::diag::{Problem, Span, did_you_mean};

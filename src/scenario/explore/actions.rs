@@ -1,7 +1,7 @@
 //! Chooses the steps of a candidate.
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::explore::FeatureKind;
+use trialnet_model::plan::explore::FeatureKind;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Fault, FaultDuration, Ms, NodeName};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use toml_edit::{DocumentMut, InlineTable, Item, TableLike, value};
 use trialnet_model::Plan;
-use trialnet_model::explore::{Candidate, SearchSpace, Setting};
+use trialnet_model::plan::explore::{Candidate, SearchSpace, Setting};
 use trialnet_model::verdict::Finding;
 
 use super::rules;

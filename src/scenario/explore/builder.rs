@@ -1,8 +1,8 @@
 //! A candidate under construction, which is a valid scenario after every change.
 
 use serde_json::Value;
-use trialnet_model::explore::{Candidate, CandidateStep, Setting};
-use trialnet_model::service::ServiceStart;
+use trialnet_model::plan::explore::{Candidate, CandidateStep, Setting};
+use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::{Ms, NodeName, Plan, Start};
 
 use super::base::Base;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::Fault;
-use trialnet_model::explore::{Feature, FeatureKind};
+use trialnet_model::plan::explore::{Feature, FeatureKind};
 
 use super::base::{Base, path_of};
 use super::builder::Builder;

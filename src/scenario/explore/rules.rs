@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::effects::{effects_of, nets_of};
+use trialnet_model::fault::timeline::{Activity, FaultTimeline, Point};
+use trialnet_model::quorum::effects::{effects_of, nets_of};
 use trialnet_model::quorum::{Effect, ExpectedLiveness, evaluate, tolerates_byzantine};
-use trialnet_model::timeline::{Activity, FaultTimeline, Point};
 use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, NodeName, Plan, Start};
 
 use crate::quorum_analysis::analyze_plan;

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use trialnet_model::explore::CandidateStep;
+use trialnet_model::plan::explore::CandidateStep;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Action, BackendKind, FaultDuration};
 

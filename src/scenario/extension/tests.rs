@@ -1,7 +1,7 @@
 use trialnet_chain::template::placeholder_addresses;
 use trialnet_chain::{JobOutputs, Registry, Rendered, chain_by_name, next_jobs, render_network};
 use trialnet_model::definition::Definition;
-use trialnet_model::spec::Program;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan};
 
 use crate::validate::tests::options;

@@ -6,7 +6,7 @@ use toml::de::DeValue;
 use super::prelude::*;
 use crate::diag::Problem;
 use crate::raw::{Definitions, Input, Read};
-use crate::validate::fault::impair_links;
+use crate::validate::steps::fault::impair_links;
 
 tables! {
     /// Limits the bandwidth of all links of some nodes, or of the links between two sets of nodes. Excess traffic is

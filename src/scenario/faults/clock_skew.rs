@@ -1,6 +1,6 @@
 //! The `clock_skew` fault.
 
-use trialnet_model::clock::{ClockSkew, format_offset};
+use trialnet_model::fault::clock::{ClockSkew, format_offset};
 
 use super::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use super::service_links::{cut_off, find_client};
-use crate::validate::fault::select_between;
+use crate::validate::steps::fault::select_between;
 
 tables! {
     /// Cuts the links between two sets of nodes, in both directions. All other links stay up.
@@ -54,8 +54,9 @@ impl FaultTable for CutLink {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::Plan;
     use trialnet_model::codes::scenario as code;
-    use trialnet_model::{Plan, effects};
+    use trialnet_model::quorum::effects;
 
     use crate::Diagnostics;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::prelude::*;
 use crate::diag::{Span, did_you_mean, list};
 use crate::raw::{self, LinkLatency, Named};
-use crate::validate::fault::{impair_links, select_link_ends};
+use crate::validate::steps::fault::{impair_links, select_link_ends};
 
 tables! {
     /// Adds latency to all links of some nodes, to the links between two sets of nodes, or to the links between

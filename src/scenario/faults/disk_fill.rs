@@ -1,7 +1,7 @@
 //! The `disk_fill` fault.
 
 use super::prelude::*;
-use crate::validate::kubernetes::parse_bytes;
+use crate::validate::network::kubernetes::parse_bytes;
 
 tables! {
     /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes

@@ -1,6 +1,6 @@
 //! The `disk_delay` and `disk_errors` faults.
 
-use trialnet_model::disk::{DiskError, DiskFault, DiskOperation};
+use trialnet_model::fault::disk::{DiskError, DiskFault, DiskOperation};
 
 use super::prelude::*;
 

@@ -1,6 +1,6 @@
 //! The `dns` fault.
 
-use trialnet_model::dns::{DnsFault, DnsResult};
+use trialnet_model::fault::dns::{DnsFault, DnsResult};
 
 use super::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::diag::Span;
-use crate::validate::kubernetes::check_object_name;
+use crate::validate::network::kubernetes::check_object_name;
 
 tables! {
     /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.

@@ -1,6 +1,6 @@
 //! The `misbehave` fault.
 
-use trialnet_model::misbehave::{ALL, Misbehaviour, Spec, SpecError, name_in};
+use trialnet_model::fault::misbehave::{ALL, Misbehaviour, Spec, SpecError, name_in};
 
 use super::prelude::*;
 use crate::diag::did_you_mean;

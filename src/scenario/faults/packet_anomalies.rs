@@ -1,7 +1,7 @@
 //! The `packet_duplicate`, `packet_corrupt` and `packet_reorder` faults.
 
 use super::prelude::*;
-use crate::validate::fault::impair_links;
+use crate::validate::steps::fault::impair_links;
 
 tables! {
     /// Duplicates packets on all links of some nodes, or on the links between two sets of nodes. Kubernetes only.

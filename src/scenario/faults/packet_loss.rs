@@ -1,7 +1,7 @@
 //! The `packet_loss` fault.
 
 use super::prelude::*;
-use crate::validate::fault::impair_links;
+use crate::validate::steps::fault::impair_links;
 
 tables! {
     /// Drops packets on all links of some nodes, or on the links between two sets of nodes. Requires a backend with

@@ -1,7 +1,9 @@
 //! The `partition` fault.
 
+use trialnet_model::quorum::effects;
+
 use super::prelude::*;
-use crate::validate::fault::select_link_ends;
+use crate::validate::steps::fault::select_link_ends;
 
 tables! {
     /// Partitions the network by cutting the links between sides.

@@ -1,7 +1,7 @@
 //! Cuts a service off from the networks that it `connects`, by pausing its gateways.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::service::Service;
+use trialnet_model::plan::service::Service;
 use trialnet_model::{Disruption, ProcessAction, Targets};
 
 use crate::fault_type::{FaultStep, Lowered};

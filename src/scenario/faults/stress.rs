@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::diag::Problem;
-use crate::validate::kubernetes::{MEBI, check_quantity, parse_bytes};
+use crate::validate::network::kubernetes::{MEBI, check_quantity, parse_bytes};
 
 tables! {
     /// Consumes CPU or memory in each container of the target nodes, subject to the container's limits. Set `cpu`,

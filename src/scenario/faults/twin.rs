@@ -5,7 +5,7 @@ use trialnet_model::definition::Definition;
 
 use super::prelude::*;
 use crate::fault_type::TwinRequest;
-use crate::validate::twins::{check_twin_targets, require_unsafe_double_sign};
+use crate::validate::network::twins::{check_twin_targets, require_unsafe_double_sign};
 
 tables! {
     /// Starts a second instance of each target validator, named `VALIDATOR-twin`, with the same consensus key and its

@@ -2,8 +2,8 @@
 //! to check.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{
     Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
 };

@@ -3,9 +3,9 @@
 //! Unlike the rest of the analysis, this estimates how long the steps take, so it gives only warnings.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::fault::timeline::{FaultTimeline, Lifetime};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
-use trialnet_model::timeline::{FaultTimeline, Lifetime};
 use trialnet_model::{
     Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, Node, StartCondition, Step, Targets, Window,
 };

@@ -1,10 +1,10 @@
 //! Checks that halts are declared, and that the faults cause each declared halt.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::membership::Membership;
+use trialnet_model::fault::timeline::{Activity, Point};
+use trialnet_model::plan::membership::Membership;
 use trialnet_model::quorum::Effect;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{Action, Fault, FaultDuration, Ms, Step};
 
 use super::Analyzer;

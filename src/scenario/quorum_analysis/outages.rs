@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::effects::effects_of;
+use trialnet_model::fault::timeline::{Activity, FaultTimeline, Interval, Lifetime, Point};
+use trialnet_model::plan::upgrade::Upgrade;
+use trialnet_model::quorum::effects::effects_of;
 use trialnet_model::quorum::{Effect, ExpectedLiveness, NetworkModel, evaluate};
-use trialnet_model::timeline::{Activity, FaultTimeline, Interval, Lifetime, Point};
-use trialnet_model::upgrade::Upgrade;
 use trialnet_model::{Action, Fault, Node, NodeName, Plan, Start, Step, Targets};
 
 /// The reason for an [`Outage`].

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-use trialnet_model::effects::nets_of;
+use trialnet_model::fault::timeline::{Activity, Point};
+use trialnet_model::quorum::effects::nets_of;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, QuorumAnalysis, evaluate};
-use trialnet_model::timeline::{Activity, Point};
 use trialnet_model::{Fault, Plan, Step};
 
 use super::outages::{Cause, Outage, find_outages};

@@ -8,9 +8,9 @@ mod simulation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::effects::{effects_of, net_of};
-use trialnet_model::membership::{ChangeMethod, PowerChange};
+use trialnet_model::plan::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::{
     BackendKind, Bounds, Condition, Disruption, Expect, FORMAT, Fault, Invariants, Ms, Network, Node, NodeName,
     Persistence, Repeat, Role, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
@@ -31,7 +31,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         .flat_map(|a| (a + 1..powers.len()).map(move |b| (b, a)))
         .collect();
     PlanBuilder(Plan {
-        explore: trialnet_model::explore::SearchSpace::default(),
+        explore: trialnet_model::plan::explore::SearchSpace::default(),
         format: FORMAT,
         scenario: "test".into(),
         description: None,
@@ -48,7 +48,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             block_time: Ms(500),
             initial_height: Some(1),
             persistence: Persistence::Volume,
-            overrides: trialnet_model::overrides::Overrides::default(),
+            overrides: trialnet_model::plan::overrides::Overrides::default(),
             app: None,
             keys: trialnet_model::Keys::Seed,
             attach: None,

@@ -7,8 +7,8 @@ use toml::de::DeValue;
 use trialnet_chain::Registry;
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::command::CommandLine;
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::definition::query::BuiltinClient;
+use trialnet_model::plan::command::CommandLine;
 
 use super::explore::Explore;
 use super::network::Consensus;

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 use trialnet_model::Ms;
-use trialnet_model::ibc::PacketState;
-use trialnet_model::load::Threshold;
+use trialnet_model::plan::ibc::PacketState;
+use trialnet_model::record::load::Threshold;
 
 use super::query::QueryKeys;
 use super::table::tables;

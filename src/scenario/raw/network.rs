@@ -1,6 +1,6 @@
 //! The keys of `[network]` and `[versions]`.
 
-use trialnet_model::command::CommandLine;
+use trialnet_model::plan::command::CommandLine;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
 use super::definition::{Chain, Executable};

@@ -1,6 +1,6 @@
 //! The keys with which a scenario adds to the network that its chain generates.
 
-use trialnet_model::command::CommandLine;
+use trialnet_model::plan::command::CommandLine;
 
 use super::definition::FileContent;
 use super::table::tables;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use toml::de::DeValue;
-use trialnet_model::command::CommandLine;
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::definition::query::BuiltinClient;
+use trialnet_model::plan::command::CommandLine;
 
 use super::definition::FileContent;
 use super::read::{At, Input, Read};

@@ -1,7 +1,7 @@
 //! The keys of a `run` step.
 
 use trialnet_model::Ms;
-use trialnet_model::command::CommandLine;
+use trialnet_model::plan::command::CommandLine;
 
 use super::expect::WindowKeys;
 use super::table::tables;

@@ -1,7 +1,7 @@
 //! The keys of `[services]`.
 
-use trialnet_model::command::CommandLine;
-use trialnet_model::service::ServiceStart;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::service::ServiceStart;
 
 use super::definition::{Component, FileContent};
 use super::network::Resources;

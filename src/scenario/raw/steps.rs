@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 use trialnet_model::Ms;
-use trialnet_model::upgrade::{OnFailure, Strategy};
+use trialnet_model::plan::upgrade::{OnFailure, Strategy};
 
 use super::expect::Expect;
 use super::expect::PredicateKeys;

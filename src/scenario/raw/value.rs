@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use toml::de::{DeInteger, DeValue};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::command::CommandLine;
-use trialnet_model::load::Threshold;
 use trialnet_model::number::would_round;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::record::load::Threshold;
 
 use super::read::{At, Input, Read};
 use super::table::Definitions;

@@ -6,7 +6,7 @@ use toml_edit::{Array, DocumentMut, InlineTable, Item, Table, Value, value};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Ms, Plan};
 
-use crate::validate::step_keys::COMMON_KEYS;
+use crate::validate::steps::keys::COMMON_KEYS;
 use crate::{LoadedScenario, paths, raw};
 
 const STEP_HEADER: &str = "[[steps]]\n";

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::sent::SentStep;
+use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Action, NodeName, Plan};
 
 use super::document::PreparedResource;

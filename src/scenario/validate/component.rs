@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use trialnet_chain::template::Variables;
 use trialnet_chain::{P2P, RPC};
-use trialnet_model::binary::Download;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, Handshake, Port};
+use trialnet_model::plan::binary::Download;
 use trialnet_model::{BackendKind, Corrupt};
 
 use super::reporter::Reporter;

@@ -1,10 +1,10 @@
 //! Validates the form of `[explore]`. The generator checks its names and values against the network.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::explore::{SIGNATURE_ID_LENGTH, SearchSpace};
+use trialnet_model::plan::explore::{SIGNATURE_ID_LENGTH, SearchSpace};
 
-use super::readings::check_regex;
 use super::reporter::Reporter;
+use super::steps::expect::readings::check_regex;
 use crate::raw::{self, OptionalKey as _};
 
 pub(super) fn validate_explore(keys: Option<&raw::Explore>, out: &mut Reporter<'_>) -> SearchSpace {

@@ -1,31 +1,45 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
+pub(crate) mod cluster;
+pub(crate) mod deploy;
+mod gateways;
+pub(crate) mod initial_data;
+pub(crate) mod kubernetes;
+mod overrides;
+mod patches;
+pub(crate) mod services;
+pub(crate) mod shared_keys;
+pub(crate) mod step_prerequisites;
+mod topology;
+pub(crate) mod twins;
+pub(crate) mod versions;
+
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{App, BackendKind, FORMAT, Keys, Node, Plan, Role, Start, SyncMode};
 
-use super::checked::{CheckedNetwork, Networks};
-use super::component::{require_executable, validate_executable};
-use super::definition::{CheckedChain, check_definition, check_templates, check_validator_id, validate_block_time};
-use super::deploy::add_deployed_groups;
-use super::kubernetes::{
+use self::deploy::add_deployed_groups;
+use self::kubernetes::{
     check_attached_ports, validate_attach, validate_group_contexts, validate_group_selectors, validate_kubernetes,
     validate_resources,
 };
-use super::overrides::{apply_genesis_settings, apply_process_overrides};
-use super::prepare::{prepare_config_keys, prepare_for_sent_steps, prepare_twins};
-use super::reporter::Reporter;
-use super::services::{connect_services, service_tables, validate_services};
-use super::shared_keys::validate_shared_keys;
-use super::support::{check_configuration_keys, require_of_network};
-use super::topology::apply_topology;
-use super::twins::reads_evidence;
-use super::values::{DEFAULT_POWER, MAX_POWER, MAX_SCENARIO_NAME};
-use super::versions::{
+use self::overrides::{apply_genesis_settings, apply_process_overrides};
+use self::services::{connect_services, service_tables, validate_services};
+use self::shared_keys::validate_shared_keys;
+use self::step_prerequisites::{prepare_config_keys, prepare_for_sent_steps, prepare_twins};
+use self::topology::apply_topology;
+use self::twins::reads_evidence;
+use self::versions::{
     add_default_version, add_version, check_combined_config, check_config, check_version, require_config_defaults,
     validate_config_overrides, validate_versions,
 };
+use super::chain::{CheckedChain, check_definition, check_templates, check_validator_id, validate_block_time};
+use super::component::{require_executable, validate_executable};
+use super::needs::{check_configuration_keys, require_of_network};
+use super::phase_results::{CheckedNetwork, Networks};
+use super::reporter::Reporter;
+use super::values::{DEFAULT_POWER, MAX_POWER, MAX_SCENARIO_NAME};
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Config, Named, OptionalKey as _, Power};
 
@@ -67,8 +81,8 @@ pub(super) fn validate_network(
     if let Some(prepare) = &raw.prepare {
         prepare_for_sent_steps(&mut net, prepare, out);
     }
-    super::gateways::fund_clients(&mut net);
-    super::initial_data::apply_data(&mut net, raw, out);
+    self::gateways::fund_clients(&mut net);
+    self::initial_data::apply_data(&mut net, raw, out);
     prepare_twins(&mut net, raw, out);
     connect_services(&mut net, service_tables(raw), out);
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;

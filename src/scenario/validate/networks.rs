@@ -6,9 +6,9 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Attach, Plan, ScenarioPlan};
 
-use super::checked::{CheckedNetwork, NetworkSummary, Networks};
-use super::definition::validate_chain;
+use super::chain::validate_chain;
 use super::network::validate_network;
+use super::phase_results::{CheckedNetwork, NetworkSummary, Networks};
 use super::reporter::Reporter;
 use super::{CheckedScenario, analyze_quorum, check_scenario, new_reporter};
 use crate::diag::{Problem, Span, label_problems, merge_problems};

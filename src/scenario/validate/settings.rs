@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Invariants, Ms, Outcome, Timeouts};
 
-use super::checked::{CheckedNetwork, CheckedSettings};
-use super::finality::{finality_timeout, validate_max_finality_stall};
-use super::kubernetes::validate_observe;
+use super::network::kubernetes::validate_observe;
+use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
-use super::select::resolve_node_or_twin;
+use super::steps::expect::finality::{finality_timeout, validate_max_finality_stall};
+use super::steps::select::resolve_node_or_twin;
 use super::values::MAX_DURATION;
 use crate::diag::nearest;
 use crate::raw::{self, At, OptionalKey as _};

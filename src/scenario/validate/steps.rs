@@ -1,30 +1,49 @@
 //! Validates the steps in order: their common keys, references between steps, and the actions that are not faults.
 
+pub(crate) mod context;
+mod data;
+pub(crate) mod expect;
+pub(crate) mod fault;
+pub(crate) mod keys;
+mod latency;
+mod membership;
+mod mining;
+pub(crate) mod network_choice;
+mod objects;
+pub(crate) mod references;
+mod repeat;
+mod run;
+mod scale;
+pub(crate) mod select;
+pub(crate) mod timeline;
+mod transactions;
+mod trigger;
+mod upgrade;
+
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Fault, Ms, StartCondition, Step, Window};
 
-use super::checked::{CheckedNetwork, CheckedSettings};
-use super::context::{CheckedSteps, StepContext};
-use super::data::{validate_corrupt_files, validate_restore, validate_snapshot};
-use super::expect::validate_expect;
-use super::fault::{require_schedulable, validate_fault};
-use super::kubernetes::validate_api_outage;
-use super::latency::validate_latency;
-use super::membership::validate_membership;
-use super::objects::change_objects;
-use super::owner::{find_owner, plan_remote_step};
-use super::prepare::{prepare_for_step, prepare_for_upgrades};
-use super::references::{RefKind, collect_ids, id_span, resolve_ref};
+use self::context::{CheckedSteps, StepContext};
+use self::data::{validate_corrupt_files, validate_restore, validate_snapshot};
+use self::expect::validate_expect;
+use self::fault::{require_schedulable, validate_fault};
+use self::keys::action_key;
+use self::latency::validate_latency;
+use self::membership::validate_membership;
+use self::network_choice::{find_owner, plan_remote_step};
+use self::objects::change_objects;
+use self::references::{RefKind, collect_ids, id_span, resolve_ref};
+use self::run::validate_run;
+use self::scale::{validate_scale, validate_start};
+use self::timeline::Timeline;
+use self::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
+use self::upgrade::{validate_rollback, validate_upgrade};
+use super::needs::{require_of_network, require_of_nodes};
+use super::network::kubernetes::validate_api_outage;
+use super::network::step_prerequisites::{prepare_for_step, prepare_for_upgrades};
+use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
-use super::run::validate_run;
-use super::scale::{validate_scale, validate_start};
-use super::step_keys::action_key;
-use super::support::{require_of_network, require_of_nodes};
-use super::timeline::Timeline;
-use super::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
-use super::trigger;
-use super::upgrade::{validate_rollback, validate_upgrade};
 use crate::diag::Span;
 use crate::fault_type::FaultType;
 use crate::quorum_analysis::read_allowed_codes;
@@ -277,7 +296,7 @@ fn validate_action(
         "wait" => validate_wait(ctx, timeline, step.wait.as_ref()?, out),
         "load" => validate_load(ctx, timeline, step.load.as_ref()?, out),
         "tx" => validate_tx(ctx, timeline, step.tx.as_ref()?, out),
-        "mine" => super::mining::validate_mine(ctx, timeline, step.mine.as_ref()?, out),
+        "mine" => self::mining::validate_mine(ctx, timeline, step.mine.as_ref()?, out),
         "run" => validate_run(ctx, timeline, step.run.as_ref()?, out),
         "join" => validate_join(ctx, timeline, step.join.as_ref()?, out),
         "expect" => validate_expect(ctx, timeline, step.expect.as_ref()?, out),

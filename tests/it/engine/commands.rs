@@ -1,6 +1,6 @@
 //! `run` steps. The double's `exec_on_host` describes the commands that it knows.
 
-use trialnet_model::command::{CommandLine, Place, Run};
+use trialnet_model::plan::command::{CommandLine, Place, Run};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The load generator, and the counting of its commits.
 
-use trialnet_model::load::{Limit, LoadGoal, LoadPeriod, Threshold};
+use trialnet_model::record::load::{Limit, LoadGoal, LoadPeriod, Threshold};
 
 use super::*;
 

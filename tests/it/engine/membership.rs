@@ -1,8 +1,8 @@
 //! Tests of validator set changes on the in-memory backend, whose chain applies them only if it knows the keys.
 
 use trialnet_model::definition::Definition;
-use trialnet_model::membership::{ChangeMethod, Membership, PowerChange};
-use trialnet_model::query::{self, Queries, SendTxQuery};
+use trialnet_model::definition::query::{self, Queries, SendTxQuery};
+use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_testkit::{Degradation, Request};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Several networks in one scenario: the order of their steps, and the attribution of failures.
 
 use trialnet_model::ScenarioPlan;
-use trialnet_model::networks::RemoteStep;
+use trialnet_model::plan::networks::RemoteStep;
 use trialnet_model::record::StepState;
 use trialnet_model::verdict::Report;
 

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::endpoint::{ByteStream, Dialer};
 use trialnet_chain::observe::pod::{PodObserver, Settings};
 use trialnet_chain::observe::{Config, Target};
+use trialnet_chain::rpc::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{Deployer, LinkState, NodeOps, Observer, Teardown, async_trait};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::InfraError;
-use trialnet_model::link::{LinkId, LinkShape};
-use trialnet_model::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
+use trialnet_model::fault::link::{LinkId, LinkShape};
 
 use super::*;
 

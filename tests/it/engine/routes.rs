@@ -1,6 +1,6 @@
 //! Tests of bypass detection: a link fault is verified only if the nodes' own traffic uses the affected links.
 
-use trialnet_model::traffic::Transport;
+use trialnet_model::record::traffic::Transport;
 use trialnet_testkit::Route;
 
 use super::*;

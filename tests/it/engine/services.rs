@@ -1,7 +1,7 @@
 //! Tests of services: their start, their readiness and the faults that target them.
 
-use trialnet_model::command::CommandLine;
-use trialnet_model::service::{Readiness, Service, ServiceStart};
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::service::{Readiness, Service, ServiceStart};
 
 use super::*;
 

@@ -1,12 +1,12 @@
 //! A toy chain in a single file, which shows that a new chain needs only a `Chain`.
 
 use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
-use trialnet_chain::workload::Workload;
+use trialnet_chain::tx::workload::Workload;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions, parse_definition,
 };
 use trialnet_model::definition::Definition;
-use trialnet_model::spec::NodeSpec;
+use trialnet_model::definition::spec::NodeSpec;
 
 use super::*;
 
@@ -144,7 +144,7 @@ async fn load_is_sent_through_the_chain_and_must_be_committed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_keeps_its_genesis_fails_its_upgrade() {
-    let mut plan = upgrade::upgrade_plan(&[&[0], &[1]], trialnet_model::upgrade::OnFailure::Rollback);
+    let mut plan = upgrade::upgrade_plan(&[&[0], &[1]], trialnet_model::plan::upgrade::OnFailure::Rollback);
     plan.network.links = Toy.topology(&plan.network.nodes);
     let ended = run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await;
     assert_eq!(ended.codes(), [("upgrade/genesis", Some("validator-0"))]);

@@ -1,8 +1,8 @@
 //! Tests of upgrades on the in-memory backend: batches, gates and every failure mode.
 
 use trialnet_judge::Judge;
+use trialnet_model::plan::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
 use trialnet_model::record::{StepState, UpgradeState};
-use trialnet_model::upgrade::{Batch, Gate, KeyMove, OnFailure, Strategy, Upgrade};
 use trialnet_testkit::{Flaw, NodeDefect};
 
 use super::*;
@@ -25,7 +25,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
     Action::Upgrade(Upgrade {
         id: "roll".to_owned(),
         to: NEW.to_owned(),
-        settings: trialnet_model::upgrade::Settings::default(),
+        settings: trialnet_model::plan::upgrade::Settings::default(),
         undoes: None,
         keys: None,
         halt: None,

@@ -22,7 +22,7 @@ use crate::support::{repetitions, rng};
 /// killed processes.
 pub(super) async fn kill_agents(api: &Api) -> Vec<Process> {
     let mut processes: Vec<Process> = agent_pods(api).await.iter().flat_map(processes_in).collect();
-    processes.retain(|process| process.has_args(&["agent", "--keys"]) && process.signal(Signal::SIGKILL));
+    processes.retain(|process| process.has_args(&["node-agent", "--keys"]) && process.signal(Signal::SIGKILL));
     processes
 }
 

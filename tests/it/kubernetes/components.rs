@@ -15,11 +15,11 @@ use trialnet_engine::backend::{Deployer, NodeOps, ProcessOp, Teardown};
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};
+use trialnet_model::definition::spec::{Component, Content, File, NodeRequest, NodeSpec, Port, Program, WritePolicy};
 use trialnet_model::error::InfraError;
-use trialnet_model::link::LinkId;
-use trialnet_model::process::{ComponentState, RunState};
-use trialnet_model::spec::{Component, Content, File, NodeRequest, NodeSpec, Port, Program, WritePolicy};
-use trialnet_model::volume::SnapshotOp;
+use trialnet_model::fault::link::LinkId;
+use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::record::process::{ComponentState, RunState};
 use trialnet_model::{Ms, Persistence, Removal, Resources};
 
 use super::cluster::wait_until;

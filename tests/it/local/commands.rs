@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trialnet_agent::process_table::ProcessId;
+use trialnet_agent::process::process_table::ProcessId;
 use trialnet_agent::runner::{Task, run_on_host};
 use trialnet_model::Ms;
-use trialnet_model::command::{Exec, ExecOutput, Exit};
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
 
 async fn run_script(script: &str, timeout: Ms, directory: &Path) -> ExecOutput {
     let args = ["sh", "-c", script].map(str::to_owned).into();

@@ -11,7 +11,7 @@ async fn restarting_one_component_leaves_the_other_running() {
     let ops = net.local.ops();
     let states = async || {
         let components = net.local.state("two").await.unwrap().components;
-        let state = |component: trialnet_model::process::ComponentState| (component.run, component.generation);
+        let state = |component: trialnet_model::record::process::ComponentState| (component.run, component.generation);
         components.into_iter().map(state).collect::<Vec<_>>()
     };
     let socket = dir.path().join("run/homes/two/data/absent");
@@ -136,7 +136,7 @@ async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
     assert!(observed.contains("restarted: two"), "{observed}");
     wait_until("both are up again", async || {
         let components = net.local.state("two").await.unwrap().components;
-        let up = |component: &trialnet_model::process::ComponentState| {
+        let up = |component: &trialnet_model::record::process::ComponentState| {
             (component.run, component.generation) == (RunState::Running, 2)
         };
         components.iter().all(up)
@@ -222,7 +222,7 @@ async fn a_twin_is_killed_and_a_clock_is_reset_when_the_lease_expires() {
         ..NetConfig::default()
     };
     let mut net = Net::up(dir.path(), config).await;
-    let skew = trialnet_model::clock::ClockSkew {
+    let skew = trialnet_model::fault::clock::ClockSkew {
         offset_ms: 60_000,
         drift_ppm: 0,
     };

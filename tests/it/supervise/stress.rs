@@ -1,6 +1,6 @@
 //! Stressors that a supervisor runs alongside its node.
 
-use trialnet_model::process::StressUsage;
+use trialnet_model::record::process::StressUsage;
 use trialnet_model::{Fill, Stress};
 
 use super::*;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 
-/// The top-level modules that implement particular chains.
-const CHAINS: [&str; 5] = ["cometbft", "cosmos", "declarative", "devnode", "ethereum"];
+/// The top-level module that implements particular chains.
+const BUILTIN: &str = "builtin";
 /// The top-level modules that find a chain by its name.
 const LOOKUPS: [&str; 2] = ["registry", "sample"];
 /// The most files that an import cycle may span.
@@ -106,8 +106,8 @@ fn generic_code_uses_no_particular_chain_and_no_registry() {
             let is_allowed = match top_level(&module) {
                 "keys" => target == "keys",
                 own if LOOKUPS.contains(&own) => true,
-                own if CHAINS.contains(&own) => !LOOKUPS.contains(&target),
-                _ => !LOOKUPS.contains(&target) && !CHAINS.contains(&target),
+                BUILTIN => !LOOKUPS.contains(&target),
+                _ => !LOOKUPS.contains(&target) && target != BUILTIN,
             };
             assert!(
                 is_allowed,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::traffic::Transport;
+use trialnet_model::record::traffic::Transport;
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{BackendKind, Fault, Impairment, LinkFaults, Plan, Start, Targets};
 use trialnet_testkit::{Memory, Route};

@@ -4,19 +4,22 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::UNIX_EPOCH;
 
-use trialnet_model::command::Exec;
-use trialnet_model::confined::ConfinedDir;
-use trialnet_model::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::link::LinkShape;
-use trialnet_model::oom::OomKill;
+use trialnet_model::fault::link::LinkShape;
+use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::plan::command::Exec;
 use trialnet_model::record::NodeEvent;
+use trialnet_model::record::crash::ExitLog;
+use trialnet_model::record::oom::OomKill;
 
 use super::output::{Log, Output};
 use super::state::State;
 use super::stressors::Stressors;
-use crate::assertions::SHARED_MEMORY;
-use crate::process_table::{self, Member, ProcessId};
+use crate::data::{files, large_files};
+use crate::host;
+use crate::process::assertions::SHARED_MEMORY;
+use crate::process::process_table::{self, Member, ProcessId};
+use crate::process::{launch, shim};
 use crate::runner::{Runner, Task};
 use crate::supervise::children::Children;
 use crate::supervise::node::{Exit, Process};
@@ -25,7 +28,6 @@ use crate::supervise::protocol::SpecFile;
 use crate::supervise::protocol::{ComponentDef, Event, Hello, NodeDef, Spec};
 use crate::supervise::supervisor::Platform;
 use crate::wire::{Outbox, Responder};
-use crate::{files, host, large_files, launch, shim};
 
 /// The maximum number of unacknowledged errors kept for later connections.
 const MAX_UNACKNOWLEDGED: usize = 100;
@@ -178,7 +180,7 @@ impl Platform for Container {
             let (mut writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
             launch::unset_inherited(&mut command, &self.spec.unset_env);
-            let mask = crate::secrets::set_env(command.current_dir(&node.home), &component.env)?;
+            let mask = crate::process::secrets::set_env(command.current_dir(&node.home), &component.env)?;
             if !mask.is_empty() {
                 (writer, _) = mask.pipe_to(writer)?;
             }
@@ -235,7 +237,7 @@ impl Platform for Container {
             None => ExitLog::default(),
         };
         #[cfg(target_os = "linux")]
-        if self.spec.needs_fuse && !crate::disk::is_mounted(&self.spec.home) {
+        if self.spec.needs_fuse && !crate::data::disk::is_mounted(&self.spec.home) {
             let message = "the node agent that served the node's home directory has exited";
             self.report(InfraError::new(InfraCode::DiskLost, message));
         }

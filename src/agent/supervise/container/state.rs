@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::link::LinkShape;
+use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::NodeEvent;
 
-use crate::files;
+use crate::data::files;
 use crate::supervise::node::Process;
 
 /// The maximum number of process start and exit events that are kept for clients that connect later.
@@ -89,7 +89,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use trialnet_model::Ms;
-    use trialnet_model::link::LinkId;
+    use trialnet_model::fault::link::LinkId;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::process::Stdio;
 use nix::sys::signal::Signal;
 use trialnet_model::Stress;
 
-use crate::process_table::ProcessId;
-use crate::{process_table, stress};
+use crate::process::process_table::ProcessId;
+use crate::process::{process_table, stress};
 
 /// The stressor processes in a container.
 #[derive(Debug, Default)]

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::link::LinkShape;
+use trialnet_model::fault::link::LinkShape;
 use trialnet_model::{Ms, NodeName};
 
-use crate::proxy::{LinkDef, LinkRateLimit};
+use crate::net::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
 
 /// The subcommand that starts the local supervisor.

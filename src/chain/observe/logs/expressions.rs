@@ -2,7 +2,7 @@
 //! masked secrets.
 
 use regex::bytes::{Regex, RegexBuilder};
-use trialnet_model::secrets::Secrets;
+use trialnet_model::plan::secrets::Secrets;
 
 use super::{MAX_MATCHES, OVERLAP, excerpt, strip_escapes};
 

@@ -5,12 +5,12 @@ use axum::body::Bytes;
 use axum::http::Uri;
 use serde_json::json;
 use trialnet_model::Version;
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::record::RpcFailure;
 use trialnet_testutil::HANG_GUARD;
 
 use super::*;
-use crate::endpoint::{Endpoint, NodeAccess};
+use crate::rpc::endpoint::{Endpoint, NodeAccess};
 use crate::rpc::{Client, Rpc, serve};
 
 /// Serves an execution client at height 9, with one transaction in block 5.

@@ -7,13 +7,13 @@ use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use proptest::prelude::*;
-use trialnet_model::query::BuiltinClient;
+use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::record::RpcFailure;
 use trialnet_testutil::{HANG_GUARD, reserve_port};
 
 use super::super::*;
 use super::*;
-use crate::endpoint::{Endpoint, PortForwardStatus};
+use crate::rpc::endpoint::{Endpoint, PortForwardStatus};
 
 /// The versions with recorded responses (one validator, one transaction `a=b`).
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];

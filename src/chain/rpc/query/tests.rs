@@ -4,12 +4,12 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use futures::future::BoxFuture;
-use trialnet_model::command::{CommandLine, Exec, ExecOutput, Exit};
-use trialnet_model::query::{Operation, Request, SendTxQuery};
+use trialnet_model::definition::query::{Operation, Request, SendTxQuery};
+use trialnet_model::plan::command::{CommandLine, Exec, ExecOutput, Exit};
 use trialnet_testutil::HANG_GUARD;
 
 use super::*;
-use crate::endpoint::{Endpoint, NodeAccess};
+use crate::rpc::endpoint::{Endpoint, NodeAccess};
 use crate::rpc::{Client, Rpc, serve};
 
 /// Serves a node at height 3 with a nonstandard API.
@@ -354,7 +354,7 @@ async fn a_block_with_a_null_state_may_be_pruned() {
         ..with_height(get("/tip", "/tip"))
     };
     let error = rpc(queries).await.app_state(2).await.unwrap_err();
-    assert!(crate::history::is_absence(&error), "{error}");
+    assert!(crate::observe::history::is_absence(&error), "{error}");
 }
 
 /// The message quotes the request, so it names the item even if the error is about something else.

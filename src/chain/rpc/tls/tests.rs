@@ -6,7 +6,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
-use trialnet_model::query::{Operation, Request};
+use trialnet_model::definition::query::{Operation, Request};
 use trialnet_testutil::HANG_GUARD;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::query::Queries;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::record::{NodeEvent, Phase, Query, Record, RpcFailure, Sample, TimedRecord};
 use trialnet_model::{Ms, Plan, RpcData, count};
 

@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
-use trialnet_chain::history::read_block_txs;
+use trialnet_chain::observe::history::read_block_txs;
 use trialnet_chain::rpc::{BlockTxs, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
-use trialnet_model::load::{BlockResults, Latencies};
 use trialnet_model::record::Record;
+use trialnet_model::record::load::{BlockResults, Latencies};
 use trialnet_model::sync::lock;
 
 use crate::network::{Network, RPC_TIMEOUT};

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Queries;
 use trialnet_judge::Judge;
-use trialnet_model::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::record::Record;
+use trialnet_model::record::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
 

@@ -6,10 +6,10 @@ use futures::future::{join_all, try_join_all};
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::evidence::Evidence;
-use trialnet_model::process::NodeState;
+use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::record::evidence::Evidence;
+use trialnet_model::record::process::NodeState;
 use trialnet_model::record::{FaultState, UpgradeState};
-use trialnet_model::volume::SnapshotOp;
 use trialnet_model::{Fault, NodeName};
 
 use super::{BatchError, ExpectedHalt, FailedCheck, MissedHalts, NodeUpgrade, require_none};

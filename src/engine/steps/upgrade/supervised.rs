@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::evidence::Evidence;
+use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::{Fault, Version};
 

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
 use trialnet_chain::rpc::{Committed, RpcError};
-use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
+use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
+use trialnet_model::record::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
-use trialnet_model::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::{Load, NodeName};
 
 use crate::network::Network;

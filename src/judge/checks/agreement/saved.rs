@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::data::SavedHashes;
+use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::Query;
 
 use crate::check::CheckId;

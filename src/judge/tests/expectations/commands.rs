@@ -1,8 +1,8 @@
 //! The attempts of `run` and `expect.resource` steps.
 
-use trialnet_model::command::{CommandLine, Place, Run};
-use trialnet_model::objects::ResourceCheck;
-use trialnet_model::reading::{Predicate, Reading};
+use trialnet_model::kubernetes::objects::ResourceCheck;
+use trialnet_model::plan::command::{CommandLine, Place, Run};
+use trialnet_model::record::reading::{Predicate, Reading};
 
 use super::*;
 

@@ -115,7 +115,7 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
             sim.run(1000);
             sim.push(Record::Load {
                 id: "l".to_owned(),
-                counts: trialnet_model::load::LoadCounts {
+                counts: trialnet_model::record::load::LoadCounts {
                     sent,
                     accepted,
                     refused: sent - accepted,
@@ -152,7 +152,7 @@ fn a_load_reports_commit_latencies() {
     sim.run(1000);
     sim.push(Record::Load {
         id: "l".to_owned(),
-        counts: trialnet_model::load::LoadCounts {
+        counts: trialnet_model::record::load::LoadCounts {
             sent: 100,
             accepted: 100,
             refused: 0,
@@ -187,7 +187,7 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         (0..3).for_each(|_| sim.push(Record::Followed { id: id() }));
         sim.push(Record::Load {
             id: id(),
-            counts: trialnet_model::load::LoadCounts {
+            counts: trialnet_model::record::load::LoadCounts {
                 sent: 20,
                 accepted: 20,
                 refused: 0,
@@ -273,7 +273,7 @@ fn a_load_that_was_not_sent_is_no_evidence() {
         sim.run(2000);
         sim.push(Record::Load {
             id: "l".to_owned(),
-            counts: trialnet_model::load::LoadCounts {
+            counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted: sent,
                 refused: 0,

@@ -1,8 +1,8 @@
 //! The obligations of steps, loads and transactions.
 
 use trialnet_model::definition::Definition;
-use trialnet_model::load::LoadCounts;
 use trialnet_model::record::TxEvent;
+use trialnet_model::record::load::LoadCounts;
 
 use super::*;
 use crate::tests::explanations::{fail_step, time_out_step};

@@ -1,6 +1,6 @@
 //! Counts the successful transactions in a load's blocks. Where a block's results are unknown, the sample decides.
 
-use trialnet_model::load::{BlockResults, Latencies, SAMPLE_RATE};
+use trialnet_model::record::load::{BlockResults, Latencies, SAMPLE_RATE};
 use trialnet_model::{Load, Ms};
 
 use crate::view::load::LoadTrack;

@@ -1,6 +1,6 @@
 //! Computes the rates and latencies of a load for any period, and what limited them.
 
-use trialnet_model::load::{Latencies, Limit, LoadCounts, LoadGoal, LoadPeriod, MIN_BLOCKS, Threshold};
+use trialnet_model::record::load::{Latencies, Limit, LoadCounts, LoadGoal, LoadPeriod, MIN_BLOCKS, Threshold};
 use trialnet_model::{Action, Load, Ms, Step};
 
 use crate::excuses::starvation::Starvation;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use trialnet_model::Ms;
-use trialnet_model::disk::MAX_SYNC_HOLD;
+use trialnet_model::fault::disk::MAX_SYNC_HOLD;
 
 /// What the backend has reported about the processes of one node or service.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::NodeName;
-use trialnet_model::labels::Selector;
+use trialnet_model::kubernetes::labels::Selector;
 
 use super::{Pod, Terminated};
 

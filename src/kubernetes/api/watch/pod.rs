@@ -6,10 +6,10 @@ use std::fmt;
 use k8s_openapi::api::core::v1;
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::Instant;
-use trialnet_agent::launch;
+use trialnet_agent::process::launch;
 use trialnet_model::NodeName;
-use trialnet_model::oom::OomKill;
-use trialnet_model::process::ContainerIdentity;
+use trialnet_model::record::oom::OomKill;
+use trialnet_model::record::process::ContainerIdentity;
 
 use crate::objects::NODE;
 use crate::objects::relay::RELAY;

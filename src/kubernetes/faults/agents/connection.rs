@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use trialnet_agent::net::udp_probe::{HANDSHAKE_TIMEOUT, UdpProbe};
 use trialnet_agent::node_agent::protocol::{AgentInfo, AgentRequest, PORT};
 use trialnet_agent::node_agent::token::Claims;
-use trialnet_agent::udp_probe::{HANDSHAKE_TIMEOUT, UdpProbe};
 use trialnet_agent::wire::{self, Connection};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::ProbeBurst;
+use trialnet_model::fault::link::ProbeBurst;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 

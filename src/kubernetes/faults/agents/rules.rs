@@ -7,9 +7,9 @@ use itertools::Itertools as _;
 use trialnet_agent::node_agent::protocol::{
     AnomalyRule, CpuStressor, DelayRule, DiskRule, EgressLimit, LossRule, Rules,
 };
-use trialnet_model::dns::DnsFault;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::link::{LinkShape, PacketShape};
+use trialnet_model::fault::dns::DnsFault;
+use trialnet_model::fault::link::{LinkShape, PacketShape};
 use trialnet_model::{NodeName, PacketAnomaly, Stress};
 
 use crate::api::watch::{self, NamespaceView};

@@ -319,7 +319,7 @@ async fn container_scoped_faults_are_not_replayed_to_new_container() {
     let connector = fake_connector();
     let (control, _events) = open_control(&connector);
     let shape = |drops| LinkShape {
-        link: trialnet_model::link::LinkId {
+        link: trialnet_model::fault::link::LinkId {
             from: "n-0".into(),
             to: if drops { "n-1" } else { "n-2" }.into(),
             port: "p2p".into(),

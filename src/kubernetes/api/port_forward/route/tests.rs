@@ -67,7 +67,7 @@ impl Cluster {
         step_clock();
         let supervisor = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let tunnel_port = has_supervisor.then_some(supervisor.local_addr().unwrap().port());
-        tokio::spawn(trialnet_agent::tunnel::serve(supervisor));
+        tokio::spawn(trialnet_agent::net::tunnel::serve(supervisor));
         let target = Target {
             pods: Api::namespaced(server(|_| running_pod()).0, "n"),
             pod: "a-0".to_owned(),

@@ -1,0 +1,108 @@
+//! The disk server of the local backend: one process for each node, which mounts the file system in a private mount
+//! namespace. The node's processes join that namespace. Without root, the server also creates a user namespace, in
+//! which it may mount.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use nix::mount::MsFlags;
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::unistd::{getgid, getuid};
+use serde::{Deserialize, Serialize};
+use trialnet_model::Ms;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::fault::disk::DiskCommand;
+use trialnet_model::fault::disk::DiskFault;
+
+use super::{Disk, Mount, open_device};
+use crate::wire::{Connection, encode};
+
+/// The subcommand that starts a disk server.
+pub const SUBCOMMAND: &str = "serve-disk";
+
+/// Arguments of the subcommand `serve-disk`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DiskArgs {
+    /// The directory to mount over
+    pub directory: PathBuf,
+}
+
+/// A request to a disk server. If the mount has failed, every request returns the reason.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum DiskRequest {
+    /// Replaces the faults, which end after this lease unless they are set again.
+    SetFaults(Vec<DiskFault>, Ms),
+    /// Runs a command on the file system.
+    ControlDisk(DiskCommand),
+    /// Returns the [`DiskActivity`](trialnet_model::fault::disk::DiskActivity) of the node.
+    ReadActivity,
+}
+
+/// Runs a disk server until its standard input closes.
+#[must_use]
+pub fn run(DiskArgs { directory }: &DiskArgs) -> ExitCode {
+    // Before any thread is started, because only a single-threaded process can create a user namespace.
+    let disk = mount(directory).context(
+        InfraCode::Unsupported,
+        "cannot mount the FUSE file system for disk faults",
+    );
+    let help = "these faults need access to /dev/fuse, and either root or unprivileged user namespaces";
+    serve(disk.map_err(|error| error.with_help(help))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn mount(directory: &Path) -> io::Result<Arc<Disk>> {
+    let (user, group) = (getuid(), getgid());
+    if !user.is_root() {
+        unshare(CloneFlags::CLONE_NEWUSER)?;
+        fs_err::write("/proc/self/setgroups", "deny")?;
+        fs_err::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
+        fs_err::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+    }
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    // Otherwise the mount would propagate to the host's namespace, and could outlive the run.
+    nix::mount::mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_SLAVE,
+        None::<&str>,
+    )?;
+    let disk = Arc::default();
+    Mount::new(open_device()?, directory)?.serve(Arc::clone(&disk), None)?;
+    Ok(disk)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn serve(disk: Result<Arc<Disk>, InfraError>) -> io::Result<()> {
+    let mut connection = Connection::stdio()?;
+    while let Some((request, responder)) = connection.next_request().await {
+        responder.respond(disk.clone().and_then(|disk| {
+            match request {
+                DiskRequest::SetFaults(faults, lease) => {
+                    disk.set_faults(faults, lease);
+                    encode(())
+                }
+                DiskRequest::ControlDisk(command) => disk
+                    .control_disk(command)
+                    .context(InfraCode::Home, "cannot control the disk")
+                    .and_then(encode),
+                DiskRequest::ReadActivity => encode(disk.activity()),
+            }
+        }));
+    }
+    Ok(())
+}
+
+/// Moves this process, which must have one thread, into the namespaces of the disk server with the PID `server`.
+pub(crate) fn join(server: u32) -> io::Result<()> {
+    let directory = std::env::current_dir()?;
+    let open = |kind: &str| fs_err::File::open(format!("/proc/{server}/ns/{kind}")).map(fs_err::File::into_file);
+    let mounts = open("mnt")?;
+    if !getuid().is_root() {
+        setns(open("user")?, CloneFlags::CLONE_NEWUSER)?;
+    }
+    setns(mounts, CloneFlags::CLONE_NEWNS)?;
+    std::env::set_current_dir(directory)
+}

@@ -1,0 +1,135 @@
+//! Locates and writes a node's files, and installs trialnet's own files in a container.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use trialnet_model::definition::spec::WritePolicy;
+use trialnet_model::files::confined::{ConfinedDir, ESCAPE};
+
+/// Writes or removes the file `to` in a node's `volume` according to `policy`, before the node starts. A write-once
+/// file is never overwritten, but is recreated if it was deleted. Only the owner can read a `secret` file.
+///
+/// # Errors
+/// The OS error, with the path; or if the path leads outside the volume.
+pub fn write<C: AsRef<[u8]>>(
+    volume: &ConfinedDir,
+    to: &Path,
+    policy: WritePolicy,
+    secret: bool,
+    content: impl FnOnce() -> io::Result<C>,
+) -> io::Result<()> {
+    match policy {
+        WritePolicy::Absent => volume.remove_file(to),
+        WritePolicy::Unpack => Err(io::Error::other("an archive must be a large file")),
+        WritePolicy::Once | WritePolicy::Always => {
+            let parent = to.parent().unwrap_or(to);
+            volume.create_dir_all(parent)?;
+            // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.
+            let _lock = volume.open_for_locking(parent).ok().filter(lock_briefly);
+            let exists = || match volume.exists(to) {
+                // The node has linked the file to one outside, which is left alone.
+                Err(error) if error.kind() == ESCAPE => Ok(true),
+                result => result,
+            };
+            if policy == WritePolicy::Once && exists()? {
+                return Ok(());
+            }
+            volume.write(to, content()?, if secret { 0o600 } else { 0o644 })
+        }
+    }
+}
+
+/// Returns the file in the run directory that receives a component's standard output and standard error.
+#[must_use]
+pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
+    run_dir.join(format!("logs/{node}.{component}.log"))
+}
+
+/// Tries to lock a directory for up to a second, because a node's database may hold the lock for as long as it runs.
+fn lock_briefly(directory: &std::fs::File) -> bool {
+    for _ in 0..100 {
+        match directory.try_lock() {
+            Err(std::fs::TryLockError::WouldBlock) => std::thread::sleep(std::time::Duration::from_millis(10)),
+            locked => return locked.is_ok(),
+        }
+    }
+    false
+}
+
+pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
+    match error.kind() {
+        io::ErrorKind::NotFound => Ok(()),
+        _ => Err(error),
+    }
+}
+
+/// Writes one of trialnet's own files atomically, which also replaces a read-only file.
+pub(crate) fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let (directory, name) = (to.parent().zip(to.file_name())).ok_or(io::ErrorKind::InvalidInput)?;
+    ConfinedDir::open(directory)?.write(name, content, mode)
+}
+
+/// Copies a directory tree, writing each file atomically with its mode.
+pub(crate) fn install(from: &Path, to: &Path) -> io::Result<()> {
+    fs_err::create_dir_all(to)?;
+    for entry in fs_err::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        // Follow symlinks, which may point outside the directory.
+        let metadata = fs_err::metadata(&source)?;
+        if metadata.is_dir() {
+            install(&source, &target)?;
+        } else {
+            write_atomically(&target, &fs_err::read(&source)?, metadata.permissions().mode() & 0o777)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn files_are_written_once_or_always_with_their_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("f0"), dir.path().join("home/config/key.json"));
+        let home = ConfinedDir::create(&dir.path().join("home")).unwrap();
+        let copy = |secret, policy| write(&home, "config/key.json".as_ref(), policy, secret, || fs::read(&from));
+        fs::write(&from, "one").unwrap();
+        copy(true, WritePolicy::Once).unwrap();
+        assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("one", 0o600));
+        fs::write(&from, "two").unwrap();
+        copy(true, WritePolicy::Once).unwrap();
+        assert_eq!(fs::read_to_string(&to).unwrap(), "one");
+        fs::set_permissions(&to, fs::Permissions::from_mode(0o400)).unwrap();
+        copy(false, WritePolicy::Always).unwrap();
+        assert_eq!((fs::read_to_string(&to).unwrap().as_str(), mode(&to)), ("two", 0o644));
+        assert_eq!(fs::read_dir(to.parent().unwrap()).unwrap().count(), 1);
+        copy(false, WritePolicy::Absent).unwrap();
+        copy(false, WritePolicy::Absent).unwrap();
+        assert!(!to.exists());
+    }
+
+    #[test]
+    fn install_is_complete_and_repeatable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("bin"), dir.path().join("install"));
+        fs::create_dir_all(from.join("lib")).unwrap();
+        fs::write(from.join("trialnet"), "program").unwrap();
+        fs::set_permissions(from.join("trialnet"), fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(from.join("lib/libc.so.6"), "library").unwrap();
+        for _ in 0..2 {
+            install(&from, &to).unwrap();
+            assert_eq!(mode(&to.join("trialnet")), 0o755);
+            assert_eq!(fs::read_to_string(to.join("lib/libc.so.6")).unwrap(), "library");
+        }
+    }
+}

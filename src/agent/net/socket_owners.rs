@@ -1,0 +1,78 @@
+//! Reads the socket table of this network namespace, and finds out which process tree holds which socket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use trialnet_model::NodeName;
+use trialnet_model::record::traffic::Socket;
+
+use crate::process::process_table;
+
+/// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
+pub fn socket_table() -> Option<Vec<Socket>> {
+    #[cfg(target_os = "linux")]
+    {
+        (super::sockets::all().inspect_err(|error| tracing::debug!("cannot list sockets: {error}"))).ok()
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        None
+    }
+}
+
+/// Returns, for each PID in `roots`, the `sockets` that it, its process group or its descendants have open. Blocks.
+pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<Socket>> {
+    let processes: BTreeMap<_, _> = process_table::list_processes().collect();
+    let by_inode: BTreeMap<u32, &Socket> = sockets.iter().map(|socket| (socket.inode, socket)).collect();
+    let mut held: BTreeMap<u32, Vec<Socket>> = BTreeMap::new();
+    for &pid in processes.keys() {
+        // Bounded, because the table is not read atomically and may contain a cycle.
+        let ancestors = std::iter::successors(Some(pid), |pid| Some(processes.get(pid)?.parent)).take(64);
+        let mut candidates = ancestors.flat_map(|pid| [pid, processes.get(&pid).map_or(pid, |process| process.group)]);
+        if let Some(root) = candidates.find(|pid| roots.contains(pid)) {
+            let own = socket_inodes(pid).filter_map(|inode| by_inode.get(&inode).copied());
+            held.entry(root).or_default().extend(own);
+        }
+    }
+    held
+}
+
+/// Returns the node of the run `run` that holds the client's end of the TCP connection from `client` to `server`;
+/// `None` if no node does, or if that end is already closed. Blocks.
+pub(crate) fn find_dialing_node(run: &str, client: SocketAddr, server: SocketAddr) -> Option<NodeName> {
+    let is_client = |socket: &Socket| (socket.local, socket.remote) == (client, server) && socket.inode != 0;
+    let inode = socket_table()?.into_iter().find(is_client)?.inode;
+    process_table::list_pids().find_map(|pid| {
+        // A process that has cleared its environment belongs to the node of its group's leader.
+        let of_leader = || process_table::node_of(process_table::group_of(pid)?, run);
+        let node = process_table::node_of(pid, run).or_else(of_leader)?;
+        socket_inodes(pid).any(|held| held == inode).then_some(node)
+    })
+}
+
+/// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
+fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
+    entries.flatten().filter_map(|entry| {
+        let target = std::fs::read_link(entry.path()).ok()?;
+        let inode = target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
+        inode.parse().ok()
+    })
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_belongs_to_the_process_that_holds_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let sockets = socket_table().expect("this test needs a kernel with sock_diag");
+        let (me, absent) = (std::process::id(), u32::MAX);
+        let held = held_by(&BTreeSet::from([me, absent]), &sockets);
+        let address = listener.local_addr().unwrap();
+        assert!(held[&me].iter().any(|socket| socket.local == address));
+        assert!(!held.contains_key(&absent));
+    }
+}

@@ -1,0 +1,14 @@
+//! Starts, finds and measures the processes of a node, and injects faults into them.
+
+pub(crate) mod assertions;
+#[cfg(target_os = "linux")]
+pub(crate) mod clock;
+pub mod cpu_wait;
+pub mod launch;
+pub mod process_group;
+pub mod process_table;
+pub(crate) mod secrets;
+pub mod shim;
+pub mod stress;
+#[cfg(target_os = "linux")]
+pub(crate) mod usage;

@@ -1,0 +1,342 @@
+//! The optional parts of a chain. Validation rejects a scenario that needs a capability which its chain lacks.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::plan::command::Exec;
+use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
+use trialnet_model::plan::membership::PowerChange;
+use trialnet_model::plan::upgrade::Proposal;
+use trialnet_model::{KeySeed, Load, Ms, Network, Plan};
+
+use crate::rpc::BatchFuture;
+use crate::rpc::Rpc;
+use crate::{ConfigProblem, PathError, RpcFuture, ValidatorKey};
+
+/// The optional capabilities of a chain.
+#[derive(Clone, Copy, Default)]
+pub struct ChainCapabilities {
+    /// Derives a node's consensus key from the seed and the node name.
+    pub derive_key: Option<fn(KeySeed, &str) -> ValidatorKey>,
+    /// Builds the transactions of `tx` and `load` steps.
+    pub transactions: Option<&'static dyn Transactions>,
+    /// Builds the transactions that deploy and call contracts.
+    pub contracts: Option<&'static dyn Contracts>,
+    /// Builds the transactions of `tx` steps that give their messages as JSON.
+    pub messages: Option<&'static dyn Messages>,
+    /// How the validator set can be changed while the chain runs.
+    pub membership: Option<MembershipMethod>,
+    /// Jailing of validators that double-sign or miss too many blocks.
+    pub jailing: Option<&'static dyn Jailing>,
+    /// Submits upgrade proposals to the chain and votes on them.
+    pub governance: Option<&'static dyn Governance>,
+    /// Configures a node to start from a state snapshot instead of fetching every block.
+    pub state_sync: Option<StateSync>,
+    /// Funds the scenario's `accounts` in the genesis.
+    pub accounts: Option<&'static dyn Accounts>,
+    /// Queries the token balances and supply for `expect.balances`.
+    pub balances: Option<&'static dyn BalanceQueries>,
+    /// Sends tokens to other networks, and follows the packets.
+    pub ibc: Option<&'static dyn Ibc>,
+    /// Reads a node's configured and active genesis settings, so that trialnet can check that an upgrade applied them.
+    pub genesis_reports: Option<&'static dyn GenesisReports>,
+}
+
+/// The validation rules for the chain's own settings, which a scenario gives under `config`.
+pub trait Configuration: Send + Sync {
+    /// Validates one configuration key and its value for a node that runs `version`.
+    ///
+    /// # Errors
+    /// If the key or the value is invalid.
+    fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
+
+    /// Checks the name or the reported version of a version that nodes will run.
+    ///
+    /// # Errors
+    /// The reason why no build of that version can run the chain, and what to use instead.
+    fn check_version(&self, _version: &str) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    /// Checks that the network's configuration is consistent once a node's overrides (`own`) are applied.
+    ///
+    /// # Errors
+    /// If keys conflict.
+    fn check_combined_config(
+        &self,
+        _network: &Network,
+        _own: &BTreeMap<String, serde_json::Value>,
+    ) -> Result<(), ConfigProblem> {
+        Ok(())
+    }
+
+    /// Returns an error for each dotted key whose path is invalid in the file that it modifies, such as `genesis.json`.
+    ///
+    /// `own` holds a node's overrides of the network's keys. Paths into the output of a setup job are checked later,
+    /// when the nodes' files are generated.
+    fn check_paths(&self, _plan: &Plan, _own: &BTreeMap<String, serde_json::Value>) -> Vec<PathError> {
+        Vec::new()
+    }
+
+    /// Returns the height of the network's first block, or `None` if it cannot be determined before the nodes start.
+    fn initial_height(&self, _network: &Network) -> Option<u64> {
+        Some(1)
+    }
+
+    /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such
+    /// a key.
+    fn is_shared(&self, _key: &str) -> bool {
+        false
+    }
+
+    /// Returns whether a key shapes the genesis, so that a network that starts from a saved state cannot change it.
+    fn is_in_genesis(&self, key: &str) -> bool {
+        self.is_shared(key)
+    }
+
+    /// Checks a scenario's `chain_id`.
+    ///
+    /// # Errors
+    /// A description of the valid IDs, if `id` is not one.
+    fn check_chain_id(&self, id: &str) -> Result<(), &'static str> {
+        let is_valid = (1..=50).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid
+            .then_some(())
+            .ok_or("use 1 to 50 ASCII characters without spaces")
+    }
+
+    /// Returns the configuration key that sets the genesis field at the dotted `path`, for a scenario's `genesis.set`.
+    fn genesis_key(&self, path: &str) -> String {
+        format!("{}{path}", crate::definition::genesis::PREFIX)
+    }
+
+    /// Reads a scenario's genesis file at `path` into `network`: the file's text, or its outline if it may be large,
+    /// and the settings that validation needs, such as the chain ID. Settings that `network` already has take
+    /// precedence.
+    ///
+    /// # Errors
+    /// The reason why the chain cannot start from this file.
+    fn import_genesis(&self, _path: &Path, _network: &mut Network) -> Result<(), String> {
+        Err("this chain generates its whole genesis".into())
+    }
+}
+
+/// The accounts that a scenario declares. A chain with this capability funds them in its genesis.
+pub trait Accounts: Send + Sync {
+    /// Checks the initial balance of an account.
+    ///
+    /// # Errors
+    /// A description of the valid amounts, if `amount` is not one.
+    fn check_balance(&self, amount: &str) -> Result<(), &'static str>;
+
+    /// Returns the address of the account `name`.
+    fn address(&self, plan: &Plan, name: &str) -> String;
+}
+
+/// The validation rules of a chain without settings: every key is rejected.
+pub(crate) struct NoConfiguration;
+
+impl Configuration for NoConfiguration {
+    fn check_config(&self, _version: &str, key: &str, _value: &serde_json::Value) -> Result<(), ConfigProblem> {
+        let message = format!("unknown key `{key}`: this chain has no settings");
+        Err(ConfigProblem::of_key(message))
+    }
+}
+
+/// The transactions of `tx` and `load` steps.
+pub trait Transactions: Send + Sync {
+    /// Encodes the transaction of the `tx` step `id`, with `text` as its payload.
+    fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8>;
+
+    /// Sends the transactions of a `load` step that have these `numbers`, and returns the result of each.
+    ///
+    /// There is at least one number. They are consecutive transactions of one sender: `number % SENDERS` identifies the
+    /// sender, and `number / SENDERS` counts its earlier transactions (see [`SENDERS`](crate::SENDERS)).
+    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a>;
+
+    /// Returns `plan` with the fees that the node behind `rpc` requires now. Transactions are built from the result.
+    fn with_current_fees<'a>(&'a self, plan: &'a Plan, _rpc: &'a Rpc) -> RpcFuture<'a, Cow<'a, Plan>> {
+        Box::pin(async move { Ok(Cow::Borrowed(plan)) })
+    }
+
+    /// Returns how the scenario can avoid a failure for which [`Self::is_malformed`] is true, if it can.
+    fn advise_on(&self, _log: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
+    /// the transaction was built wrongly. Such a failure is an infrastructure error.
+    fn is_malformed(&self, _log: &str) -> bool {
+        false
+    }
+}
+
+/// Transactions whose messages a scenario gives as JSON, and that the chain's own binary encodes.
+pub trait Messages: Send + Sync {
+    /// Returns the command that encodes the `messages` of the `tx` step `id`. It runs in a node whose binary is
+    /// `program` and whose home directory is `home`.
+    fn encode_command(&self, id: &str, messages: &[serde_json::Value], program: &str, home: &str) -> Exec;
+
+    /// Returns the transaction that this command `printed`, with a fee and the signature of the scenario's account
+    /// `from`. `rpc` is the client of the node that will receive it.
+    fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>>;
+}
+
+/// Transactions that deploy and call contracts.
+pub trait Contracts: Send + Sync {
+    /// Encodes the transaction of the `tx` step `id`. If `of` is `None`, it deploys the hex code `data`. Otherwise it
+    /// calls the contract that the step `of` deployed, with the hex input `data`.
+    fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8>;
+}
+
+/// The way in which a chain's validator set is changed at runtime.
+#[derive(Clone, Copy)]
+pub enum MembershipMethod {
+    /// A transaction sent to any node. Used by CometBFT's kvstore applications, the devnode and Cosmos SDK staking.
+    Transaction(&'static dyn PowerTransactions),
+    /// More than half of the validators must vote for the change. Used by Ethereum's Clique (EIP-225).
+    Votes(&'static dyn ValidatorVotes),
+}
+
+/// Transactions that change a validator's voting power.
+pub trait PowerTransactions: Send + Sync {
+    /// Encodes the transaction with which the step `id` applies `change` to the validator that has `key`. `version` is
+    /// the version of the node that receives the transaction.
+    fn power_tx(&self, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey, version: &str) -> Vec<u8>;
+}
+
+/// Votes by which validators add and remove other validators. Accounts are in lower-case hex.
+pub trait ValidatorVotes: Send + Sync {
+    /// Makes a node vote on `account` in the blocks that it produces from now on: to add the account to the validators
+    /// if `authorize` is `true`, otherwise to remove it.
+    fn propose<'a>(&'a self, rpc: &'a Rpc, account: &'a str, authorize: bool) -> RpcFuture<'a, ()>;
+
+    /// Makes a node stop voting on an account. Does nothing if it has no such vote.
+    fn discard<'a>(&'a self, rpc: &'a Rpc, account: &'a str) -> RpcFuture<'a, ()>;
+}
+
+/// Automatic removal (jailing) of validators that double-sign or miss too many blocks.
+pub trait Jailing: Send + Sync {
+    /// Returns whether this network jails an offline validator soon enough for a scenario to wait for the jailing.
+    fn has_fast_jailing(&self, network: &Network) -> bool;
+
+    /// Returns the voting power that the jailed `node` regains if it is unjailed after the steps of `plan`.
+    fn power_after_jail(&self, plan: &Plan, node: &str) -> u64;
+
+    /// Queries the Unix time, in seconds, from which the step with the ID `step` can unjail `node`.
+    fn jailed_until<'a>(&'a self, plan: &'a Plan, step: &'a str, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64>;
+
+    /// Queries whether the validator with the initial key of `node` is tombstoned (jailed forever). If so, returns how
+    /// much stake it lost, such as `5 of 100 stake`.
+    fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>>;
+}
+
+/// Queries of the balances and the supply of the chain's native token.
+pub trait BalanceQueries: Send + Sync {
+    /// Returns whether the sum of all balances can be queried from a node whose reported version is `version`.
+    fn reports_balances(&self, version: &str) -> bool;
+
+    /// Returns whether the sum includes accounts that trialnet does not know, such as a command's recipients.
+    fn sums_unknown_accounts(&self) -> bool {
+        true
+    }
+
+    /// Queries a node for the sum of all balances and the supply after the block at `height`.
+    fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances>;
+}
+
+/// The token totals at one height, in the token's smallest unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Balances {
+    /// The sum of all account balances.
+    pub sum: u128,
+    /// The total token supply that should exist, which `sum` must equal.
+    pub supply: u128,
+}
+
+/// Two networks, each with the client of its most advanced node.
+#[derive(Clone, Copy, Debug)]
+pub struct Route<'a> {
+    /// The plan of the network that sends.
+    pub source: &'a Plan,
+    /// A node of the network that sends.
+    pub source_rpc: &'a Rpc,
+    /// The plan of the network that receives.
+    pub destination: &'a Plan,
+    /// A node of the network that receives.
+    pub destination_rpc: &'a Rpc,
+}
+
+/// Token transfers between networks (ICS-20).
+pub trait Ibc: Send + Sync {
+    /// Returns the signed transaction of a transfer over the first open channel of `route`; `None` if there is none.
+    fn transfer_tx<'a>(&'a self, route: Route<'a>, transfer: &'a Transfer) -> RpcFuture<'a, Option<Vec<u8>>>;
+
+    /// Queries the packet of the committed transfer with this `hash`. Returns its name for messages, and its state.
+    fn packet_state<'a>(&'a self, route: Route<'a>, hash: &'a str) -> RpcFuture<'a, (String, PacketState)>;
+
+    /// Queries what the source has escrowed, and the destination has minted, for each open channel of `route`.
+    fn escrows<'a>(&'a self, route: Route<'a>) -> RpcFuture<'a, Vec<ChannelEscrow>>;
+}
+
+/// Descriptions of the genesis settings that an upgrade can change.
+pub trait GenesisReports: Send + Sync {
+    /// Describes the genesis settings that an upgrade can change, as a node's generated files set them; `None` if the
+    /// files have no such settings.
+    fn configured_genesis(&self, spec: &NodeSpec) -> Option<String>;
+
+    /// Describes the genesis settings that a running node reports, in the format of [`Self::configured_genesis`].
+    fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String>;
+}
+
+/// On-chain voting on software upgrades.
+pub trait Governance: Send + Sync {
+    /// Returns the length of the voting period of a regular or an `expedited` proposal.
+    fn voting_period(&self, network: &Network, expedited: bool) -> Ms;
+
+    /// Submits `proposal`, whose height is absolute, for the step with the ID `step`. Returns the transaction's hash.
+    fn propose<'a>(
+        &'a self,
+        plan: &'a Plan,
+        step: &'a str,
+        proposal: &'a Proposal,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, String>;
+
+    /// Returns the ID that the chain gave to the proposal of the committed transaction with this `hash`.
+    fn proposal_id<'a>(&'a self, hash: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64>;
+
+    /// Votes for the proposal `id` from the account of every operator that has a stake at the step `step`. Returns the
+    /// hashes of the transactions.
+    fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, Vec<String>>;
+
+    /// Queries a node for the status of the proposal `id`.
+    fn proposal_status<'a>(&'a self, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
+}
+
+/// The status of a governance proposal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProposalStatus {
+    /// The proposal is in its voting period.
+    Open,
+    /// The proposal passed.
+    Passed,
+    /// The proposal did not pass, for the given reason.
+    Failed(String),
+}
+
+/// A function that returns the configuration keys that make a node use state sync.
+pub type StateSync = fn(&TrustOptions) -> BTreeMap<String, serde_json::Value>;
+
+/// The trusted block and the RPC servers against which a node verifies a state snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrustOptions {
+    /// The height of the trusted block, which the network has already committed.
+    pub height: u64,
+    /// The hash of the block at `height`, in hex.
+    pub hash: String,
+    /// The RPC addresses (`host:port`) of other nodes, used to verify snapshots.
+    pub servers: Vec<String>,
+}

@@ -1,0 +1,266 @@
+//! The name and constants of a chain, and how they are read from its definition file.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use trialnet_model::definition::Definition;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::{Ms, Network};
+
+use crate::definition::file::{DurationText, parse_definition, parse_toml};
+
+/// The name and constants of a chain.
+#[derive(Clone, Copy, Debug)]
+pub struct ChainInfo {
+    /// The value of `network.chain` in scenarios.
+    pub name: &'static str,
+    /// A one-sentence description of the chain, shown in the JSON schema and the command line help.
+    pub description: &'static str,
+    /// The text of the chain's definition file. Other definitions can extend a chain that has one.
+    pub definition_file: Option<&'static str>,
+    /// Whether the definition file describes the whole chain, including its queries. Validation then reads it like a
+    /// scenario's own definition, into [`Network::definition`]. Otherwise the chain is written in Rust.
+    pub is_declarative: bool,
+    /// The consensus model to use if the scenario sets none.
+    pub consensus: ConsensusModel,
+    /// The version to use if the scenario names none.
+    pub default_version: &'static str,
+    /// Describes the version names that `Chain::version` accepts, such as `0.38.*`. Used only in messages to the
+    /// user.
+    pub versions: &'static [&'static str],
+    /// The names of the binaries whose version replaces the default one, if the scenario wants no particular version
+    /// and the default is not installed. `Chain::version` must know `VERSION` or `NAME-VERSION`.
+    pub programs: &'static [&'static str],
+    /// The block time to use if the scenario sets none.
+    pub default_block_time: Ms,
+    /// The granularity of the block time: a scenario's `block_time` must be a multiple of this duration.
+    pub block_time_step: Ms,
+    /// The highest voting power of a node, if the chain's limit is lower than trialnet's.
+    pub max_power: Option<u64>,
+    /// What a node needs, for the warning of `trialnet plan` about a network that is too large.
+    pub node_cost: NodeCost,
+    /// Whether a version must name a binary or an image. If `false`, nodes can run trialnet's own executable.
+    pub needs_binary: bool,
+    /// How to install a built-in version, with the placeholder `{version}`.
+    pub install_hint: Option<&'static str>,
+    /// The commented scenario that `trialnet init` writes.
+    pub template: Option<&'static str>,
+    /// Templates of the prefixes of environment variables that would override the flags and files of a node's binary.
+    /// They are removed from an image's environment. The only template variable is `program`, the binary's file name.
+    pub unset_env: &'static [&'static str],
+    /// Pairs of a text in the output of a node that has exited, and an explanation to show with it.
+    pub exit_hints: &'static [(&'static str, &'static str)],
+    /// A name that the chain had before another chain took it. Used only to explain the errors of old scenarios.
+    pub former_name: Option<&'static str>,
+    /// The configuration key that sets a block height at which a node halts; `None` if the chain has none. The node
+    /// must exit with code 0, or log one of [`Self::halt_messages`].
+    pub halt_key: Option<&'static str>,
+    /// Log messages with which a node refuses to execute the block at its halt height or at the height of an
+    /// upgrade plan. `{height}` stands for that height. The line must also match a fatal log pattern.
+    pub halt_messages: &'static [&'static str],
+    /// The boolean configuration key that turns on the port `metrics`. An `expect.metric` sets it.
+    pub metrics_key: Option<&'static str>,
+    /// The files that must be moved too when a consensus key moves to another node. `None` if the chain does not
+    /// support moving keys, because the validator could then double-sign.
+    pub files_moved_with_key: Option<&'static [&'static str]>,
+    /// Whether the application can run as a separate process (`[network.app]`).
+    pub supports_external_app: bool,
+    /// Whether the chain's binary can generate a validator key on the node itself (`keys = "in-place"`).
+    pub can_generate_keys: bool,
+    /// Whether nodes accept `misbehave` faults, through `NodeClient::misbehavior`.
+    pub can_misbehave: bool,
+    /// Whether blocks hold evidence of double signs, which `NodeClient::double_signs` reads.
+    pub commits_evidence: bool,
+    /// Whether a node answers queries and checks transactions correctly only after it has executed a block.
+    pub needs_warm_up: bool,
+    /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
+    /// nodes, as [`Network::discovery`] describes.
+    pub peer_exchange_key: Option<&'static str>,
+    /// The configuration keys that `Chain::detect` always returns, so that templates can use them. They describe the
+    /// chain instead of configuring a node, so they are also valid for attached pods.
+    pub detected_keys: &'static [&'static str],
+}
+
+/// The resources of one of four idle validators, as `cargo xtask bench node-cost` measures them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeCost {
+    /// The CPU time for each block.
+    pub cpu_per_block: Ms,
+    /// The memory that the node does not share with others.
+    pub memory_mb: u64,
+}
+
+impl ChainInfo {
+    /// Creates a `ChainInfo` with defaults: an unknown consensus model, one block per second and no optional features.
+    #[must_use]
+    pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
+        Self {
+            name,
+            description,
+            definition_file: None,
+            is_declarative: false,
+            consensus: ConsensusModel::Unknown,
+            default_version,
+            versions: &[],
+            programs: &[],
+            default_block_time: Ms::secs(1),
+            block_time_step: Ms(1),
+            max_power: None,
+            node_cost: NodeCost {
+                cpu_per_block: Ms(40),
+                memory_mb: 50,
+            },
+            needs_binary: true,
+            install_hint: None,
+            template: None,
+            unset_env: &[],
+            exit_hints: &[],
+            former_name: None,
+            halt_key: None,
+            halt_messages: &[],
+            metrics_key: None,
+            files_moved_with_key: None,
+            supports_external_app: false,
+            can_generate_keys: false,
+            can_misbehave: false,
+            commits_evidence: false,
+            needs_warm_up: false,
+            peer_exchange_key: None,
+            detected_keys: &[],
+        }
+    }
+
+    /// Reads the constants from the text of a definition file: from its `name`, `description`, `consensus` and
+    /// `block_time`, and from the table `[adapter]`, whose keys are the other fields except for `template`.
+    ///
+    /// The strings are never freed, so call this once for each chain, as in a `LazyLock`.
+    ///
+    /// # Panics
+    /// If `text` has no `name`, or one of these keys is invalid.
+    #[must_use]
+    pub fn from_definition_file(text: &'static str) -> Self {
+        let file: &'static Constants = Box::leak(Box::new(parse_toml(text)));
+        let adapter = &file.adapter;
+        let defaults = Self::new(&file.name, &file.description, &adapter.default_version);
+        let exit_hints = adapter
+            .exit_hints
+            .iter()
+            .map(|(text, hint)| (text.as_str(), hint.as_str()));
+        Self {
+            definition_file: Some(text),
+            is_declarative: adapter.is_declarative,
+            consensus: file.consensus_model(),
+            versions: leak_list(&adapter.versions),
+            programs: leak_list(&adapter.programs),
+            default_block_time: file.block_time.map_or(defaults.default_block_time, |time| time.0),
+            block_time_step: adapter.block_time_step.map_or(defaults.block_time_step, |step| step.0),
+            max_power: adapter.max_power,
+            node_cost: adapter.node_cost.as_ref().map_or(defaults.node_cost, |cost| NodeCost {
+                cpu_per_block: cost.cpu_per_block.0,
+                memory_mb: cost.memory_mb,
+            }),
+            needs_binary: adapter.needs_binary.unwrap_or(defaults.needs_binary),
+            install_hint: adapter.install_hint.as_deref(),
+            unset_env: leak_list(&adapter.unset_env),
+            exit_hints: Vec::leak(exit_hints.collect()),
+            former_name: adapter.former_name.as_deref(),
+            halt_key: adapter.halt_key.as_deref(),
+            halt_messages: leak_list(&adapter.halt_messages),
+            metrics_key: adapter.metrics_key.as_deref(),
+            files_moved_with_key: adapter.files_moved_with_key.as_deref().map(leak_list),
+            supports_external_app: adapter.supports_external_app,
+            can_generate_keys: adapter.can_generate_keys,
+            can_misbehave: adapter.can_misbehave,
+            commits_evidence: adapter.commits_evidence,
+            needs_warm_up: adapter.needs_warm_up,
+            peer_exchange_key: adapter.peer_exchange_key.as_deref(),
+            detected_keys: leak_list(&adapter.detected_keys),
+            ..defaults
+        }
+    }
+
+    /// Returns the definition that validation has stored in `network`, or else the one in [`Self::definition_file`].
+    ///
+    /// # Panics
+    /// As [`parse_definition`].
+    #[must_use]
+    pub fn definition(&self, network: &Network) -> Definition {
+        match (network.stored_definition(), self.definition_file) {
+            (Some(stored), _) => stored.clone(),
+            (None, Some(text)) if !self.is_declarative => parse_definition(text),
+            (None, _) => Definition::default(),
+        }
+    }
+}
+
+fn leak_list(texts: &'static [String]) -> &'static [&'static str] {
+    Vec::leak(texts.iter().map(String::as_str).collect())
+}
+
+/// The keys of a definition file from which [`ChainInfo`] is built.
+#[derive(Deserialize)]
+struct Constants {
+    name: String,
+    #[serde(default)]
+    description: String,
+    consensus: Option<String>,
+    depth: Option<u64>,
+    slots_per_epoch: Option<u64>,
+    block_time: Option<DurationText>,
+    #[serde(default)]
+    adapter: AdapterTable,
+}
+
+impl Constants {
+    fn consensus_model(&self) -> ConsensusModel {
+        match self.consensus.as_deref() {
+            None | Some("none") => ConsensusModel::Unknown,
+            Some("bft") => ConsensusModel::Bft,
+            Some("clique") => ConsensusModel::Clique,
+            Some("raft") => ConsensusModel::Raft,
+            Some("longest-chain") => ConsensusModel::LongestChain {
+                depth: self.depth.expect("a longest-chain definition must have `depth`"),
+            },
+            Some("gasper") => ConsensusModel::Gasper {
+                slots_per_epoch: self.slots_per_epoch.unwrap_or(32),
+            },
+            Some(other) => panic!("invalid chain definition: unknown consensus model `{other}`"),
+        }
+    }
+}
+
+/// The table `[adapter]`. [`ChainInfo`] documents its keys.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct AdapterTable {
+    is_declarative: bool,
+    default_version: String,
+    versions: Vec<String>,
+    programs: Vec<String>,
+    block_time_step: Option<DurationText>,
+    max_power: Option<u64>,
+    node_cost: Option<NodeCostTable>,
+    needs_binary: Option<bool>,
+    install_hint: Option<String>,
+    unset_env: Vec<String>,
+    exit_hints: BTreeMap<String, String>,
+    former_name: Option<String>,
+    halt_key: Option<String>,
+    halt_messages: Vec<String>,
+    metrics_key: Option<String>,
+    files_moved_with_key: Option<Vec<String>>,
+    supports_external_app: bool,
+    can_generate_keys: bool,
+    can_misbehave: bool,
+    commits_evidence: bool,
+    needs_warm_up: bool,
+    peer_exchange_key: Option<String>,
+    detected_keys: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeCostTable {
+    cpu_per_block: DurationText,
+    memory_mb: u64,
+}

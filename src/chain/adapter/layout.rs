@@ -1,0 +1,43 @@
+//! The ports, volumes and components of a node.
+
+use trialnet_model::definition::Component;
+use trialnet_model::definition::spec::{Port, SOCKETS};
+
+use crate::HOME;
+
+/// The name of the node's port that serves RPC requests.
+pub const RPC: &str = "rpc";
+/// The name of the node's port that serves Ethereum's Beacon API.
+pub const BEACON: &str = "beacon";
+/// The name of the node's port that its peers connect to.
+pub const P2P: &str = "p2p";
+
+/// The resources that a backend reserves for each node.
+#[derive(Clone, Debug)]
+pub struct NodeLayout {
+    /// The ports that each node listens on. The observer polls [`RPC`], and peers connect to [`P2P`].
+    pub ports: Vec<Port>,
+    /// The names of the node's volumes, such as [`HOME`].
+    pub volumes: Vec<String>,
+    /// The names of the node's components (processes), in start order.
+    pub components: Vec<String>,
+}
+
+impl NodeLayout {
+    /// Returns the layout of a node or a service that has these components.
+    pub(crate) fn of(components: &[Component]) -> Self {
+        let ports = components.iter().flat_map(|component| {
+            component.ports.iter().map(|(name, port)| Port {
+                wildcard_bind: component.wildcard_bind,
+                ..Port::new(name.clone(), port.number)
+            })
+        });
+        let sockets = components.iter().any(|component| component.socket.is_some());
+        let volumes = std::iter::once(HOME).chain(sockets.then_some(SOCKETS));
+        Self {
+            ports: ports.collect(),
+            volumes: volumes.map(str::to_owned).collect(),
+            components: components.iter().map(|component| component.name.clone()).collect(),
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The built-in chains. Only the registry and the samples use these modules; all other code takes a chain as an argument.
+
+pub mod cometbft;
+pub(crate) mod cosmos;
+pub(crate) mod declarative;
+pub mod devnode;
+pub mod ethereum;

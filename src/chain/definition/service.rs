@@ -1,0 +1,71 @@
+//! Renders services. A backend runs a service like a node with one component.
+
+use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::service::{Service, ServiceStart};
+
+use crate::definition::{render_component, render_files, service_program};
+use crate::template::{TemplateError, Variables};
+use crate::{ChainError, HOME, NodeLayout};
+
+/// The definitions that a service can name in `extends`, as (name, TOML text).
+pub const BUILTIN_SERVICES: [(&str, &str); 2] = [
+    ("hermes", include_str!("service/hermes.toml")),
+    ("tmkms", include_str!("service/tmkms.toml")),
+];
+
+/// Returns the ports, the volume and the component of a service.
+#[must_use]
+pub fn service_layout(service: &Service) -> NodeLayout {
+    NodeLayout::of(std::slice::from_ref(&service.component))
+}
+
+/// Renders the command line and the files of a service. `variables` are those of the network.
+///
+/// # Errors
+/// If a template cannot be rendered, for example because it uses a value that does not exist yet.
+pub fn render_service(service: &Service, variables: &Variables) -> Result<NodeSpec, TemplateError> {
+    let variables = variables.clone().with_service(&service.name);
+    let mut component = render_component(
+        &service.component,
+        service_program(service),
+        &service.resources,
+        &variables,
+    )?;
+    for (path, template) in &service.files {
+        // A path that is a template stands for one file for each network that the service connects.
+        let is_repeated = path.contains("{{");
+        let networks = if is_repeated {
+            &service.connects[..]
+        } else {
+            &[String::new()]
+        };
+        for network in networks {
+            let variables = variables.clone().with("network", &network.as_str().into());
+            component.files.extend(render_files(
+                &[(variables.render(path)?, template.clone())].into(),
+                &variables,
+            )?);
+        }
+    }
+    Ok(NodeSpec {
+        name: service.name.clone(),
+        components: vec![component],
+        volumes: vec![HOME.into()],
+        started: service.start == ServiceStart::WithNodes,
+    })
+}
+
+/// Returns the spec with which a service is deployed. If a service that starts after the nodes uses values of the
+/// running network, the spec has no arguments or files, and the engine replaces it when it starts the service.
+pub(crate) fn render_initial(service: &Service, variables: &Variables) -> Result<NodeSpec, ChainError> {
+    let mut rendered = render_service(service, variables);
+    if rendered.is_err() && service.start != ServiceStart::WithNodes {
+        let mut blank = service.clone();
+        blank.component.args = CommandLine::default();
+        blank.component.env.clear();
+        blank.files.clear();
+        rendered = render_service(&blank, variables);
+    }
+    rendered.map_err(|error| error.of(&service.name))
+}

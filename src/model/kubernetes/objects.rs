@@ -1,0 +1,146 @@
+//! The user's own Kubernetes objects: groups that manifests or a Helm chart deploy, and the steps that change or check
+//! objects.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::record::reading::Predicate;
+use crate::{Ms, NodeName, Plan, Window};
+
+/// A group whose pods come from the user's manifests or Helm chart. Trialnet treats them as attached pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeployedGroup {
+    /// The name of the group, which is also the name of its Helm release.
+    pub name: String,
+    /// The group's nodes, including those that get a pod only in a later step.
+    pub nodes: Vec<NodeName>,
+    /// How many of the nodes have a pod at first.
+    pub replicas: usize,
+    /// The label selector of the nodes' pods, which are assigned to the nodes in the natural order of their names.
+    pub selector: String,
+    /// The changes that create the group, in order.
+    pub changes: Vec<Change>,
+}
+
+/// A change of the objects in the run's namespace. In a plan, the strings are templates, except for paths and releases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Change {
+    /// Creates or updates the objects in these texts, each of which has any number of YAML documents.
+    Apply(Vec<String>),
+    /// Merges fields into an object.
+    Patch {
+        /// The object, as `KIND/NAME`.
+        object: String,
+        /// The fields to merge.
+        fields: Value,
+    },
+    /// Installs a Helm release, or upgrades it and keeps its other values.
+    Release {
+        /// The name of the release.
+        name: String,
+        /// The chart: an absolute path, or any other reference that `helm install` accepts.
+        chart: String,
+        /// The values to set.
+        values: Value,
+    },
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Apply(texts) => write!(f, "apply {}", crate::count(texts.len(), "manifest")),
+            Self::Patch { object, .. } => write!(f, "patch {object}"),
+            Self::Release { name, .. } => write!(f, "set values of the Helm release {name}"),
+        }
+    }
+}
+
+/// The change that an `apply` or `patch` step makes. The step's action declares the effect on the nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepChange {
+    /// The templates of the change.
+    pub change: Change,
+    /// The group that the templates describe; `None` if the step concerns no group.
+    pub group: Option<GroupState>,
+    /// The version string that replaced nodes must report; `None` if any will do.
+    pub expect_version: Option<String>,
+    /// How long the controllers may take to replace, add or remove the pods.
+    pub within: Ms,
+}
+
+/// A [`DeployedGroup`] as it is after a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupState {
+    /// The name of the group.
+    pub name: String,
+    /// The version of its nodes; a key of [`Plan::versions`].
+    pub version: String,
+    /// How many of its nodes have a pod.
+    pub replicas: usize,
+}
+
+/// An `expect.resource` step: tests a field of an object. The strings are templates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResourceCheck {
+    /// The object, as `KIND/NAME`.
+    pub object: String,
+    /// The deployed group whose cluster has the object; `None` for the primary cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The JSON pointer of the field.
+    pub pointer: String,
+    /// The test of the field's value.
+    pub predicate: Predicate,
+    /// When the test must hold.
+    pub window: Window,
+}
+
+impl fmt::Display for ResourceCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let subject = format!("{} of {} is", self.pointer, self.object);
+        match self.window {
+            Window::Now => write!(f, "{subject} {}", self.predicate),
+            Window::Within(limit) => write!(f, "{subject} {} within {limit}", self.predicate),
+            Window::For(duration) => write!(f, "{subject} {} for {duration}", self.predicate),
+            Window::Never => write!(f, "{subject} never {}", self.predicate),
+        }
+    }
+}
+
+/// The container image of a component.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ComponentImage {
+    /// The image reference.
+    pub image: String,
+    /// The binary's path in the image, or its name on the image's PATH.
+    pub program: String,
+}
+
+impl Plan {
+    /// Returns whether a node runs in a pod that trialnet has not built, so that it has no supervisor: the network is
+    /// attached, or the node belongs to a [`DeployedGroup`].
+    #[must_use]
+    pub fn is_attached(&self, node: &str) -> bool {
+        self.network.attach.is_some() || self.kubernetes.is_deployed(node)
+    }
+
+    /// Returns whether [`Self::is_attached`] holds for any node.
+    #[must_use]
+    pub const fn has_attached_nodes(&self) -> bool {
+        self.network.attach.is_some() || !self.kubernetes.deployed.is_empty()
+    }
+
+    /// Returns the state of a deployed group before the first step.
+    #[must_use]
+    pub fn initial_state(&self, group: &DeployedGroup) -> GroupState {
+        let first = self.network.nodes.iter().find(|node| node.group == group.name);
+        GroupState {
+            name: group.name.clone(),
+            version: first.map_or(&self.network.version, |node| &node.version).clone(),
+            replicas: group.replicas,
+        }
+    }
+}

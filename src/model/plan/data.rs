@@ -1,0 +1,62 @@
+//! The data that nodes start with: the saved state of an earlier run, or a directory that another tool has made.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::files::archive::Selection;
+use crate::files::confined::ConfinedDir;
+
+/// The sources and the destination of a network's data. All paths are absolute, and on the host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Data {
+    /// The archive, or the run directory, with the saved state that the network starts from.
+    pub from: Option<PathBuf>,
+    /// The nodes and services that start from the saved state, each with its last height (0 for a service).
+    pub heights: BTreeMap<String, u64>,
+    /// The hashes of the saved state's history, which no node may contradict.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub hashes: SavedHashes,
+    /// The archive to which the state is saved if the run passes.
+    pub save: Option<PathBuf>,
+    /// The directories that are copied into the homes of nodes, by group name.
+    pub groups: BTreeMap<String, DataDirectory>,
+}
+
+/// A sample of the final hashes of a chain, each with its height, in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedHashes {
+    /// The block hashes.
+    pub blocks: Vec<(u64, String)>,
+    /// The hashes of the application state.
+    pub states: Vec<(u64, String)>,
+}
+
+/// A directory that is copied into a node's home before its first start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataDirectory {
+    /// The directory on the host.
+    pub from: PathBuf,
+    /// The destination, relative to the home; empty for the home itself.
+    pub to: String,
+}
+
+impl DataDirectory {
+    /// Lists the files to copy.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or has a link that leads outside it.
+    pub fn select_files(&self) -> io::Result<Selection> {
+        Selection::new(ConfinedDir::open(&self.from)?, &[String::new()])
+    }
+}
+
+impl Data {
+    /// Returns whether the node with this name and group starts with data.
+    #[must_use]
+    pub fn has_data_for(&self, node: &str, group: &str) -> bool {
+        self.heights.contains_key(node) || self.groups.contains_key(group)
+    }
+}

@@ -1,0 +1,323 @@
+//! What the judge checks: expectations and invariants.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::Query;
+use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
+use crate::record::reading::{Predicate, ValueSource};
+use crate::{Ms, NodeName};
+
+/// The content of an `expect` step: a condition that must hold on some nodes within a time window.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Expect {
+    /// What must be true of the nodes or the chain.
+    pub condition: Condition,
+    /// The nodes to check; `None` for all started nodes that no fault targets when the expectation is evaluated.
+    pub nodes: Option<Vec<NodeName>>,
+    /// When the condition must hold.
+    pub window: Window,
+    /// Whether it is enough that the condition holds on one of the nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_node: bool,
+}
+
+/// The nodes that an expectation applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpectScope<'a> {
+    /// The network as a whole.
+    Network,
+    /// The nodes that the expectation lists.
+    Nodes(&'a [NodeName]),
+    /// All started nodes that no fault targets when the expectation is evaluated.
+    Unaffected,
+}
+
+impl Expect {
+    /// Returns the nodes on which the judge evaluates the expectation.
+    #[must_use]
+    pub fn scope(&self) -> ExpectScope<'_> {
+        match (&self.condition, &self.nodes) {
+            (
+                Condition::Halt { .. }
+                | Condition::Recovery { .. }
+                | Condition::Evidence { .. }
+                | Condition::Packet { .. }
+                | Condition::Load { .. },
+                _,
+            )
+            | (Condition::Height(_) | Condition::Progress { .. } | Condition::Finality(Finality::Stalls), None) => {
+                ExpectScope::Network
+            }
+            (_, Some(nodes)) => ExpectScope::Nodes(nodes),
+            (_, None) => ExpectScope::Unaffected,
+        }
+    }
+}
+
+/// When an expectation has to hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Window {
+    /// The condition must hold the first time that all checked nodes are observed after the step began.
+    Now,
+    /// The condition must hold at some moment before this timeout expires.
+    Within(Ms),
+    /// The condition must hold continuously for this long.
+    For(Ms),
+    /// The condition must not hold at any time until the end of the run.
+    Never,
+}
+
+/// The expected range of a number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bounds {
+    /// The inclusive lower bound, if any.
+    pub at_least: Option<u64>,
+    /// The inclusive upper bound, if any.
+    pub at_most: Option<u64>,
+}
+
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.at_least, self.at_most) {
+            (Some(least), Some(most)) if least == most => write!(f, "exactly {least}"),
+            (Some(least), Some(most)) => write!(f, "{least} to {most}"),
+            (least, None) => write!(f, "at least {}", least.unwrap_or(0)),
+            (None, Some(most)) => write!(f, "at most {most}"),
+        }
+    }
+}
+
+/// The condition of an expectation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    /// Each listed node's height or, without `nodes`, the quorum height (the height that a quorum has reached).
+    Height(Bounds),
+    /// The chain commits `blocks` new blocks after the step begins, and before any fault ends that was active when the
+    /// step began. With `nodes`, each listed node gains that many blocks.
+    Progress {
+        /// The number of new blocks required.
+        blocks: u64,
+    },
+    /// Whether nodes finalize blocks that are built after the step begins.
+    Finality(Finality),
+    /// The chain commits no new blocks while a fault is active.
+    Halt {
+        /// The ID of the fault that causes the halt.
+        of: String,
+    },
+    /// The targets of a fault have caught up with the chain after the fault was reverted.
+    Recovery {
+        /// The ID of the fault whose targets must catch up.
+        of: String,
+    },
+    /// The number of blocks that a node trails the height that a quorum has reached.
+    Lag(Bounds),
+    /// Number of peers.
+    Peers(Bounds),
+    /// The version string that the node reports.
+    Version {
+        /// The exact version string that the node must report.
+        is: String,
+    },
+    /// The validator set as the nodes report it.
+    Validators {
+        /// The expected number of validators; `None` for any.
+        count: Option<u64>,
+        /// The expected voting power by node name. Other validators are allowed, unless `count` rules them out.
+        powers: BTreeMap<NodeName, u64>,
+    },
+    /// A line that appears in a node's log.
+    Log(LogPattern),
+    /// A metric, or a part of a response, that the engine polls on each node.
+    Value(ValueSource, Box<Predicate>),
+    /// Restarts of the node's process that no step caused.
+    Restarts(Bounds),
+    /// The number of blocks that the node has abandoned in its deepest reorganization so far.
+    Reorg(Bounds),
+    /// The transaction of a `tx` step is committed, once, and on every node.
+    Tx {
+        /// The ID of the `tx` step that sent the transaction.
+        of: String,
+    },
+    /// The packet of a transfer is in this state.
+    Packet {
+        /// The ID of the `tx` step that sent the transfer.
+        of: String,
+        /// The required state.
+        state: crate::plan::ibc::PacketState,
+    },
+    /// The throughput or latency of a load, over the whole window.
+    Load {
+        /// The ID of the load.
+        of: String,
+        /// What the load must achieve.
+        goal: crate::record::load::LoadGoal,
+    },
+    /// The sum of all account balances equals the chain's total supply, and every node reports the same sum for the
+    /// same block.
+    Balances,
+    /// A block holds evidence that each of these validators signed conflicting votes. On a chain that jails validators,
+    /// each is also tombstoned (jailed forever).
+    Evidence {
+        /// The validators that double-signed.
+        against: Vec<NodeName>,
+    },
+}
+
+impl Condition {
+    /// Returns whether the condition can become true merely because a fault ends. If it is awaited under a fault, it
+    /// must then be met before the scenario ends that fault.
+    #[must_use]
+    pub const fn is_restored_by_revert(&self) -> bool {
+        // No wildcard: a wrong default would let a new expectation pass after the fault that it must tolerate.
+        match self {
+            Self::Height(_)
+            | Self::Progress { .. }
+            | Self::Finality(_)
+            | Self::Lag(_)
+            | Self::Peers(_)
+            | Self::Tx { .. }
+            | Self::Value(..) => true,
+            // These have their own rules for faults.
+            Self::Halt { .. } | Self::Recovery { .. } | Self::Load { .. } => false,
+            // These wait for an event, which may well be a consequence of the revert.
+            Self::Log(_) | Self::Evidence { .. } | Self::Packet { .. } | Self::Reorg(_) | Self::Restarts(_) => false,
+            // No fault changes these.
+            Self::Version { .. } | Self::Validators { .. } | Self::Balances => false,
+        }
+    }
+
+    /// Returns the observer's query whose result the condition tests, if the observer records it only on request.
+    #[must_use]
+    pub const fn tested_query(&self) -> Option<Query> {
+        match self {
+            Self::Peers(_) => Some(Query::Peers),
+            Self::Validators { .. } => Some(Query::Validators),
+            Self::Height(_)
+            | Self::Progress { .. }
+            | Self::Finality(_)
+            | Self::Lag(_)
+            | Self::Tx { .. }
+            | Self::Value(..)
+            | Self::Halt { .. }
+            | Self::Recovery { .. }
+            | Self::Load { .. }
+            | Self::Log(_)
+            | Self::Evidence { .. }
+            | Self::Packet { .. }
+            | Self::Reorg(_)
+            | Self::Restarts(_)
+            | Self::Version { .. }
+            | Self::Balances => None,
+        }
+    }
+}
+
+/// What an `expect.finality` requires. Only blocks above the highest head at the start of the step count, because the
+/// votes that were cast before can still finalize older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Finality {
+    /// Each node finalizes this many new blocks.
+    Advances(u64),
+    /// No node finalizes a new block.
+    Stalls,
+}
+
+impl fmt::Display for Finality {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Advances(blocks) => write!(f, "finality of {}", crate::count(*blocks, "new block")),
+            Self::Stalls => f.write_str("no finality of new blocks"),
+        }
+    }
+}
+
+/// What an `expect.log` searches for in each line.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogPattern {
+    /// Text that the line contains.
+    Contains(String),
+    /// A regular expression that matches a part of the line.
+    Matches(String),
+}
+
+/// Formats the pattern as [`Record::Log`](crate::record::Record::Log) names it: the text, or `/EXPRESSION/`.
+impl fmt::Display for LogPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Contains(text) => f.write_str(text),
+            Self::Matches(expression) => write!(f, "/{expression}/"),
+        }
+    }
+}
+
+/// The settings of the invariants, which are checked throughout the run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invariants {
+    /// How long the chain may go without a new block, unless a fault explains the stall.
+    pub max_stall: Ms,
+    /// How many blocks a node may trail the height that a quorum has reached, unless a fault explains the lag.
+    pub max_lag: u64,
+    /// How long the finalized height may stand still while a quorum is online; `None` if the chain reports no
+    /// finalized height, or may be idle.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_finality_stall: Option<Ms>,
+    /// The invariants that are not checked, because the scenario disables them or the chain exposes too little data.
+    pub disabled: BTreeSet<Invariant>,
+    /// Whether nodes and services report [assertions](crate::record::assertions), which must hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assertions: bool,
+    /// Whether the steps continue after an invariant has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continue_on_failure: bool,
+}
+
+impl Invariants {
+    /// Returns the name and value of the environment variable with which a process reports assertions, if it does.
+    #[must_use]
+    pub fn assertion_variable(&self) -> Option<(String, String)> {
+        self.assertions
+            .then(|| (OUTPUT_VARIABLE.to_owned(), OUTPUT_PLACEHOLDER.to_owned()))
+    }
+}
+
+crate::keywords! {
+    /// An invariant, by the name that a scenario uses to disable it.
+    pub enum Invariant {
+        /// Safety: all nodes report the same block hash for a height.
+        Fork = "fork",
+        /// Safety: all nodes report the same application state for a height.
+        AppState = "app-state",
+        /// Safety: the hash that a node reported for a height never changes.
+        HashChange = "hash-change",
+        /// Safety: a node's height never decreases.
+        HeightRegression = "height-regression",
+        /// Safety: the parent of block h+1 is block h.
+        ParentLink = "parent-link",
+        /// Safety: the side of a partition that has no quorum commits no blocks.
+        Minority = "minority",
+        /// Safety: the chain commits evidence of a double sign only if a step allows that validator to double-sign.
+        DoubleSign = "double-sign",
+        /// Safety: at the end, no IBC packet is pending, and each channel's escrow equals its vouchers.
+        Escrow = "escrow",
+        /// Liveness: the chain never stalls for longer than `max_stall`.
+        MaxStall = "max-stall",
+        /// Liveness: the finalized height never stands still for longer than `max_finality_stall`.
+        MaxFinalityStall = "max-finality-stall",
+        /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
+        MaxLag = "max-lag",
+        /// Liveness: a node's process exits, restarts or logs a fatal error only if a step causes it.
+        Restarts = "restarts",
+        /// Liveness: a node neither crashes nor exits with an error code after SIGTERM.
+        CleanShutdown = "clean-shutdown",
+        /// Evidence: every node reports each height of the run, so that a fork would be noticed.
+        Coverage = "coverage",
+    }
+}

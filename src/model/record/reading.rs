@@ -1,0 +1,392 @@
+//! The values that `expect.metric` and `expect.rpc` read from the nodes, and the tests that the judge applies to them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use itertools::Itertools as _;
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::definition::query::Query;
+use crate::number::{Number, would_round};
+use crate::record::RpcFailure;
+use crate::{Action, Condition, Plan};
+
+/// The most series of one node over which an increase is computed.
+pub const MAX_SERIES: usize = 10_000;
+
+/// Where an expectation reads a node's value.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ValueSource {
+    /// The current value of a Prometheus metric.
+    Metric(MetricSelector),
+    /// The increase of a Prometheus metric since its first reading in the step.
+    Increase(MetricSelector),
+    /// A part of the response to a request.
+    Response(Box<Query>),
+}
+
+/// The Prometheus series that have a name and some labels. The value of a selector is the sum of its series.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MetricSelector {
+    /// The name of the metric, including a suffix such as `_count`.
+    pub name: String,
+    /// The labels that a series must have. It may have others too.
+    pub labels: BTreeMap<String, String>,
+    /// The name of the port that serves the metrics, and their HTTP path.
+    pub endpoint: (String, String),
+}
+
+/// The test of a value. Every part that is set must hold. In a plan, the strings are templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predicate {
+    /// The expected value. A number or a boolean also equals a string that contains it, such as `"0x10"` for 16.
+    pub equals: Option<Value>,
+    /// The inclusive lower bound, in a form that [`parse_number`] accepts.
+    pub at_least: Option<Value>,
+    /// The inclusive upper bound, in the same form.
+    pub at_most: Option<Value>,
+    /// A regular expression that must match a part of a string, or of the JSON text of any other value.
+    pub matches: Option<String>,
+    /// Whether the value must be equal on all checked nodes. [`Self::test`] ignores this part.
+    pub same: bool,
+}
+
+/// The result of polling a node for the value of an expectation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reading {
+    /// The value. That of a metric is a number in a string, because JSON has no infinity.
+    Value(Value),
+    /// The value of a Prometheus counter without its series, as older recordings have it.
+    Counter(Value),
+    /// The series of a Prometheus counter, each of which decreases only if it was reset.
+    Counters {
+        /// The sum of the series.
+        sum: Value,
+        /// For each series, a digest of its labels and its value.
+        series: Vec<(u64, Value)>,
+    },
+    /// The node's metrics do not have a series whose increase is needed. Describes what they have instead.
+    NoSeries(String),
+    /// The node responded without the value. Describes what it sent instead.
+    Missing(String),
+    /// The node did not respond, or the response exceeds a limit of trialnet. Holds the kind of failure and a message.
+    Failed(RpcFailure, String),
+}
+
+/// Parses a JSON number, or a string that [`Number::parse`] accepts.
+#[must_use]
+pub fn parse_number(value: &Value) -> Option<Number> {
+    Number::parse(&text_of(value))
+}
+
+/// Returns whether a value is a number, or the string that stands for a number that JSON would round.
+fn is_number(value: &Value) -> bool {
+    value.is_number() || value.as_str().is_some_and(would_round)
+}
+
+/// Returns the content of a string, or the JSON text of any other value.
+#[must_use]
+pub fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Compiles a regular expression of a scenario. Its classes, such as `\w`, cover only ASCII.
+///
+/// # Errors
+/// The mistake in the expression, in one line.
+pub fn compile_regex(pattern: &str) -> Result<Regex, String> {
+    RegexBuilder::new(pattern).unicode(false).build().map_err(|error| {
+        let message = error.to_string();
+        let cause = message.rsplit("error: ").next().unwrap_or_default();
+        format!("invalid regular expression `{pattern}`: {cause}")
+    })
+}
+
+impl Predicate {
+    /// Tests a value. Returns `None` if there is a bound and the value is not a number.
+    #[must_use]
+    pub fn test(&self, value: &Value) -> Option<bool> {
+        let (number, mut holds) = (parse_number(value), true);
+        if let Some(expected) = &self.equals {
+            // Two strings may be hashes, addresses, or versions such as 1.1 and 1.10.
+            let is_numeric = number.is_some() && (is_number(expected) || is_number(value));
+            holds &= text_of(expected) == text_of(value) || is_numeric && parse_number(expected) == number;
+        }
+        if let Some(least) = &self.at_least {
+            holds &= *number.as_ref()? >= parse_number(least)?;
+        }
+        if let Some(most) = &self.at_most {
+            holds &= *number.as_ref()? <= parse_number(most)?;
+        }
+        if let Some(pattern) = &self.matches {
+            holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());
+        }
+        Some(holds)
+    }
+}
+
+impl fmt::Display for Predicate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            self.equals.as_ref().map(|value| format!("equal to {value}")),
+            self.at_least.as_ref().map(|min| format!("at least {}", text_of(min))),
+            self.at_most.as_ref().map(|max| format!("at most {}", text_of(max))),
+            self.matches.as_ref().map(|pattern| format!("matching /{pattern}/")),
+            self.same.then(|| "equal on all nodes".to_owned()),
+        ];
+        f.write_str(&parts.into_iter().flatten().join(" and "))
+    }
+}
+
+impl fmt::Display for MetricSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut labels = self.labels.iter().map(|(name, value)| format!("{name}={value:?}"));
+        f.write_str(format!("{}{{{}}}", self.name, labels.join(",")).trim_end_matches("{}"))
+    }
+}
+
+impl fmt::Display for ValueSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Metric(selector) => write!(f, "metric {selector}"),
+            Self::Increase(selector) => write!(f, "increase of {selector}"),
+            Self::Response(query) => f.write_str(format!("{}#{}", query.request, query.pointer).trim_end_matches('#')),
+        }
+    }
+}
+
+impl Reading {
+    /// Returns the reading for a counter with more than [`MAX_SERIES`] series.
+    #[must_use]
+    pub fn too_many_series() -> Self {
+        let detail = format!("the metric has more than {MAX_SERIES} series; select fewer with `labels`");
+        Self::Failed(RpcFailure::InvalidResponse, detail)
+    }
+
+    /// Returns the value, if the node reported one.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Value> {
+        match self {
+            Self::Value(value) | Self::Counter(value) | Self::Counters { sum: value, .. } => Some(value),
+            Self::NoSeries(_) | Self::Missing(_) | Self::Failed(..) => None,
+        }
+    }
+}
+
+/// Computes the increase of one node's metric since the first scrape that the node has answered with its metrics.
+///
+/// A series that was not in that scrape counts from zero, and one that disappears keeps its increase. Each series of a
+/// counter has its own resets. The increase of a gauge is the difference of its sums.
+#[derive(Clone, Debug, Default)]
+pub struct Increase {
+    series: BTreeMap<u64, Series>,
+    /// Whether a scrape has shown which series exist.
+    has_baseline: bool,
+    /// Whether the node has refused a connection since the last such scrape.
+    was_down: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Series {
+    latest: Number,
+    /// The increase so far; `None` if it is undefined, because the series was infinite.
+    increase: Option<Number>,
+    /// Whether the series was gone after the node had been down, so that a counter has restarted from zero.
+    is_reset: bool,
+}
+
+impl Series {
+    fn starting_at(baseline: Number) -> Self {
+        Self {
+            latest: baseline,
+            increase: Some(Number::default()),
+            is_reset: false,
+        }
+    }
+
+    fn advance(&mut self, value: Number, is_counter: bool) {
+        if is_counter && (self.is_reset || value < self.latest) {
+            self.latest = Number::default();
+        }
+        let increase = self.increase.take().zip(value.checked_sub(&self.latest));
+        self.increase = increase.and_then(|(earlier, change)| earlier.checked_add(&change));
+        (self.latest, self.is_reset) = (value, false);
+    }
+}
+
+impl Increase {
+    /// Takes the next reading, and returns the increase as a [`Reading::Value`]. [`Reading::NoSeries`] becomes
+    /// [`Reading::Missing`], because the name may be wrong, and any other reading without a number is returned
+    /// unchanged. Returns [`Reading::too_many_series`] once the readings have had more than [`MAX_SERIES`] series.
+    pub fn advance(&mut self, reading: &Reading) -> Reading {
+        let parse = |id: u64, value| Some((id, parse_number(value)?));
+        let samples: Option<BTreeMap<_, _>> = match reading {
+            Reading::Counters { series, .. } => series.iter().map(|(id, value)| parse(*id, value)).collect(),
+            Reading::NoSeries(_) => Some(BTreeMap::new()),
+            _ => reading.value().and_then(|sum| Some([parse(0, sum)?].into())),
+        };
+        self.was_down |= matches!(reading, Reading::Failed(RpcFailure::Refused, _));
+        let Some(samples) = samples else { return reading.clone() };
+        if self.series.len() > MAX_SERIES {
+            return Reading::too_many_series();
+        }
+        if std::mem::take(&mut self.was_down) {
+            for (id, series) in &mut self.series {
+                series.is_reset |= !samples.contains_key(id);
+            }
+        }
+        let is_first = !std::mem::replace(&mut self.has_baseline, true);
+        for (id, value) in samples {
+            let baseline = if is_first { value.clone() } else { Number::default() };
+            let series = self.series.entry(id).or_insert_with(|| Series::starting_at(baseline));
+            series.advance(value, !matches!(reading, Reading::Value(_)));
+        }
+        match reading {
+            Reading::NoSeries(reason) => Reading::Missing(reason.clone()),
+            _ => Reading::Value(Number::sum(self.series.values().map(|series| series.increase.clone()))),
+        }
+    }
+}
+
+impl Plan {
+    /// Returns the distinct metrics that the plan's expectations read, in the order of their steps.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<&MetricSelector> {
+        let metrics = self.steps.iter().filter_map(|step| match &step.action {
+            Action::Expect(expect) => match &expect.condition {
+                Condition::Value(ValueSource::Metric(metric) | ValueSource::Increase(metric), _) => Some(metric),
+                _ => None,
+            },
+            _ => None,
+        });
+        metrics.unique().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn test(predicate: Value, value: &Value) -> Option<bool> {
+        let mut fields = predicate;
+        fields["same"] = false.into();
+        serde_json::from_value::<Predicate>(fields).unwrap().test(value)
+    }
+
+    #[test]
+    fn a_number_equals_its_text_but_two_strings_are_compared_as_text() {
+        for (expected, value, equal) in [
+            (json!(16), json!("0x10"), true),
+            (json!(16), json!(16.0), true),
+            (json!("16"), json!(16), true),
+            (json!(false), json!("false"), true),
+            (json!({ "a": [1] }), json!({ "a": [1] }), true),
+            (json!("0x010"), json!("0x10"), false),
+            (json!(0), json!(null), false),
+            (json!(0), json!(""), false),
+        ] {
+            assert_eq!(test(json!({ "equals": expected }), &value), Some(equal), "{value}");
+        }
+    }
+
+    #[test]
+    fn bounds_are_exact_for_large_integers_and_apply_only_to_numbers() {
+        let least = || json!({ "at_least": "1000000000000000000000001" });
+        assert_eq!(test(least(), &json!("1000000000000000000000000")), Some(false));
+        assert_eq!(test(least(), &json!(format!("0x{}", "f".repeat(64)))), Some(true));
+        assert_eq!(test(json!({ "at_least": 0.5, "at_most": 1 }), &json!("1")), Some(true));
+        assert_eq!(test(json!({ "at_most": 1 }), &json!("inf")), Some(false));
+        for value in [json!("NaN"), json!("0x"), json!(null), json!([1])] {
+            assert_eq!(test(json!({ "at_most": 1 }), &value), None, "{value}");
+        }
+    }
+
+    #[test]
+    fn decimals_are_compared_exactly() {
+        let value = json!("1.000000000000000001");
+        for (predicate, holds) in [
+            (json!({ "at_most": "1.000000000000000000" }), false),
+            (json!({ "equals": 1 }), false),
+            (json!({ "at_least": "1.000000000000000002" }), false),
+            (json!({ "at_least": 1, "at_most": "1000000000000000001e-18" }), true),
+            (json!({ "equals": "1.0000000000000000010" }), true),
+        ] {
+            assert_eq!(test(predicate.clone(), &value), Some(holds), "{predicate}");
+        }
+        assert_eq!(
+            test(json!({ "equals": 0.1 }), &json!("0.100000000000000000")),
+            Some(true)
+        );
+        assert_eq!(test(json!({ "equals": "1.10" }), &json!("1.1")), Some(false));
+    }
+
+    fn last_increase(readings: &[&Reading]) -> Reading {
+        let mut increase = Increase::default();
+        readings
+            .iter()
+            .map(|reading| increase.advance(reading))
+            .collect_vec()
+            .pop()
+            .unwrap()
+    }
+
+    #[test]
+    fn a_series_that_appears_or_returns_after_a_restart_rose_from_zero() {
+        let (absent, error) = (Reading::NoSeries("none".into()), Reading::Missing("HTTP 500".into()));
+        let down = Reading::Failed(RpcFailure::Refused, String::new());
+        let (five, gauge) = (Reading::Counter(json!(5)), Reading::Value(json!(5)));
+        for (readings, expected) in [
+            (&[&absent, &five][..], "5"),
+            (&[&absent, &gauge], "5"),
+            (&[&error, &five], "0"),
+            (&[&down, &five], "0"),
+            (&[&five, &absent, &five], "0"),
+            (&[&five, &down, &five], "0"),
+            (&[&five, &down, &absent, &five, &five], "5"),
+            (&[&gauge, &down, &absent, &gauge], "0"),
+        ] {
+            assert_eq!(last_increase(readings), Reading::Value(expected.into()), "{readings:?}");
+        }
+        assert_eq!(last_increase(&[&absent]), Reading::Missing("none".into()));
+    }
+
+    #[test]
+    fn the_increase_of_a_large_counter_is_exact() {
+        let [before, after] = ["9007199254740992", "9007199254740993"].map(|text| Reading::Counter(text.into()));
+        assert_eq!(last_increase(&[&before, &after]), Reading::Value("1".into()));
+    }
+
+    #[test]
+    fn a_regular_expression_matches_the_text_of_any_value() {
+        assert_eq!(test(json!({ "matches": r"(?i)^V\d" }), &json!("v1.2")), Some(true));
+        assert_eq!(test(json!({ "matches": r"^\[\]$" }), &json!([1])), Some(false));
+        let error = compile_regex("a(").unwrap_err();
+        assert_eq!(error, "invalid regular expression `a(`: unclosed group");
+    }
+
+    #[test]
+    fn an_increase_is_computed_per_series() {
+        let mut increase = Increase::default();
+        for (series, expected, change) in [
+            (&[(1, 5000), (2, 10)][..], "0", "the first reading"),
+            (&[(1, 5000)], "0", "a series disappears"),
+            (&[(1, 5000), (2, 11)], "1", "it returns"),
+            (&[(1, 5100), (2, 3)], "104", "a reset that the sum hides"),
+            (&[(3, 6)], "110", "a new series"),
+        ] {
+            let reading = Reading::Counters {
+                sum: series.iter().map(|(_, value)| value).sum::<u64>().into(),
+                series: series.iter().map(|(id, value)| (*id, json!(value))).collect(),
+            };
+            assert_eq!(increase.advance(&reading), Reading::Value(expected.into()), "{change}");
+            let missing = Reading::Missing(String::new());
+            assert_eq!(increase.advance(&missing), missing);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Rejects the features that the nodes or a defined chain cannot provide.
+
+use trialnet_model::capability::{Need, need};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{NodeName, RpcData};
+
+use super::phase_results::CheckedNetwork;
+use super::reporter::Reporter;
+use crate::diag::Span;
+use crate::raw;
+
+/// The keys that apply only to nodes that trialnet creates.
+const CONFIGURATION_KEYS: [&str; 13] = [
+    "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
+    "deploy",
+];
+
+/// Rejects the `feature` at `at`, which concerns the whole network, unless the network meets `need`.
+pub(super) fn require_of_network(
+    net: &CheckedNetwork,
+    need: Need,
+    feature: &str,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, at)
+}
+
+/// Rejects the `feature` at `at` unless each of `nodes` meets its `needs`.
+pub(super) fn require_of_nodes(
+    net: &CheckedNetwork,
+    nodes: &[NodeName],
+    needs: &[Need],
+    feature: &str,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    // If no node of the network could meet the needs, naming one would mislead.
+    out.require_of_kind(net.plan.default_node_kind(), needs, feature, at)?;
+    for node in nodes {
+        out.require_of_kind(net.plan.node_kind(node), needs, &format!("{feature} on `{node}`"), at)?;
+    }
+    Some(())
+}
+
+/// Rejects the keys of the network, a group or a version that configure nodes, unless trialnet generates their files.
+pub(super) fn check_configuration_keys(net: &CheckedNetwork, keys: &raw::PresentKeys, out: &mut Reporter<'_>) {
+    for (key, at) in keys.among(&CONFIGURATION_KEYS) {
+        require_of_network(net, need::CONFIGURE, &format!("`{key}`"), at, out);
+    }
+}
+
+/// Reports a problem and returns `None` if a definition describes the chain.
+pub(super) fn forbid_defined(
+    net: &CheckedNetwork,
+    at: &Span,
+    message: &str,
+    help: &str,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    match net.plan.network.definition {
+        Some(_) => out.reject_on_chain(at, message, help),
+        None => Some(()),
+    }
+}
+
+/// Rejects the expectation or upgrade at the span `at` if the nodes cannot report the data `what` over RPC.
+pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if net.plan.network.exposes(what) {
+        return Some(());
+    }
+    let key = match what {
+        RpcData::Peers => "peers",
+        RpcData::Version => "version",
+        RpcData::Blocks | RpcData::Parents | RpcData::States => "block",
+        RpcData::Validators => "validators",
+    };
+    reject_missing_query(key, at, out)
+}
+
+/// Rejects the key at the span `at`, which needs the query `key` of the chain definition.
+pub(super) fn reject_missing_query(key: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let message = format!("the chain definition has no `{key}` query");
+    let help = format!("add `{key}` to `[queries]`");
+    out.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
+}
+
+/// Reports a problem and returns `None` on a defined chain whose nodes' consensus keys are unknown.
+pub(super) fn require_known_keys(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if (net.plan.network.definition.as_ref()).is_none_or(|chain| chain.validator_id.is_some()) {
+        return Some(());
+    }
+    let message = "the chain definition does not say which node has which consensus key";
+    out.reject_on_chain(at, message, "add `validator_id` to the definition")
+}

@@ -1,0 +1,179 @@
+//! Validates a group's `deploy`, which creates its pods from the user's own Kubernetes objects.
+
+use serde_json::{Value, json};
+use trialnet_chain::template::{PLACEHOLDER, RenderedGroup, Variables, placeholder_addresses};
+use trialnet_model::capability::need;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup, GroupState};
+use trialnet_model::{Keys, LinkFaults, Start};
+
+use super::kubernetes::check_label_selector;
+use crate::raw::{self, At, Named};
+use crate::validate::component::{include_file, resolve_path};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+
+/// The keys of a group that only apply to pods that trialnet builds.
+const POD_KEYS: [&str; 3] = ["start", "sync", "resources"];
+
+/// Validates each group's `deploy`, except for its templates; see `check_deploy_templates`.
+pub(super) fn add_deployed_groups(net: &mut CheckedNetwork, groups: &Named<raw::Group>, out: &mut Reporter<'_>) {
+    for (name, group) in &groups.0 {
+        let deployed = (group.deploy.as_ref()).and_then(|deploy| deploy_group(net, name, group, deploy, out));
+        net.plan.kubernetes.deployed.extend(deployed);
+    }
+}
+
+fn deploy_group(
+    net: &mut CheckedNetwork,
+    name: &str,
+    group: &raw::Group,
+    deploy: &At<raw::Deploy>,
+    out: &mut Reporter<'_>,
+) -> Option<DeployedGroup> {
+    out.require_of_backend(need::CLUSTER, "`deploy`", &deploy.key)?;
+    // The pods have no link proxies.
+    net.plan.kubernetes.link_faults = LinkFaults::Packets;
+    for (key, at) in group.present.among(&POD_KEYS) {
+        let message = format!("`{key}` does not apply to a group with `deploy`, whose objects define its pods");
+        let help = format!("remove `{key}`; to add nodes later, use `deploy.replicas`");
+        out.report(code::DEPLOY, at, message, "no effect", help);
+    }
+    let conflict = if !deploy.present.has_any(&["manifests", "chart"]) {
+        Some(("`deploy` has nothing to deploy", "add `manifests` or `chart`"))
+    } else if deploy.present.has("values") && !deploy.present.has("chart") {
+        Some(("`values` requires `chart`", "add `chart`, or remove `values`"))
+    } else if !group.present.has("selector") {
+        Some((
+            "a group with `deploy` needs a `selector`, so that trialnet finds its pods",
+            "add a label selector to the group, such as `selector = \"app=node\"`",
+        ))
+    } else if net.plan.network.keys == Keys::InPlace {
+        Some((
+            "keys that are generated in place never leave trialnet's own volumes",
+            "remove `keys = \"in-place\"`",
+        ))
+    } else {
+        None
+    };
+    if let Some((message, help)) = conflict {
+        return out.reject(code::DEPLOY, &deploy.key, message, "in this `deploy`", help);
+    }
+    let members = net.nodes_where(|node| node.group == name);
+    let count = members.len() as u64;
+    let replicas = usize::try_from(out.number_or(&deploy.replicas, "replicas", 0..=count, count)?).ok()?;
+    for index in members.iter().skip(replicas) {
+        net.plan.network.nodes[*index].start = Start::Manual;
+    }
+    let mut changes = Vec::new();
+    if let Some(manifests) = &deploy.manifests {
+        changes.push(Change::Apply(raw::values(read_manifests(manifests, out).as_ref())));
+    }
+    if let Some(chart) = &deploy.chart {
+        changes.push(Change::Release {
+            name: name.to_owned(),
+            chart: locate_chart(chart, out)?,
+            values: require_table(deploy.values.as_ref(), out)?,
+        });
+    }
+    let selector = group.selector.as_ref()?;
+    check_label_selector(selector, out);
+    Some(DeployedGroup {
+        name: name.to_owned(),
+        nodes: net.names(&members),
+        replicas,
+        selector: selector.value.clone(),
+        changes,
+    })
+}
+
+/// Returns the text of each manifest, with its span in the file that holds the text.
+pub(crate) fn read_manifests(manifests: &At<Vec<At<String>>>, out: &mut Reporter<'_>) -> Option<At<Vec<At<String>>>> {
+    let read = |manifest: &At<String>| {
+        if manifest.contains('\n') {
+            return Some(manifest.clone());
+        }
+        let file = include_file(manifest, out)?;
+        let span = file.start..file.start + file.text().len();
+        Some(At::new(&span, file.text().to_owned()))
+    };
+    let texts: Vec<Option<At<String>>> = manifests.iter().map(read).collect();
+    Some(manifests.with(texts.into_iter().collect::<Option<_>>()?))
+}
+
+/// Returns the reference that Helm gets for a chart. Checks that a local chart exists.
+fn locate_chart(chart: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
+    if !chart.starts_with(['.', '/']) {
+        return Some(chart.value.clone());
+    }
+    let path = resolve_path(chart, out);
+    if !path.is_file() && !path.join("Chart.yaml").is_file() {
+        let message = format!("{} is neither a chart archive nor has a Chart.yaml", path.display());
+        let help = "a relative path starts at the directory of the file that contains it";
+        return out.reject(code::UNREADABLE, &chart.at, message, "not a chart", help);
+    }
+    Some(std::path::absolute(&path).unwrap_or(path).display().to_string())
+}
+
+/// Returns `value` if it is a table, and an empty table if it is absent.
+pub(crate) fn require_table(value: Option<&At<Value>>, out: &mut Reporter<'_>) -> Option<Value> {
+    match value {
+        Some(value) if !value.is_object() => {
+            let help = "write a table, such as `{ replicas = 3 }`";
+            out.reject(code::WRONG_TYPE, &value.at, "expected a table", "not a table", help)
+        }
+        _ => Some(value.map_or_else(|| json!({}), |value| value.value.clone())),
+    }
+}
+
+/// Checks the templates of each group's `deploy`. Call it when the nodes' configuration is complete.
+pub(crate) fn check_deploy_templates(net: &CheckedNetwork, groups: &Named<raw::Group>, out: &mut Reporter<'_>) {
+    for group in net.plan.kubernetes.deployed.clone() {
+        let keys = groups.0.iter().find(|(name, _)| name.value == group.name);
+        let deploy = keys.and_then(|(_, keys)| keys.deploy.as_ref());
+        let state = net.plan.initial_state(&group);
+        let variables = net.placeholder_variables(None);
+        if let Some((deploy, variables)) = deploy.zip(object_variables(net, variables, Some(&state), out)) {
+            check_object_templates(deploy.manifests.as_ref(), deploy.values.as_ref(), &variables, out);
+        }
+    }
+}
+
+/// Adds placeholders for the variables that only the templates of objects have. `None` if the network is invalid.
+pub(crate) fn object_variables(
+    net: &CheckedNetwork,
+    variables: Option<Variables>,
+    state: Option<&GroupState>,
+    out: &Reporter<'_>,
+) -> Option<Variables> {
+    let variables = variables?.with("namespace", &"trialnet".into());
+    let Some(state) = state else { return Some(variables) };
+    let plan = &net.plan;
+    let chain = net.chain.filter(|_| !out.has_errors())?;
+    let addresses = placeholder_addresses(chain, plan);
+    let outputs = chain.placeholder_outputs(plan);
+    let mut group = RenderedGroup::new(chain, plan, &addresses, &outputs, state).ok()?;
+    let image = ComponentImage {
+        image: PLACEHOLDER.to_owned(),
+        program: PLACEHOLDER.to_owned(),
+    };
+    let components = group.specs.first()?.components.iter();
+    group.images = components.map(|one| (one.name.clone(), image.clone())).collect();
+    Some(group.add_variables(variables))
+}
+
+pub(crate) fn check_object_templates(
+    manifests: Option<&At<Vec<At<String>>>>,
+    values: Option<&At<Value>>,
+    variables: &Variables,
+    out: &mut Reporter<'_>,
+) {
+    let texts = manifests.and_then(|manifests| read_manifests(manifests, out));
+    for text in texts.iter().flat_map(|texts| &texts.value) {
+        check_template(&text.at, variables.render(text), out);
+    }
+    if let Some(values) = values {
+        check_template(&values.at, variables.render_json(values), out);
+    }
+}

@@ -1,0 +1,332 @@
+//! Validates `data`: the saved state or the directories that nodes start from, and the archive to save.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
+use trialnet_chain::{Chain, chain_id, count_spare_senders};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::data::{DataDirectory, SavedHashes};
+use trialnet_model::{Node, NodeName, Persistence, Plan};
+
+use crate::diag::Span;
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::component::{check_home_path, resolve_path};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+
+/// The number of accounts that the genesis of a saved state funds for the steps of later runs. Each `load` uses 64.
+const SAVED_SENDERS: usize = 400;
+
+const SAVE_AGAIN: &str =
+    "save the state again; trialnet accepts only files, directories and links inside a node's home";
+
+/// Adds the `data` of the network and of its groups to the plan, with the settings that a saved state fixes.
+pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
+    let (Some(network), Some(chain), true) = (&raw.network, net.chain, net.nodes_known) else {
+        return;
+    };
+    let plan = &mut net.plan;
+    for (name, group) in network.groups.iter().flat_map(|groups| &groups.0) {
+        if let Some(directory) = group.data.as_ref().and_then(|data| validate_directory(plan, data, out)) {
+            plan.network.data.groups.insert(name.value.clone(), directory);
+            plan.network.initial_height = None;
+        }
+    }
+    let Some(data) = network
+        .data
+        .as_ref()
+        .filter(|data| has_own_volumes(plan, &data.key, out))
+    else {
+        return;
+    };
+    if let Some(save) = &data.save {
+        plan.network.data.save = Some(to_absolute(save, out));
+        plan.network.preparation.senders = plan.network.preparation.senders.max(SAVED_SENDERS);
+    }
+    let Some(from) = &data.from else { return };
+    let mut path = to_absolute(from, out);
+    // `--keep always` prints the path of the homes, which are in the run directory.
+    if path.ends_with("homes") && path.join(MANIFEST).is_file() {
+        path.pop();
+    }
+    let (message, help) = match Manifest::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+        }
+        Err(error) => (
+            format!("cannot read the saved state: {error}"),
+            "first run only the file that has this path as its `data.save`, or keep a run with `--keep always`; for \
+             the data of another tool, use a group's `data`",
+        ),
+        Ok(manifest) => match find_difference(plan, &manifest.plan, chain) {
+            Some(difference) => (
+                difference,
+                "use the settings of the run that saved the state, or save it again",
+            ),
+            None => {
+                inherit(plan, manifest, path, chain);
+                let Err(error) = visit_saved_files(plan, chain, |_, _| Ok(())) else {
+                    return;
+                };
+                (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+            }
+        },
+    };
+    out.report(code::DATA, &from.at, message, "this state", help);
+}
+
+fn to_absolute(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
+    std::path::absolute(resolve_path(path, out)).unwrap_or_default()
+}
+
+fn has_own_volumes(plan: &Plan, at: &Span, out: &mut Reporter<'_>) -> bool {
+    let (message, help) = if plan.target_names().any(|name| plan.is_attached(name)) {
+        (
+            "`data` needs trialnet's supervisor, which your own pods do not have",
+            "remove `data`",
+        )
+    } else if plan.network.persistence == Persistence::Ephemeral {
+        (
+            "`data` needs volumes that outlive a node's process",
+            "remove `persistence`",
+        )
+    } else {
+        return true;
+    };
+    out.report(code::DATA, at, message, "no access to the nodes' files", help);
+    false
+}
+
+fn validate_directory(plan: &Plan, data: &At<raw::GroupData>, out: &mut Reporter<'_>) -> Option<DataDirectory> {
+    let written = data.from.as_ref().filter(|_| has_own_volumes(plan, &data.key, out))?;
+    let from = to_absolute(written, out);
+    data.to.iter().for_each(|to| check_home_path(to, out));
+    if !from.is_dir() {
+        let help = "name a directory; unpack an archive first";
+        return out.reject(
+            code::DATA,
+            &written.at,
+            format!("{} is not a directory", from.display()),
+            "not found",
+            help,
+        );
+    }
+    let to = data.to.value().unwrap_or_default();
+    let directory = DataDirectory { from, to };
+    if let Err(error) = directory.select_files() {
+        let help = "the directory must be readable, and its links must stay inside it; `cp -rL` copies their targets";
+        let message = format!("cannot copy the directory: {error}");
+        return out.reject(code::DATA, &written.at, message, "this directory", help);
+    }
+    Some(directory)
+}
+
+/// Formats the validators after the steps of `plan`, such as `validator-0=10, validator-1=10`.
+fn describe_validators(plan: &Plan) -> String {
+    let mut powers: BTreeMap<&NodeName, u64> = plan.network.nodes.iter().map(|node| (&node.name, node.power)).collect();
+    powers.extend(plan.power_changes().map(|(_, node, power)| (node, power)));
+    let voting = powers.iter().filter(|(_, power)| **power > 0);
+    Vec::from_iter(voting.map(|(node, power)| format!("{node}={power}"))).join(", ")
+}
+
+/// Describes the first setting of `plan`, which has no steps yet, that contradicts the state that `saved` has left.
+fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<String> {
+    let (own, old) = (&plan.network, &saved.network);
+    if saved.upgrades().any(|(_, upgrade)| upgrade.keys.is_some()) {
+        return Some("the run that saved the state has moved a validator's key".to_owned());
+    }
+    // Templates insert the ID into commands and configuration files, so it must not come unseen from an archive.
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
+    if own.overrides.chain_id.is_none() && !chain_id(saved).chars().all(is_plain) {
+        let id = chain_id(saved);
+        return Some(format!(
+            "the saved chain ID {id:?} has special characters, and `chain_id` does not state it"
+        ));
+    }
+    if own.overrides.genesis_file.is_some() && own.overrides.genesis_file != old.overrides.genesis_file {
+        return Some("the saved state was not made from this genesis file".to_owned());
+    }
+    // Only the scenario may name a file of this host.
+    if old.overrides.genesis_source.is_some() && own.overrides.genesis_source.is_none() {
+        return Some(
+            "the saved state does not contain its large genesis file, so `genesis.from` must name it".to_owned(),
+        );
+    }
+    let genesis_keys = |node: &Node| {
+        let mut values = node.config.clone();
+        values.retain(|key, _| chain.configuration().is_in_genesis(key));
+        serde_json::json!(values).to_string()
+    };
+    let mut settings = vec![
+        (
+            "the chain".to_owned(),
+            own.chain_name().to_owned(),
+            Some(old.chain_name().to_owned()),
+        ),
+        (
+            "the validator set".to_owned(),
+            describe_validators(plan),
+            Some(describe_validators(saved)),
+        ),
+    ];
+    settings.extend(
+        own.overrides
+            .chain_id
+            .clone()
+            .map(|id| ("the chain ID".to_owned(), id, Some(chain_id(saved)))),
+    );
+    for node in &own.nodes {
+        if let Some(index) = saved.node_index(&node.name) {
+            settings.push((
+                format!("the `config` of {}", node.name),
+                genesis_keys(node),
+                Some(genesis_keys(&old.nodes[index])),
+            ));
+        }
+    }
+    for (name, balance) in &own.overrides.accounts {
+        settings.push((
+            format!("the account `{name}`"),
+            balance.clone(),
+            old.overrides.accounts.get(name).cloned(),
+        ));
+    }
+    let genesis_values = |network: &trialnet_model::Network| {
+        let mut values = network.config.clone();
+        values.retain(|key, _| chain.configuration().is_in_genesis(key));
+        values.extend(network.overrides.config_templates.clone());
+        values.extend(network.overrides.genesis_fields.clone());
+        values
+    };
+    let old_values = genesis_values(old);
+    for (key, value) in genesis_values(own) {
+        settings.push((
+            format!("`{key}`"),
+            value.to_string(),
+            old_values.get(&key).map(ToString::to_string),
+        ));
+    }
+    match settings.into_iter().find(|(_, own, old)| Some(own) != old.as_ref())? {
+        (name, own, Some(old)) => Some(format!("{name} is {own} here, but {old} in the saved state")),
+        (name, _, None) => Some(format!("the saved state does not have {name}")),
+    }
+}
+
+/// Makes `plan` continue the chain of a saved state.
+fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain) {
+    let Manifest {
+        plan: mut saved,
+        mut heights,
+        hashes,
+        ..
+    } = manifest;
+    let has_directory = |name: &str| {
+        plan.node_index(name)
+            .is_some_and(|index| plan.network.data.groups.contains_key(&plan.network.nodes[index].group))
+    };
+    heights.retain(|name, _| plan.target_names().any(|known| known == name) && !has_directory(name));
+    let network = &mut plan.network;
+    let old = saved.network.clone();
+    network.config.extend(
+        old.config
+            .into_iter()
+            .filter(|(key, _)| chain.configuration().is_in_genesis(key)),
+    );
+    let mut config_templates = old.overrides.config_templates;
+    config_templates.retain(|key, _| chain.configuration().is_in_genesis(key));
+    let own = std::mem::take(&mut network.overrides);
+    network.overrides = trialnet_model::plan::overrides::Overrides {
+        chain_id: Some(chain_id(&saved)),
+        genesis_source: own.genesis_source,
+        network: own.network,
+        versions: own.versions,
+        groups: own.groups,
+        config_templates,
+        ..old.overrides
+    };
+    network.keys = old.keys;
+    // The run that saved the state has compared the earlier blocks, so only the saved hashes are audited.
+    network.initial_height = None;
+    network.preparation.senders = old
+        .preparation
+        .senders
+        .saturating_sub(count_spare_senders(chain, &saved));
+    network.data.from = Some(path);
+    if network.nodes.iter().any(|node| heights.contains_key(&node.name)) {
+        network.data.hashes = hashes;
+    }
+    network.data.heights = heights;
+    // The manifest's hashes include these.
+    saved.network.data.hashes = SavedHashes::default();
+    plan.saved_from = Some(Box::new(saved));
+}
+
+/// Checks that the genesis of a saved state has the accounts that the steps need.
+pub(crate) fn check_steps(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
+    let plan = &net.plan;
+    let at = raw.network.as_ref().and_then(|network| network.data.key_span());
+    let (Some(chain), Some(at), Some(_)) = (net.chain, at, plan.saved_plan()) else {
+        return;
+    };
+    let funded = plan.network.preparation.senders;
+    let needed = count_spare_senders(chain, plan);
+    if needed > funded {
+        let message = format!("the steps need {needed} funded accounts, but the saved state has {funded} left");
+        let help = "raise `senders` under `[prepare]` in the scenario that saves the state";
+        out.report(code::DATA, at, message, "too few accounts", help);
+    }
+    let mut promoted = plan.power_changes().map(|(_, node, _)| node);
+    if chain.capabilities().messages.is_some()
+        && let Some(node) = promoted.find(|node| plan.genesis_plan().node_index(node).is_none())
+    {
+        let message =
+            format!("`{node}` cannot become a validator, because the saved state has no account for its stake");
+        out.report(
+            code::DATA,
+            at,
+            message,
+            "no operator account",
+            "add the node to the scenario that saves the state",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::plan::overrides::GenesisSource;
+
+    use super::*;
+
+    #[test]
+    fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
+        let plan = trialnet_chain::sample::plan("devnode", 1, 0);
+        let chain = trialnet_chain::chain_by_name("devnode");
+        assert_eq!(find_difference(&plan, &plan, chain), None);
+
+        let mut saved = plan.clone();
+        saved.network.overrides.chain_id = Some("x;id".to_owned());
+        assert!(
+            find_difference(&plan, &saved, chain)
+                .unwrap()
+                .contains("special characters")
+        );
+        assert_eq!(
+            find_difference(&saved, &saved, chain),
+            None,
+            "the scenario states the ID"
+        );
+
+        let mut saved = plan.clone();
+        saved.network.overrides.genesis_source = Some(GenesisSource {
+            path: "/etc/passwd".into(),
+            size: 1,
+        });
+        assert!(
+            find_difference(&plan, &saved, chain)
+                .unwrap()
+                .contains("`genesis.from`")
+        );
+    }
+}

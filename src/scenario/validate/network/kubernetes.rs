@@ -1,0 +1,492 @@
+//! Validates Kubernetes settings: the cluster, pod resources, and attached pods.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use trialnet_model::capability::{NodeKind, need};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::kubernetes::labels;
+use trialnet_model::{
+    Action, Attach, AttachGroup, BackendKind, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName,
+    ObserveFrom, PullSecret, Resources,
+};
+
+use crate::diag::Span;
+use crate::raw::{self, At, Named, OptionalKey as _};
+use crate::validate::chain::query::{describe_query_needing_host, find_port};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::steps::context::StepContext;
+use crate::validate::steps::timeline::Timeline;
+
+/// The largest network that is observed from the host by default.
+const MAX_OBSERVED_FROM_HOST: usize = 20;
+
+/// Validates `[backend.kubernetes]`.
+pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -> Kubernetes {
+    let Some(table) = raw.backend.as_ref().and_then(|backend| backend.kubernetes.as_ref()) else {
+        return Kubernetes::default();
+    };
+    out.require_non_empty(&[&table.context, &table.cluster, &table.node_image, &table.agent_image]);
+    if let Some(name) = &table.storage_class {
+        check_object_name(name, 253, out);
+    }
+    if let Some(name) = &table.namespace {
+        check_object_name(name, 63, out);
+    }
+    let storage = table
+        .storage
+        .as_ref()
+        .filter(|size| check_quantity(size, "`storage`", MEBI, "1Mi", out).is_some());
+    let mut kubernetes = Kubernetes {
+        provider: table.provider.value(),
+        context: table.context.value(),
+        cluster: table.cluster.value(),
+        node_image: table.node_image.value(),
+        storage_class: table.storage_class.value(),
+        storage: storage.map(|size| size.value.clone()),
+        pull_policy: table.pull_policy.value(),
+        agent_image: table.agent_image.value(),
+        pull_secrets: validate_pull_secrets(table.pull_secrets.as_ref().map_or(&[], |list| list.as_slice()), out),
+        quota: validate_quota(table.quota.as_ref(), out),
+        namespace: table.namespace.value(),
+        cluster_file: raw.cluster.as_ref().and_then(|cluster| cluster.file.value()),
+        images: Named::to_map(table.images.as_ref()),
+        isolation: table.isolation.value().unwrap_or_default(),
+        allow_egress: validate_allow_egress(table, out),
+        node_ports: table.node_ports.value().unwrap_or_default(),
+        omits_disruption_budget: table.disruption_budget.value() == Some(false),
+        ..Kubernetes::default()
+    };
+    if let Some(method) = &table.link_faults {
+        kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
+    }
+    kubernetes
+}
+
+/// Returns the destinations of `allow_egress`: address ranges in their canonical form, and namespaces.
+fn validate_allow_egress(table: &raw::Kubernetes, out: &mut Reporter<'_>) -> Vec<String> {
+    let Some(list) = &table.allow_egress else {
+        return Vec::new();
+    };
+    if table.isolation.value() == Some(Isolation::None) {
+        let message = "`allow_egress` needs a NetworkPolicy, but `isolation` is \"none\"";
+        out.report(
+            code::KUBERNETES,
+            &list.key,
+            message,
+            "no effect",
+            "remove one of the two keys",
+        );
+    }
+    let validate = |entry: &At<String>| {
+        let text = &entry.value;
+        if let Ok(range) = text
+            .parse::<IpNet>()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+        {
+            return range.trunc().to_string();
+        }
+        if text.contains(['.', ':', '/']) {
+            let message = format!("\"{text}\" is neither an address range nor the name of a namespace");
+            let help = "write a range such as \"10.20.0.0/16\"; a NetworkPolicy cannot match a host name";
+            out.report(code::KUBERNETES, &entry.at, message, "invalid destination", help);
+        } else {
+            check_object_name(entry, 63, out);
+        }
+        text.clone()
+    };
+    list.iter().map(validate).collect()
+}
+
+fn validate_link_faults(
+    method: &At<LinkFaults>,
+    network: Option<&raw::Network>,
+    out: &mut Reporter<'_>,
+) -> Option<LinkFaults> {
+    let feature = format!("`link_faults = {}`", out.text(&method.at));
+    let network = network?;
+    let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
+    if method.value == LinkFaults::Packets {
+        out.require_of_backend(need::PACKETS, &feature, &method.at)?;
+    } else if network.attach.is_some() {
+        out.require_of_kind(NodeKind::AttachedPod, &[need::PROXIES], &feature, &method.at)?;
+    } else if groups.any(|(_, group)| group.deploy.is_some()) {
+        out.require_of_kind(NodeKind::DeployedPod, &[need::PROXIES], &feature, &method.at)?;
+    }
+    Some(method.value)
+}
+
+/// Rejects a `feature` that adds pods which connect to the nodes, unless the network can have them.
+fn require_helper_pods(net: &CheckedNetwork, feature: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    out.require_of_kind(
+        net.plan.default_node_kind(),
+        &[need::CLUSTER, need::STABLE_ADDRESSES],
+        feature,
+        at,
+    )
+}
+
+/// Validates `[observe]`, and returns where the observer runs.
+pub(crate) fn validate_observe(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) -> ObserveFrom {
+    let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
+        if prefers_cluster_observer(net) {
+            return ObserveFrom::Cluster;
+        }
+        return ObserveFrom::default();
+    };
+    if from.value == ObserveFrom::Cluster
+        && require_helper_pods(net, "an in-cluster observer", &from.at, out).is_some()
+        && let Some(message) = describe_query_needing_host(net)
+    {
+        out.report(code::QUERY, &from.at, message, "not supported", "use `from = \"host\"`");
+    }
+    from.value
+}
+
+/// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
+fn prefers_cluster_observer(net: &CheckedNetwork) -> bool {
+    let plan = &net.plan;
+    // The agent may lack the chains of a test binary.
+    !trialnet_chain::Registry::has_own_chains()
+        && plan.backend == BackendKind::Kubernetes
+        && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
+        && plan.network.attach.is_none()
+        && plan.kubernetes.contexts.is_empty()
+        && describe_query_needing_host(net).is_none()
+}
+
+pub(crate) fn validate_api_outage(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    time: &At<Ms>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    require_helper_pods(ctx.net, "`api_outage`", &ctx.key, out)?;
+    let duration = out.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
+    let unjoined = ctx.unjoined_steps().next().map(|step| step.index + 1);
+    let active = timeline.active_faults().next();
+    let (message, help) = if ctx.plan.kubernetes.observe != ObserveFrom::Cluster {
+        let message = "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
+        (message.to_owned(), "add `from = \"cluster\"` under [observe]")
+    } else if ctx
+        .plan
+        .network
+        .definition
+        .as_ref()
+        .is_some_and(|chain| chain.needs_block_requests())
+    {
+        let message = "this chain makes blocks only for trialnet's requests, which need the API server";
+        (message.to_owned(), "remove this step")
+    } else if ctx.plan.network.latency.is_some() {
+        let message = "trialnet needs the API server to keep the `latency` of the network applied";
+        (
+            message.to_owned(),
+            "use a `delay` step instead, and heal it before this step",
+        )
+    } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
+        let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
+        (message, "heal the fault before this step")
+    } else if let Some(number) = unjoined {
+        let message = format!("background step {number} may still be running during the API outage");
+        (message, "add a `join` step for it before this step")
+    } else {
+        ctx.advance_time(timeline, duration);
+        return Some(Action::ApiOutage(duration));
+    };
+    out.reject(code::API_OUTAGE, &ctx.key, message, "needs the API server", help)
+}
+
+/// Validates pull secrets. They are copied into one namespace, so their names must be unique.
+fn validate_pull_secrets(list: &[At<String>], out: &mut Reporter<'_>) -> Vec<PullSecret> {
+    let mut secrets: Vec<PullSecret> = Vec::new();
+    for text in list {
+        let secret = PullSecret::of(text);
+        // Leave room for the prefix that is added to the copy's name.
+        if !is_object_name(&secret.namespace, 63) || !is_object_name(&secret.name, 240) {
+            let message = format!("invalid Secret name \"{text}\"");
+            let help = "write \"namespace/name\", or \"name\" for the `default` namespace, using lower-case \
+                        letters, digits and dashes";
+            out.report(code::KUBERNETES, &text.at, message, "invalid name", help);
+        } else if let Some(other) = secrets.iter().find(|other| other.name == secret.name) {
+            let message = format!("{secret} and {other} would have the same name in the run's namespace");
+            let help = "copy one of the two Secrets to a different name, and list the copy instead";
+            out.report(code::KUBERNETES, &text.at, message, "duplicate name", help);
+        } else {
+            secrets.push(secret);
+        }
+    }
+    secrets
+}
+
+fn validate_quota(quota: Option<&At<Named<String>>>, out: &mut Reporter<'_>) -> BTreeMap<String, String> {
+    for (name, amount) in quota.into_iter().flat_map(|quota| &quota.0) {
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+        if name.is_empty() || !name.chars().all(plain) {
+            let message = format!("invalid quota resource name \"{name}\"");
+            let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
+            out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
+        }
+        check_quantity(amount, &format!("`{name}`"), 0.0, "0", out);
+    }
+    Named::to_map(quota)
+}
+
+/// Validates a group's resource requests and limits.
+pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &mut Reporter<'_>) -> Resources {
+    let Some(resources) = resources else {
+        return Resources::default();
+    };
+
+    // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
+    for (request, limit, name, least, shown) in [
+        (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
+        (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
+    ] {
+        let mut parse =
+            |text: &Option<At<String>>, name: String| check_quantity(text.as_ref()?, &name, least, shown, out);
+        let requested = parse(request, format!("`{name}`"));
+        if let (Some(requested), Some(max), Some(at)) = (requested, parse(limit, format!("`{name}_limit`")), request)
+            && requested > max
+        {
+            let message = format!("`{name}` is greater than `{name}_limit`");
+            let help = "lower the request, or raise the limit";
+            out.report(code::KUBERNETES, &at.at, message, "exceeds the limit", help);
+        }
+    }
+
+    Resources {
+        cpu: resources.cpu.value(),
+        memory: resources.memory.value(),
+        cpu_limit: resources.cpu_limit.value(),
+        memory_limit: resources.memory_limit.value(),
+    }
+}
+
+/// Validates `attach`, which selects existing pods.
+pub(super) fn validate_attach(attach: &At<raw::Attach>, out: &mut Reporter<'_>) -> Option<Attach> {
+    out.require_of_backend(need::CLUSTER, "`attach`", &attach.key)?;
+    if let Some(namespace) = &attach.namespace {
+        check_object_name(namespace, 63, out);
+    }
+    if let Some(selector) = &attach.selector {
+        check_label_selector(selector, out);
+    }
+    let rpc_port = match &attach.rpc_port {
+        Some(port) => Some(u16::try_from(out.number_in_range(port, "rpc_port", 1, 65_535)?).ok()?),
+        None => None,
+    };
+    let mut ports = std::collections::BTreeMap::new();
+    for (name, number) in attach.ports.iter().flat_map(|ports| &ports.0) {
+        let number = out.number_in_range(number, name, 1, 65_535)?;
+        ports.insert(name.value.clone(), u16::try_from(number).ok()?);
+    }
+    Some(Attach {
+        ports,
+        namespace: attach.namespace.value()?,
+        selector: attach.selector.value().unwrap_or_default(),
+        rpc_port,
+        parts: Vec::new(),
+    })
+}
+
+/// Checks that the chain has the ports that `attach.ports` names.
+pub(super) fn check_attached_ports(
+    net: &CheckedNetwork,
+    attach: Option<&At<raw::Attach>>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let ports = attach?.ports.as_ref()?;
+    let layout = net.chain?.layout(&net.plan.network);
+    ports
+        .0
+        .iter()
+        .try_for_each(|(name, _)| find_port(name, &layout, out).map(drop))
+}
+
+pub(super) fn check_label_selector(text: &At<String>, out: &mut Reporter<'_>) {
+    let message = match labels::parse(text) {
+        Ok(_) if !text.trim().is_empty() => return,
+        Ok(_) => "the label selector must not be empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let help = "use Kubernetes label selector syntax, for example \"app=node,tier!=seed\"";
+    out.report(code::KUBERNETES, &text.at, message, "invalid label selector", help);
+}
+
+/// Validates the groups' pod selectors. Either every group has one, or none does and `attach.selector` is set.
+pub(super) fn validate_group_selectors(
+    net: &CheckedNetwork,
+    attach: Option<&At<raw::Attach>>,
+    groups: &Named<raw::Group>,
+    out: &mut Reporter<'_>,
+) -> Vec<AttachGroup> {
+    let selector = |group: &At<raw::Group>| group.selector.clone();
+    let Some(attach) = attach else {
+        let own_pods = groups.0.iter().filter(|(_, group)| !group.present.has("deploy"));
+        for text in own_pods.filter_map(|(_, group)| selector(group)) {
+            let message = "`selector` requires `attach` or `deploy`, because it selects your own pods".to_owned();
+            let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
+            out.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
+        }
+        return Vec::new();
+    };
+    let mut parts = Vec::new();
+    let mut without = None;
+    for (name, group) in &groups.0 {
+        match selector(group) {
+            Some(text) => {
+                check_label_selector(&text, out);
+                let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
+                parts.push(AttachGroup {
+                    selector: text.value,
+                    nodes: members.map(|node| node.name.clone()).collect(),
+                });
+            }
+            None => without = without.or(Some(name)),
+        }
+    }
+    match without {
+        Some(name) if !parts.is_empty() => {
+            let message = format!("group `{name}` has no `selector`, but other groups do");
+            let help = "set `selector` on every group, or on none to assign the pods by name";
+            out.report(code::KUBERNETES, &name.at, message, "missing `selector`", help);
+        }
+        Some(_) if !attach.present.has("selector") => {
+            let message = "`attach` requires a `selector`".to_owned();
+            let help = "add `selector = \"app=node\"`, or set one on every group";
+            out.report(code::KUBERNETES, &attach.key, message, "missing `selector`", help);
+        }
+        _ => {}
+    }
+    parts
+}
+
+/// Returns the kubeconfig context of each node whose group has `context`.
+pub(super) fn validate_group_contexts(
+    net: &CheckedNetwork,
+    groups: &Named<raw::Group>,
+    out: &mut Reporter<'_>,
+) -> BTreeMap<NodeName, String> {
+    let mut contexts = BTreeMap::new();
+    for (name, group) in &groups.0 {
+        let Some(context) = &group.context else { continue };
+        require_helper_pods(net, "`context`", &context.key, out);
+        out.require_non_empty(&[&group.context]);
+        let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
+        contexts.extend(members.map(|node| (node.name.clone(), context.value.clone())));
+    }
+    contexts
+}
+
+pub(crate) fn check_object_name(name: &At<String>, longest: usize, out: &mut Reporter<'_>) {
+    if !is_object_name(name, longest) {
+        let message = format!("invalid Kubernetes object name \"{name}\"");
+        let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
+        out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
+    }
+}
+
+/// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`;
+/// `shown` is that minimum as text for the error message.
+pub(crate) fn check_quantity(
+    text: &At<String>,
+    name: &str,
+    least: f64,
+    shown: &str,
+    out: &mut Reporter<'_>,
+) -> Option<f64> {
+    let problem = match parse_quantity(text) {
+        Some(value) if value >= least => return Some(value),
+        Some(_) => (
+            format!("{name} must be at least {shown}, found {text}"),
+            "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
+        ),
+        None => (
+            format!("invalid quantity \"{text}\""),
+            "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
+        ),
+    };
+    out.report(code::KUBERNETES, &text.at, problem.0, "invalid quantity", problem.1);
+    None
+}
+
+/// Returns whether `name` is a valid object name (RFC 1123): a DNS label if `longest` is at most 63, otherwise a DNS
+/// subdomain.
+fn is_object_name(name: &str, longest: usize) -> bool {
+    let dots = longest > 63;
+    let part = |part: &str| {
+        let letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let ends = part.starts_with(letter) && part.ends_with(letter);
+        ends && part.len() <= 63 && part.chars().all(|c| letter(c) || c == '-')
+    };
+    name.len() <= longest && (dots || !name.contains('.')) && name.split('.').all(part)
+}
+
+pub(crate) const MEBI: f64 = 1_048_576.0;
+
+/// Parses a quantity of bytes, rounding up.
+pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
+    parse_quantity(text).map(|bytes| bytes.ceil() as u64)
+}
+
+/// Parses a non-negative quantity like `k8s.io/apimachinery/pkg/api/resource` does: a decimal number with a binary
+/// suffix, a decimal suffix or an exponent.
+fn parse_quantity(text: &str) -> Option<f64> {
+    let split = text
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(text.len());
+    let (number, suffix) = text.split_at(split);
+    if !number.contains(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    let number: f64 = number.parse().ok()?;
+    let scale = match suffix {
+        "" => 1.0,
+        "n" => 1e-9,
+        "u" => 1e-6,
+        "m" => 1e-3,
+        "k" => 1e3,
+        "M" => 1e6,
+        "G" => 1e9,
+        "T" => 1e12,
+        "P" => 1e15,
+        "E" => 1e18,
+        "Ki" => 1024.0,
+        "Mi" => MEBI,
+        "Gi" => MEBI * 1024.0,
+        "Ti" => MEBI * MEBI,
+        "Pi" => MEBI * MEBI * 1024.0,
+        "Ei" => MEBI * MEBI * MEBI,
+        exponent => {
+            let power = exponent.strip_prefix(['e', 'E'])?;
+            10_f64.powi(power.parse().ok()?)
+        }
+    };
+    Some(number * scale)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_kubernetes_quantities() {
+        for (text, value) in [
+            ("50m", 0.05),
+            ("2", 2.0),
+            ("1.5", 1.5),
+            ("128Mi", 128.0 * MEBI),
+            ("1Gi", 1024.0 * MEBI),
+            ("1e3", 1000.0),
+            ("1E", 1e18),
+        ] {
+            let read = parse_quantity(text).unwrap_or(f64::NAN);
+            assert!((read - value).abs() <= value * 1e-12, "{text}: {read}");
+        }
+        for bad in ["", "Mi", "-1", "1 Gi", "1MB", "1gi", ".", "1.2.3", "0x10"] {
+            assert_eq!(parse_quantity(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Validates a scenario's additions to its network: chain ID, accounts, genesis, and `env`, `args` and `files`.
+
+use trialnet_chain::builtin::ethereum;
+use trialnet_chain::template::Variables;
+use trialnet_chain::{Chain, describe_accounts, import_genesis_template};
+use trialnet_model::Node;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::overrides::ProcessSettings;
+
+use super::versions::{check_combined_config, check_config};
+use crate::raw::{self, At, Config, Named, OptionalKey as _};
+use crate::validate::component::{check_env, check_files, file_templates, resolve_path};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+
+/// Validates `chain_id`, `accounts` and `genesis`. Must be called after the network's `config` is in the plan.
+pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Network, out: &mut Reporter<'_>) {
+    let Some(chain) = net.chain else { return };
+    if let Some(id) = &network.chain_id {
+        let checked = if uses_variable(net, ethereum::NETWORK_ID) {
+            ethereum::check_chain_id(id)
+        } else {
+            require_variable(net, "chain_id", id, out);
+            chain.configuration().check_chain_id(id)
+        };
+        if let Err(help) = checked {
+            let message = format!("invalid chain ID \"{id}\"");
+            out.report(code::BAD_NAME, &id.at, message, "invalid on this chain", help);
+        }
+        net.plan.network.overrides.chain_id = Some(id.value.clone());
+    }
+    if let Some(accounts) = &network.accounts {
+        check_accounts(net, chain, accounts, out);
+        for (name, balance) in &accounts.0 {
+            net.plan
+                .network
+                .overrides
+                .accounts
+                .insert(name.value.clone(), balance.value.clone());
+        }
+    }
+    let Some(genesis) = &network.genesis else { return };
+    let is_generic = chain.definition(&net.plan.network).genesis.is_some();
+    if net.plan.network.definition.is_some() && !is_generic {
+        let help = "add `genesis = \"PATH\"` to the chain definition, with the file's path in a node's home";
+        out.reject_on_chain::<()>(&genesis.key, "the chain definition names no genesis file", help);
+        return;
+    }
+    let fields = genesis
+        .set
+        .as_ref()
+        .map(|set| apply_genesis_fields(net, chain, set, is_generic, out));
+    if let Some(from) = &genesis.from {
+        import_genesis(net, chain, from, is_generic, out);
+    }
+    check_combined_config(net, fields.flatten().as_ref(), &[[].into()], out);
+}
+
+/// Returns whether the scenario has a chain definition, and a template of it mentions the variable `name`.
+fn uses_variable(net: &CheckedNetwork, name: &str) -> bool {
+    (net.plan.network.definition.as_ref()).is_some_and(|definition| definition.mentions(name))
+}
+
+/// Rejects a key that a chain definition would ignore, because no template of it mentions the variable `name`.
+fn require_variable<T>(net: &CheckedNetwork, name: &str, key: &At<T>, out: &mut Reporter<'_>) {
+    if net.plan.network.definition.is_some() && !uses_variable(net, name) {
+        let message = format!("no template of the chain definition uses `{name}`");
+        let help = "use the variable in the definition, or remove this key";
+        out.report(code::NO_EFFECT, &key.key, message, "no effect", help);
+    }
+}
+
+fn check_accounts(net: &CheckedNetwork, chain: &dyn Chain, accounts: &At<Named<String>>, out: &mut Reporter<'_>) {
+    let mut funding = chain.capabilities().accounts;
+    if uses_variable(net, ethereum::GENESIS_ALLOC) {
+        funding = Some(&ethereum::Signer);
+    } else {
+        require_variable(net, "accounts", accounts, out);
+    }
+    if funding.is_none() && net.plan.network.definition.is_none() {
+        out.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
+    }
+    for (name, balance) in &accounts.0 {
+        out.check_name("account name", name, 40);
+        if let Some(Err(help)) = funding.map(|funding| funding.check_balance(balance)) {
+            let message = format!("invalid balance \"{balance}\"");
+            out.report(code::GENESIS, &balance.at, message, "invalid amount", help);
+        }
+    }
+}
+
+/// Adds `genesis.set` to the plan. Unless `is_generic`, its entries become the chain's configuration keys, which
+/// are then returned.
+fn apply_genesis_fields(
+    net: &mut CheckedNetwork,
+    chain: &dyn Chain,
+    set: &At<Config>,
+    is_generic: bool,
+    out: &mut Reporter<'_>,
+) -> Option<At<Config>> {
+    let variables = Variables::default().with("accounts", &describe_accounts(chain, &net.plan));
+    let mut keys = Vec::new();
+    for (path, value) in &set.value.0 {
+        let Some(rendered) = check_template(&value.at, variables.render_json(value), out) else {
+            continue;
+        };
+        let key = chain.configuration().genesis_key(path);
+        if is_generic {
+            (net.plan.network.overrides.genesis_fields).insert(path.value.clone(), value.value.clone());
+        } else if net.plan.network.config.contains_key(&key) {
+            let message = format!("`config` also sets this field, as `{key}`");
+            out.report(code::GENESIS, &path.at, message, "set twice", "remove one of them");
+        } else {
+            if rendered != value.value {
+                net.plan
+                    .network
+                    .overrides
+                    .config_templates
+                    .insert(key.clone(), value.value.clone());
+            }
+            keys.push((path.with(key), value.with(rendered)));
+        }
+    }
+    let config = set.with(Config(keys));
+    let version = net.plan.network.version.clone();
+    let settings = check_config(net.chain, Some(&config), &version, out);
+    net.plan.network.config.extend(settings);
+    (!is_generic).then_some(config)
+}
+
+/// Reads `genesis.from` into the plan. If `is_generic`, the file is a template.
+fn import_genesis(
+    net: &mut CheckedNetwork,
+    chain: &dyn Chain,
+    from: &At<String>,
+    is_generic: bool,
+    out: &mut Reporter<'_>,
+) {
+    let path = resolve_path(from, out);
+    let network = &mut net.plan.network;
+    let imported = if is_generic {
+        import_genesis_template(&path, network)
+    } else {
+        chain.configuration().import_genesis(&path, network)
+    };
+    if let Err(reason) = imported {
+        (network.overrides.genesis_file, network.overrides.genesis_source) = (None, None);
+        let message = format!("cannot use the genesis {}: {reason}", path.display());
+        let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
+        out.report(code::GENESIS, &from.at, message, "this file", help);
+    }
+}
+
+/// Validates `env`, `args` and `files` of the network, its versions and its groups. Must be called after
+/// everything that templates can refer to is in the plan.
+pub(super) fn apply_process_overrides(
+    net: &mut CheckedNetwork,
+    network: &raw::Network,
+    versions: Option<&At<Named<raw::Version>>>,
+    out: &mut Reporter<'_>,
+) {
+    net.plan.network.overrides.network = validate_process_settings(net, &network.process, |_| true, out);
+    for (name, version) in versions.into_iter().flat_map(|versions| &versions.0) {
+        // An upgrade can move any node to the version.
+        let settings = validate_process_settings(net, &version.process, |_| true, out);
+        let settings = (settings != ProcessSettings::default()).then(|| (name.value.clone(), settings));
+        net.plan.network.overrides.versions.extend(settings);
+    }
+    for (name, group) in network.groups.iter().flat_map(|groups| &groups.0) {
+        let settings = validate_process_settings(net, &group.process, |node| node.group == name.value, out);
+        let settings = (settings != ProcessSettings::default()).then(|| (name.value.clone(), settings));
+        net.plan.network.overrides.groups.extend(settings);
+    }
+    let from = network.genesis.as_ref().and_then(|genesis| genesis.from.as_ref());
+    let is_template = (net.chain).is_some_and(|chain| chain.definition(&net.plan.network).genesis.is_some());
+    if let Some((from, text)) = from.zip(net.plan.network.overrides.genesis_file.clone())
+        && is_template
+        && net.plan.network.overrides.genesis_source.is_none()
+    {
+        for variables in net.node_variables(|_| true).iter().take(1) {
+            check_template(&from.at, variables.render(&text), out);
+        }
+    }
+}
+
+/// Validates the settings of the nodes that `applies` selects.
+fn validate_process_settings(
+    net: &CheckedNetwork,
+    keys: &raw::ProcessSettings,
+    applies: impl Fn(&Node) -> bool,
+    out: &mut Reporter<'_>,
+) -> ProcessSettings {
+    if keys.present.0.is_empty() {
+        return ProcessSettings::default();
+    }
+    for (name, value) in keys.env.iter().flat_map(|env| &env.0) {
+        let is_deployed = |node: &Node| applies(node) && net.plan.is_attached(&node.name);
+        if trialnet_model::plan::secrets::referenced_variables(value)
+            .next()
+            .is_some()
+            && net.plan.network.nodes.iter().any(is_deployed)
+        {
+            let message = "a secret cannot be passed to pods that your own manifests create";
+            let help = "refer to a Secret in the manifests, and set this variable only on the other groups";
+            out.report(code::PARAMETER, &value.at, message, "would be in the pod spec", help);
+        }
+        if name.is_empty() || name.contains(['=', '\0']) {
+            let message = format!("invalid environment variable name \"{name}\"");
+            out.report(code::BAD_NAME, &name.at, message, "invalid name", "remove the `=`");
+        }
+    }
+    for variables in net.node_variables(applies) {
+        check_env(keys.env.as_ref(), &variables, out);
+        check_files(keys.files.as_ref(), &variables, out);
+        if let Some(args) = &keys.args {
+            check_template(&args.at, variables.render_args(args), out);
+        }
+    }
+    ProcessSettings {
+        env: Named::to_map(keys.env.as_ref()),
+        args: keys.args.value().unwrap_or_default(),
+        files: file_templates(keys.files.as_ref(), out),
+    }
+}

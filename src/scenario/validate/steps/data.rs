@@ -1,0 +1,169 @@
+//! Validates `snapshot`, `restore` and `corrupt_files`, which act on the data of nodes that are down.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Corrupt, NodeName, Snapshot};
+
+use super::context::StepContext;
+use super::references::{RefKind, resolve_or_latest};
+use super::select::{Selectable, select_started};
+use super::timeline::Timeline;
+use crate::diag::Span;
+use crate::raw::{self, At};
+use crate::validate::phase_results::{CheckedNetwork, Nodes};
+use crate::validate::reporter::Reporter;
+
+/// Default number of bytes to corrupt in each file.
+const DEFAULT_BYTES: u64 = 16;
+
+pub(super) fn validate_snapshot(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    snapshot: &At<raw::Snapshot>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let selectors = snapshot.nodes.as_ref()?;
+    let nodes = select_started(ctx, timeline, selectors, Selectable::NODES, out)?;
+    require_down(
+        ctx,
+        timeline,
+        &nodes,
+        &selectors.at,
+        (code::SNAPSHOT, "snapshot the data"),
+        out,
+    )?;
+    let kept = ctx.plan.network.persistence;
+    if kept.is_lost(true) {
+        let message = format!(
+            "snapshots are stored with the node's data, so they would be lost with `persistence = \"{}\"`",
+            kept.as_str()
+        );
+        let help = "use `persistence = \"volume\"`, or remove `persistence`";
+        return out.reject(code::SNAPSHOT, &ctx.key, message, "requires a persistent volume", help);
+    }
+    // The components of a chain definition share the node's home.
+    if ctx.plan.network.definition.is_none() {
+        require_single_component(ctx.net, &ctx.key, out)?;
+    }
+    Some(Action::Snapshot(Snapshot {
+        id: ctx.id.clone(),
+        nodes: ctx.net.names(&nodes),
+        restore: false,
+        resets_signing_state: false,
+    }))
+}
+
+/// Rejects a snapshot of nodes that consist of several processes, because one snapshot cannot cover all of their
+/// data.
+pub(super) fn require_single_component(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if net.chain?.layout(&net.plan.network).components.len() > 1 {
+        let message = "cannot snapshot nodes whose data is spread over several components";
+        let help = "use an application that runs inside the node's process";
+        return out.reject(code::SNAPSHOT, at, message, "more than one component", help);
+    }
+    Some(())
+}
+
+pub(super) fn validate_restore(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    restore: &At<raw::Restore>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let of = resolve_or_latest(ctx, &restore.of, RefKind::Snapshot, out)?;
+    let (step, snapshot) = ctx.plan.steps.iter().find_map(|step| match &step.action {
+        Action::Snapshot(kept) if kept.id == of.value && !kept.restore => Some((step.index, kept.clone())),
+        _ => None,
+    })?;
+    let nodes: Nodes = ctx.plan.node_indices(&snapshot.nodes);
+    require_down(ctx, timeline, &nodes, &of.at, (code::SNAPSHOT, "restore the data"), out)?;
+    if let Some(name) = first_rekeyed(ctx.net, step, &snapshot.nodes) {
+        let message = format!("the key of `{name}` has moved since the snapshot, which contains the old key");
+        let help = "take the snapshot after moving the key";
+        return out.reject(code::SNAPSHOT, &of.at, message, "snapshot has an outdated key", help);
+    }
+    let voting: Nodes = nodes.into_iter().filter(|node| timeline.powers[*node] > 0).collect();
+    let allowed = restore.unsafe_double_sign.as_ref().is_some_and(|allowed| allowed.value);
+    if ctx.net.signing_state()?.is_empty() && !voting.is_empty() && !allowed {
+        let names = ctx.net.list(&voting);
+        let message = format!("restoring a validator resets its signing state, so it may double-sign: {names}");
+        let help = "snapshot only non-validators, or add `unsafe_double_sign = true` to test this deliberately";
+        return out.reject(code::WIPE, &of.at, message, "risks double-signing", help);
+    }
+    Some(Action::Snapshot(Snapshot {
+        restore: true,
+        resets_signing_state: allowed,
+        ..snapshot
+    }))
+}
+
+/// Returns the first of `nodes` whose consensus key is changed by a `validators.move` after step index `step`.
+fn first_rekeyed(net: &CheckedNetwork, step: usize, nodes: &[NodeName]) -> Option<NodeName> {
+    let later = net.plan.upgrades().filter(|(other, _)| other.index > step);
+    let moves = later.filter(|(_, upgrade)| upgrade.keys.is_some());
+    let mut moved = moves.flat_map(|(_, upgrade)| upgrade.nodes());
+    moved.find(|name| nodes.contains(name)).cloned()
+}
+
+pub(super) fn validate_corrupt_files(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    corrupt: &At<raw::CorruptFiles>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let bytes = out.number_or(&corrupt.bytes, "bytes", 1..=4096, DEFAULT_BYTES);
+    let file = corrupt.file.as_ref().filter(|file| {
+        let valid = Corrupt::is_path(file);
+        if !valid {
+            let message = format!("\"{file}\" is not a path inside the node's home directory");
+            let help = "use a relative path without `..`, for example \"data/cs.wal/*\"";
+            out.report(code::CORRUPT_FILES, &file.at, message, "invalid path", help);
+        }
+        valid
+    });
+    let selectors = corrupt.nodes.as_ref()?;
+    let nodes = select_started(ctx, timeline, selectors, Selectable::NODES, out)?;
+    require_down(
+        ctx,
+        timeline,
+        &nodes,
+        &selectors.at,
+        (code::CORRUPT_FILES, "corrupt the files"),
+        out,
+    )?;
+    Some(Action::CorruptFiles(Corrupt {
+        id: ctx.id.clone(),
+        nodes: ctx.net.names(&nodes),
+        file: file?.value.clone(),
+        bytes: bytes?,
+    }))
+}
+
+/// Rejects the step unless an earlier `kill` or `stop` keeps all processes of the nodes down. `code` is the error
+/// code, and `operation` is the rejected action for the message, such as "snapshot the data".
+fn require_down(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    nodes: &Nodes,
+    at: &Span,
+    (code, operation): (&'static str, &str),
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    // If only one component is down, the others may still write.
+    let whole = |node: &usize| {
+        timeline
+            .fault_keeping_down(*node, false)
+            .is_some_and(|tracked| tracked.fault.component.is_none())
+    };
+    let Some(up) = nodes.iter().find(|node| !whole(node)) else {
+        return Some(());
+    };
+    if ctx.may_have_rejected(&["kill", "stop"]) {
+        return None;
+    }
+    let name = ctx.net.name(*up);
+    let message = format!("cannot {operation} of `{name}`: the node may still be running");
+    let help = format!(
+        "add `kill = {{ nodes = [\"{name}\"] }}` without a duration before this step, and `heal` it afterwards"
+    );
+    out.reject(code, at, message, "may be running here", help)
+}

@@ -1,0 +1,112 @@
+//! Validates `expect.finality`, and the time limits of a chain that finalizes its blocks by epoch.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::quorum::effects::finality_depth;
+use trialnet_model::record::load::FINALITY_BLOCKS;
+use trialnet_model::{Condition, Expect, Finality, Invariant, Invariants, Ms, Plan};
+
+use super::window::expect_on_nodes;
+use crate::diag::Span;
+use crate::raw::{self, At, OptionalKey as _, WindowKeys};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::steps::context::StepContext;
+use crate::validate::steps::timeline::Timeline;
+
+/// The default number of epochs to wait for finality. With little more than two thirds of the stake online, a few late
+/// votes are enough for an epoch not to count.
+const TIMEOUT_EPOCHS: u64 = 12;
+/// The most epochs that a healthy chain takes to finalize a new block: the rest of the block's epoch, one to justify
+/// the next checkpoint, and one to finalize it.
+const EPOCHS_TO_FINALIZE: u64 = 3;
+
+/// Returns the default time to wait for finality; `None` unless the chain finalizes its blocks by epoch.
+pub(crate) fn finality_timeout(net: &CheckedNetwork) -> Option<Ms> {
+    Some(net.plan.network.epoch()? * TIMEOUT_EPOCHS)
+}
+
+/// Validates `invariants.max_finality_stall`, and returns it or its default, which depends on the other `invariants`.
+pub(crate) fn validate_max_finality_stall(
+    net: &CheckedNetwork,
+    limit: Option<&At<Ms>>,
+    invariants: &Invariants,
+    out: &mut Reporter<'_>,
+) -> Option<Ms> {
+    let network = &net.plan.network;
+    if network.epoch().is_none() && network.reports_finalized() {
+        out.duration_in_range(&limit.cloned(), network.block_time, Ms::secs(3600))
+            .or(default_limit_without_epochs(&net.plan, invariants))
+    } else {
+        limit
+            .and_then(|limit| finality_duration(net, limit, out))
+            .or(finality_timeout(net))
+    }
+}
+
+pub(super) fn expect_finality(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    raw: &At<raw::ExpectFinality>,
+    out: &mut Reporter<'_>,
+) -> Option<Expect> {
+    require_epoch(ctx.net, &raw.key, out)?;
+    let blocks = raw.advances.as_ref().map(|advances| advances.value.0);
+    let (finality, time) = match (blocks, raw.stalls.value(), &raw.within, &raw.r#for) {
+        (Some(blocks @ 1..), None, within, None) => (Finality::Advances(blocks), within.as_ref()),
+        (None, Some(true), None, Some(duration)) => (Finality::Stalls, Some(duration)),
+        _ if ctx.has_parse_error => return None,
+        _ => {
+            let message = "`finality` requires either `advances`, or `stalls = true` with `for`";
+            let help = "write `{ advances = true, within = \"3m\" }` or `{ stalls = true, for = \"1m\" }`";
+            return out.reject(code::WINDOW, &raw.key, message, "invalid combination of keys", help);
+        }
+    };
+    let is_valid = time.is_none_or(|time| finality_duration(ctx.net, time, out).is_some());
+    let condition = is_valid.then_some(Condition::Finality(finality));
+    let window = WindowKeys {
+        within: raw.within.clone(),
+        r#for: raw.r#for.clone(),
+        ..WindowKeys::default()
+    };
+    expect_on_nodes(ctx, timeline, condition, &raw.nodes, &window, out)
+}
+
+/// Returns `time` if a healthy chain finalizes a new block within it. A shorter time proves nothing.
+fn finality_duration(net: &CheckedNetwork, time: &At<Ms>, out: &mut Reporter<'_>) -> Option<Ms> {
+    let epoch = require_epoch(net, &time.key, out)?;
+    let least = epoch * EPOCHS_TO_FINALIZE;
+    if time.value < least {
+        let message = format!("{time} is too short: a healthy chain takes up to {least} to finalize a new block");
+        let help = format!("use {least} or more");
+        return out.reject(code::BOUNDS, &time.at, message, "less than three epochs", help);
+    }
+    Some(time.value)
+}
+
+/// Returns the duration of an epoch, or rejects the key at the span `at` if the chain has no epochs.
+fn require_epoch(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<Ms> {
+    net.chain?;
+    net.plan.network.epoch().or_else(|| {
+        let message = "this chain does not finalize blocks by epoch, as `consensus = \"gasper\"` does";
+        out.reject_on_chain(
+            at,
+            message,
+            "use `expect.progress`, `expect.halt` or `max_stall` instead",
+        )
+    })
+}
+
+/// Returns the default `max_finality_stall` of a chain that reports a finalized height and has no epochs; `None` if the
+/// chain may be idle.
+fn default_limit_without_epochs(plan: &Plan, invariants: &Invariants) -> Option<Ms> {
+    let Invariants {
+        max_stall, disabled, ..
+    } = invariants;
+    let limit = match plan.network.consensus {
+        // Twice as long, so that a halt is reported as one.
+        ConsensusModel::Bft | ConsensusModel::Raft => *max_stall * 2,
+        _ => *max_stall + plan.network.block_time * (FINALITY_BLOCKS + finality_depth(plan)),
+    };
+    (!disabled.contains(&Invariant::MaxStall)).then_some(limit)
+}

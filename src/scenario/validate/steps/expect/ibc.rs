@@ -1,0 +1,81 @@
+//! Validates transfers between networks, and the expectations on their packets.
+
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::ibc::{PacketState, Transfer};
+use trialnet_model::{Condition, Ms, TxBody};
+
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::reporter::Reporter;
+use crate::validate::steps::context::StepContext;
+use crate::validate::steps::references::{RefKind, resolve_or_latest};
+
+pub(crate) fn validate_transfer(
+    ctx: &StepContext<'_>,
+    raw: &At<raw::Transfer>,
+    out: &mut Reporter<'_>,
+) -> Option<TxBody> {
+    let networks = &ctx.net.networks;
+    let others = networks
+        .all
+        .iter()
+        .filter(|other| other.name != networks.own && other.has_ibc);
+    let receivers = Vec::from_iter(
+        others.flat_map(|other| other.accounts.iter().map(|account| format!("{}/{account}", other.name))),
+    );
+    if ctx.net.chain?.capabilities().ibc.is_none() || receivers.is_empty() {
+        let help = "declare two Cosmos SDK networks with `accounts`, and a service with `extends = \"hermes\"`";
+        return out.reject_on_chain(&raw.key, "a transfer needs two networks that support IBC", help);
+    }
+    let senders = ctx.plan.network.overrides.accounts.keys();
+    let from = out.find_name(code::TX, "account", raw.from.as_ref()?, senders.map(String::as_str));
+    let to = out.find_name(
+        code::TX,
+        "account",
+        raw.to.as_ref()?,
+        receivers.iter().map(String::as_str),
+    );
+    let timeout = out.duration_or(&raw.timeout, Ms::secs(1)..=Ms::secs(86_400), Ms::secs(3600));
+    let tokens = raw.amount.as_ref()?;
+    let (amount, denom) = tokens.split_at(tokens.find(|char: char| char.is_ascii_alphabetic()).unwrap_or(0));
+    let (Ok(amount @ 1..), false) = (amount.parse::<u128>(), denom.contains([',', ' '])) else {
+        let help = "write a positive number and one denomination, such as \"100stake\"";
+        return out.reject(
+            code::TX,
+            &tokens.at,
+            format!("invalid amount \"{tokens}\""),
+            "invalid amount",
+            help,
+        );
+    };
+    let (network, to) = to.as_ref()?.split_once('/')?;
+    Some(TxBody::Transfer(Transfer {
+        from: from?,
+        network: network.to_owned(),
+        to: to.to_owned(),
+        amount: amount.to_string(),
+        denom: denom.to_owned(),
+        timeout: timeout?,
+    }))
+}
+
+pub(super) fn packet_condition(
+    ctx: &StepContext<'_>,
+    raw: &raw::ExpectPacket,
+    out: &mut Reporter<'_>,
+) -> Option<Condition> {
+    let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out)?;
+    if ctx.plan.transfers().all(|(id, _)| id != of.value) && !ctx.may_have_rejected(&["tx"]) {
+        let help = "use `expect.tx`, or send the tokens with `tx.transfer`";
+        return out.reject(
+            code::TX,
+            &of.at,
+            format!("`{of}` is not a transfer"),
+            "has no packet",
+            help,
+        );
+    }
+    Some(Condition::Packet {
+        of: of.value.clone(),
+        state: raw.state.value().unwrap_or(PacketState::Acknowledged),
+    })
+}

@@ -1,0 +1,180 @@
+//! Detects impossible and vacuous expectations. They have the same result in every run, so they cannot tell a healthy
+//! network from a broken one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::{Bounds, Condition, Expect, NodeName, Window};
+
+use crate::diag::list;
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::steps::context::StepContext;
+use crate::validate::steps::timeline::Timeline;
+
+/// Returns a message and help if the expectation can never pass.
+pub(super) fn detect_impossible(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    expect: &Expect,
+) -> Option<(String, String)> {
+    if !ctx.net.nodes_known || ctx.plan.network.attach.is_some() {
+        return None;
+    }
+    // Later steps can also affect the result.
+    let later = ctx.background || expect.window == Window::Never;
+    match &expect.condition {
+        Condition::Peers(Bounds {
+            at_least: Some(least), ..
+        }) => {
+            let others = ctx.plan.network.nodes.len() as u64 - 1;
+            (*least > others).then(|| {
+                let message = format!("a node cannot have {least} peers: there are only {others} other nodes");
+                (message, "lower `at_least`".to_owned())
+            })
+        }
+        Condition::Lag(bounds) | Condition::Restarts(bounds) | Condition::Reorg(bounds)
+            if expect.window == Window::Never =>
+        {
+            (bounds.at_least.unwrap_or(0) == 0).then(|| {
+                (
+                    "this always fails: `never` forbids the value 0, which every node starts with".to_owned(),
+                    "set `at_least` to the lowest forbidden value".to_owned(),
+                )
+            })
+        }
+        Condition::Version { is } if !later => impossible_version(ctx.net, timeline, is, expect.nodes.as_deref()),
+        Condition::Validators { count, powers } if !later => {
+            impossible_validator_set(ctx.net, timeline, *count, powers)
+        }
+        _ => None,
+    }
+}
+
+/// Returns a message and help text if the expectation can never fail, and so checks nothing.
+pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(String, String)> {
+    if !net.nodes_known || net.plan.network.attach.is_some() {
+        return None;
+    }
+    let first = net.plan.network.initial_height.unwrap_or(1);
+    match &expect.condition {
+        Condition::Peers(Bounds {
+            at_least: None,
+            at_most: Some(most),
+        }) => {
+            let others = net.plan.network.nodes.len() as u64 - 1;
+            (*most >= others).then(|| {
+                let message = format!("a node can never exceed {most} peers: there are only {others} other nodes");
+                (message, "lower `at_most`, or use `at_least`".to_owned())
+            })
+        }
+        // The network only becomes ready once it has its first block.
+        Condition::Height(Bounds {
+            at_least: Some(least),
+            at_most: None,
+        }) if expect.nodes.is_none() && (1..=first).contains(least) => Some((
+            format!("this can never fail: a ready network already has height {first}"),
+            format!("use a height of {} or more, or expect `progress`", first + 1),
+        )),
+        _ => None,
+    }
+}
+
+/// Returns whether a node may misbehave and report false values.
+pub(crate) fn may_misbehave(net: &CheckedNetwork) -> bool {
+    let network = &net.plan.network;
+    let misbehaves = |config: &BTreeMap<String, serde_json::Value>| config.contains_key("misbehave");
+    misbehaves(&network.config)
+        || network.nodes.iter().any(|node| misbehaves(&node.config))
+        || (net.plan.upgrades()).any(|(_, upgrade)| misbehaves(&upgrade.settings.config))
+        || (net.plan.faults()).any(|(_, fault)| fault.impact().misbehaves)
+}
+
+fn impossible_version(
+    net: &CheckedNetwork,
+    timeline: &Timeline,
+    is: &str,
+    queried: Option<&[NodeName]>,
+) -> Option<(String, String)> {
+    // Nodes with a beacon node report two versions, of which the scenario may declare only one.
+    let client = net.plan.network.queries().and_then(|queries| queries.client);
+    if may_misbehave(net) || client == Some(trialnet_chain::BuiltinClient::EthereumPos) {
+        return None;
+    }
+    let version = net.plan.versions.get(is);
+    let reported = version.and_then(|version| version.reported_version.as_ref());
+    let fits = |names: &BTreeSet<String>| names.contains(is) || reported.is_some_and(|name| names.contains(name));
+    let other_versions = |node: usize| possible_versions(net, timeline, node).filter(|names| !fits(names));
+    let show = |names: BTreeSet<String>| list(&Vec::from_iter(names), 6);
+    if let Some(all) = net
+        .all_nodes()
+        .into_iter()
+        .map(other_versions)
+        .collect::<Option<Vec<_>>>()
+    {
+        let help = format!("possible versions: {}", show(all.into_iter().flatten().collect()));
+        return Some((format!("no node can report version \"{is}\" at this step"), help));
+    }
+    // Every queried node must be able to report the version.
+    queried?.iter().find_map(|name| {
+        let names = other_versions(net.plan.node_index(name)?)?;
+        let help = format!("possible versions for this node: {}", show(names));
+        Some((format!("`{name}` cannot report version \"{is}\" at this step"), help))
+    })
+}
+
+/// Returns the versions that a node may report at this step, or `None` if they are unknown.
+pub(crate) fn possible_versions(net: &CheckedNetwork, timeline: &Timeline, node: usize) -> Option<BTreeSet<String>> {
+    let name = &net.plan.network.nodes[node].name;
+    let mut names = BTreeSet::new();
+    let mut versions = vec![&net.plan.network.nodes[node].version, &timeline.versions[node]];
+    for (_, upgrade) in net.plan.upgrades() {
+        if upgrade.nodes().any(|upgraded| upgraded == name) {
+            names.insert(upgrade.expect_version.clone());
+            versions.push(&upgrade.to);
+        }
+    }
+    for version in versions {
+        names.insert(net.plan.versions.get(version)?.reported_version.clone()?);
+    }
+    Some(names)
+}
+
+fn impossible_validator_set(
+    net: &CheckedNetwork,
+    timeline: &Timeline,
+    count: Option<u64>,
+    powers: &BTreeMap<NodeName, u64>,
+) -> Option<(String, String)> {
+    // The validators of a defined chain need not correspond to its nodes.
+    if net.plan.network.definition.is_some() {
+        return None;
+    }
+    for (name, power) in powers {
+        let known = possible_powers(net, timeline, net.plan.node_index(name)?);
+        if !known.contains(power) {
+            let known: Vec<String> = known.iter().map(u64::to_string).collect();
+            let message = format!("`{name}` cannot have voting power {power} at this step");
+            return Some((message, format!("its voting power is {}", known.join(" or "))));
+        }
+    }
+    let known: Vec<BTreeSet<u64>> = (0..net.plan.network.nodes.len())
+        .map(|node| possible_powers(net, timeline, node))
+        .collect();
+    let least = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
+    let most = known.iter().filter(|powers| powers.last() > Some(&0)).count() as u64;
+    let count = count.filter(|count| !(least..=most).contains(count))?;
+    let help = if least == most {
+        format!("the validator count is {least}")
+    } else {
+        format!("the validator count is between {least} and {most}")
+    };
+    Some((format!("there cannot be {count} validators at this step"), help))
+}
+
+/// Returns the voting powers that a node may have at this step: its genesis power and any that steps have set.
+fn possible_powers(net: &CheckedNetwork, timeline: &Timeline, node: usize) -> BTreeSet<u64> {
+    let first = &net.plan.network.nodes[node];
+    let given = (net.plan.power_changes())
+        .filter(|(_, validator, _)| **validator == first.name)
+        .map(|(.., power)| power);
+    given.chain([first.power, timeline.powers[node]]).collect()
+}

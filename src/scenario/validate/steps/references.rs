@@ -1,0 +1,209 @@
+//! Step IDs, and the references from one step to another.
+
+use trialnet_model::codes::scenario as code;
+
+use super::context::{NamedStep, StepContext};
+use super::keys::ACTIONS;
+use super::network_choice::require_own_step;
+use crate::diag::{Span, did_you_mean, list};
+use crate::fault_type::FaultType;
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::reporter::Reporter;
+
+/// The kind of step that a reference must name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefKind {
+    Fault,
+    /// A step that can halt the chain: a fault or a validator set change.
+    HaltCause,
+    /// A fault that stays active after its step, so that a `heal` step can end it.
+    Healable,
+    Tx,
+    Background,
+    /// A `load` step with `background = true`.
+    BackgroundLoad,
+    /// An `upgrade` step with `background = true`.
+    BackgroundUpgrade,
+    /// An `upgrade` step, with or without `background = true`.
+    AnyUpgrade,
+    Snapshot,
+}
+
+impl RefKind {
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Fault => "a fault",
+            Self::HaltCause => "a fault, a voting power change or an upgrade plan without `to`",
+            Self::Healable => "a fault that can be healed",
+            Self::Tx => "a `tx` step",
+            Self::Background => "a step with `background = true`",
+            Self::BackgroundUpgrade => "an `upgrade` with `background = true`",
+            Self::BackgroundLoad => "a `load` with `background = true`",
+            Self::AnyUpgrade => "an `upgrade`",
+            Self::Snapshot => "a `snapshot`",
+        }
+    }
+
+    /// Returns whether the step `known` is of this kind.
+    fn accepts(self, ctx: &StepContext<'_>, known: &NamedStep) -> bool {
+        let is_fault = |id: &str| ctx.plan.faults().any(|(_, fault)| fault.id == id);
+        let kind = FaultType::find(&known.action);
+        match self {
+            // `scale` is a fault only if it stops nodes.
+            Self::Fault | Self::Healable if known.action == "scale" => is_fault(&known.id),
+            // `apply` and `patch` are faults only if they replace or remove pods.
+            Self::Fault => kind.is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id),
+            // Moving a key does not change voting power.
+            Self::HaltCause if ctx.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
+            Self::HaltCause => kind.is_some() || known.action == "validators" || is_fault(&known.id),
+            Self::Healable => kind.is_some_and(|kind| !kind.transient),
+            Self::Tx => known.action == "tx",
+            Self::Background => known.background,
+            Self::BackgroundUpgrade => known.background && known.action == "upgrade",
+            Self::BackgroundLoad => known.background && known.action == "load",
+            Self::AnyUpgrade => known.action == "upgrade",
+            Self::Snapshot => known.action == "snapshot",
+        }
+    }
+}
+
+/// Collects all step IDs up front, to distinguish forward references from unknown IDs.
+pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Vec<NamedStep> {
+    let mut ids = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
+            continue;
+        };
+        let referable = FaultType::find(keyword).is_some()
+            || ["load", "tx", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
+            || ["scale", "apply", "patch"].contains(&keyword);
+        let (id, at) = match &step.id {
+            Some(id) => {
+                out.check_name("ID", id, 40);
+                (id.value.clone(), id.at.clone())
+            }
+            None if referable => (format!("step-{}", index + 1), key.clone()),
+            None => continue,
+        };
+        let background = step.background.value() == Some(true);
+        if let Some(first) = id_span(&ids, &id) {
+            report_duplicate_id(&at, format!("duplicate step ID `{id}`"), Some(first), out);
+        }
+        ids.push(NamedStep {
+            id,
+            at,
+            index,
+            action: keyword.to_owned(),
+            background,
+        });
+    }
+    ids
+}
+
+/// Returns where the first step with this ID is defined.
+pub(crate) fn id_span(ids: &[NamedStep], id: &str) -> Option<Span> {
+    ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
+}
+
+/// Reports that the ID at `at` is already in use. `first` is its first definition, if known.
+pub(crate) fn report_duplicate_id(at: &Span, message: String, first: Option<Span>, out: &mut Reporter<'_>) {
+    let help = "give one of them a different `id`";
+    let problem = out.report(code::DUPLICATE_ID, at, message, "redefined here", help);
+    problem
+        .related
+        .extend(first.map(|first| (first, "first defined here".into())));
+}
+
+/// Returns `id` if it names an earlier step of the required kind. Without `id`, returns the ID of the latest such step
+/// of this network.
+pub(super) fn resolve_or_latest(
+    ctx: &StepContext<'_>,
+    id: &Option<At<String>>,
+    expected: RefKind,
+    out: &mut Reporter<'_>,
+) -> Option<At<String>> {
+    if let Some(id) = id {
+        return resolve_ref(ctx, id, expected, out).map(|_| id.clone());
+    }
+    if ctx.has_parse_error {
+        return None;
+    }
+    let is_remote = |index: usize| {
+        ctx.plan
+            .steps
+            .iter()
+            .any(|step| step.index == index && step.remote().is_some())
+    };
+    let fits = |known: &&NamedStep| known.index < ctx.index && !is_remote(known.index) && expected.accepts(ctx, known);
+    match ctx.steps.ids.iter().rfind(fits) {
+        Some(latest) => Some(At::new(&ctx.key, latest.id.clone())),
+        // The step with an unknown action may be the one.
+        None if ctx.may_have_rejected(&[]) => None,
+        None => {
+            let message = format!("no earlier step is {}", expected.describe());
+            out.reject(
+                code::UNKNOWN_ID,
+                &ctx.key,
+                message,
+                "refers to no step",
+                "add one before this step",
+            )
+        }
+    }
+}
+
+/// Resolves an ID to the index of an earlier step of the required kind.
+pub(super) fn resolve_ref(
+    ctx: &StepContext<'_>,
+    id: &At<String>,
+    expected: RefKind,
+    out: &mut Reporter<'_>,
+) -> Option<usize> {
+    let current = ctx.index;
+    let what = expected.describe();
+    let fits = |known: &NamedStep| expected.accepts(ctx, known);
+    let earlier = ctx
+        .steps
+        .ids
+        .iter()
+        .filter(|known| fits(known) && known.index < current);
+    let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
+    let help = if earlier.is_empty() {
+        format!("no earlier step is {what}")
+    } else if earlier.iter().all(|known| known.starts_with("step-")) {
+        let known = list(&earlier, 6);
+        format!("add `id = \"{id}\"` to the step that you mean, or use its default ID: {known}")
+    } else {
+        did_you_mean(&id.value, earlier)
+    };
+    let Some(known) = ctx.steps.ids.iter().find(|known| known.id == id.value).cloned() else {
+        let message = format!("unknown step ID `{id}`: expected {what}");
+        return out.reject(code::UNKNOWN_ID, &id.at, message, "not found", help);
+    };
+    if known.index >= current {
+        let message = format!("step `{id}` does not run before this step");
+        let help = "reorder the steps; they run in file order";
+        let problem = out.report(code::LATE_REFERENCE, &id.at, message, "refers to a later step", help);
+        problem.add_related(&known.at, "defined here");
+        return None;
+    }
+    let fits = fits(&known);
+    require_own_step(ctx.net, id, known.index, out)?;
+    if fits {
+        return Some(known.index);
+    }
+    let action = &known.action;
+    let article = if action.starts_with(['a', 'e', 'i', 'o', 'u']) {
+        "an"
+    } else {
+        "a"
+    };
+    let message = format!("step `{id}` is {article} `{action}`, but {what} is required");
+    let label = match (expected, FaultType::find(&known.action)) {
+        (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
+        _ => "wrong kind of step".into(),
+    };
+    let problem = out.report(code::WRONG_KIND, &id.at, message, &label, help);
+    problem.add_related(&known.at, format!("`{id}`"));
+    None
+}

@@ -1,0 +1,87 @@
+//! Validates `start`, and `scale`, which translates a desired node count for a group into `start` or `stop`.
+
+use trialnet_model::Action;
+use trialnet_model::codes::scenario as code;
+
+use super::context::StepContext;
+use super::fault::validate_fault;
+use super::select::{Selectable, select};
+use super::timeline::Timeline;
+use crate::fault_type::{FaultType, ParsedFault, SharedKeys};
+use crate::faults::stop::Stop;
+use crate::raw::{self, At};
+use crate::validate::reporter::Reporter;
+
+pub(super) fn validate_scale(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    scale: &At<raw::Scale>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let group = scale.group.as_ref()?;
+    let to = scale.to.as_ref()?;
+    let selectors = |names: Vec<String>| group.with(names.into_iter().map(|name| group.with(name)).collect());
+    let members = select(
+        ctx,
+        timeline,
+        &selectors(vec![format!("group:{group}")]),
+        Selectable::NODES,
+        out,
+    )?;
+    let desired = out.number_in_range(Some(to), "to", 0, members.len() as u64)?;
+    let desired = usize::try_from(desired).ok()?;
+    let running = timeline.running_nodes(ctx.plan);
+    let (up, down): (Vec<usize>, Vec<usize>) = members.into_iter().partition(|node| running.contains(node));
+    if desired == up.len() {
+        if ctx.may_have_rejected(&["kill", "stop", "start", "scale"]) {
+            return None;
+        }
+        let message = format!("{desired} nodes of group `{group}` are already running at this step");
+        let help = "remove this step, or change `to`";
+        return out.reject(code::ALREADY_STARTED, &to.at, message, "no effect", help);
+    }
+    if desired > up.len() {
+        return validate_start(
+            ctx,
+            timeline,
+            &selectors(ctx.plan.node_names(down.iter().take(desired - up.len()))),
+            out,
+        );
+    }
+    let nodes = Some(selectors(ctx.plan.node_names(&up[desired..])));
+    let stop = ParsedFault {
+        kind: FaultType::find("stop")?,
+        table: Box::new(Stop::default()),
+        shared: SharedKeys {
+            nodes,
+            ..SharedKeys::default()
+        },
+        settings: [].into(),
+    };
+    validate_fault(ctx, timeline, &stop, out)
+}
+
+pub(super) fn validate_start(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    selectors: &At<raw::Selectors>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let nodes = select(ctx, timeline, selectors, Selectable::WITH_SERVICES, out)?;
+    let running = &nodes & &timeline.running_nodes(ctx.plan);
+    if !running.is_empty() && ctx.may_have_rejected(&["kill", "stop"]) {
+        return None;
+    }
+    if !running.is_empty() {
+        let names = ctx.net.list(&running);
+        let message = format!("nodes already running at this step: {names}");
+        let help =
+            "`start` only applies to nodes with `start = \"manual\"`, or nodes that a `kill` or `stop` keeps down";
+        let label = "no earlier step stops these nodes";
+        return out.reject(code::ALREADY_STARTED, &selectors.at, message, label, help);
+    }
+    timeline.mark_started(ctx.net, &nodes);
+    Some(Action::Start {
+        nodes: ctx.net.names(&nodes),
+    })
+}

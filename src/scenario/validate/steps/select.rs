@@ -1,0 +1,525 @@
+//! Resolves node selectors and `pick`.
+
+use std::collections::BTreeSet;
+
+use trialnet_model::capability::need;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::quorum::Pick;
+use trialnet_model::quorum::effects::net_of;
+use trialnet_model::{Fault, Impact, Role, Targets, quorum};
+
+use super::context::StepContext;
+use super::references::{RefKind, resolve_ref};
+use super::timeline::Timeline;
+use crate::diag::{Span, did_you_mean, list};
+use crate::fault_type::FaultStep;
+use crate::random::SeededRng;
+use crate::raw::{At, Selectors};
+use crate::validate::needs::{forbid_defined, require_of_network};
+use crate::validate::phase_results::{CheckedNetwork, Nodes};
+use crate::validate::reporter::Reporter;
+
+/// The kinds of target that a selector may name besides ordinary nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct Selectable {
+    pub(crate) twins: bool,
+    pub(crate) services: bool,
+}
+
+impl Selectable {
+    pub(crate) const NODES: Self = Self {
+        twins: false,
+        services: false,
+    };
+    pub(crate) const WITH_TWINS: Self = Self {
+        twins: true,
+        services: false,
+    };
+    pub(super) const WITH_SERVICES: Self = Self {
+        twins: false,
+        services: true,
+    };
+}
+
+/// Resolves a step's selectors to nodes. Returns `None` if a problem was reported or the node list is unknown.
+pub(crate) fn select(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    selectors: &At<Selectors>,
+    selectable: Selectable,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let fault_targets = |id: &At<String>, out: &mut Reporter<'_>| targets_of(ctx, timeline, id, out);
+    resolve_selectors(ctx.net, selectors, selectable, fault_targets, out)
+}
+
+/// Resolves selectors that are part of the network, such as a group's `peers`. They cannot refer to a fault.
+pub(crate) fn select_in_network(
+    net: &CheckedNetwork,
+    selectors: &At<Selectors>,
+    selectable: Selectable,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let fault_targets = |id: &At<String>, out: &mut Reporter<'_>| {
+        let message = format!("unknown step ID `{id}`: expected a fault");
+        out.reject(
+            code::UNKNOWN_ID,
+            &id.at,
+            message,
+            "not found",
+            "no earlier step is a fault",
+        )
+    };
+    resolve_selectors(net, selectors, selectable, fault_targets, out)
+}
+
+/// Resolves a list of selectors. `fault_targets` resolves the ID in a selector of the form `@id`.
+fn resolve_selectors(
+    net: &CheckedNetwork,
+    selectors: &At<Selectors>,
+    selectable: Selectable,
+    fault_targets: impl Fn(&At<String>, &mut Reporter<'_>) -> Option<Nodes>,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    if !net.nodes_known {
+        return None;
+    }
+    let mut included = Nodes::new();
+    let mut excluded = Nodes::new();
+    let mut valid = true;
+    for selector in selectors.iter() {
+        let (text, set) = match selector.strip_prefix('!') {
+            Some(rest) => (rest, &mut excluded),
+            None => (selector.as_str(), &mut included),
+        };
+        let found = match text.strip_prefix('@') {
+            Some(id) => fault_targets(&selector.with(id.to_owned()), out),
+            None => resolve_selector(net, selector, text, out),
+        };
+        match found {
+            Some(found) => set.extend(found),
+            None => valid = false,
+        }
+    }
+    if selectors.iter().all(|selector| selector.starts_with('!')) {
+        included = net.all_nodes();
+    }
+    let selected = &included - &excluded;
+    if !selectable.services {
+        forbid_services(net, &selected, &selectors.at, out)?;
+    }
+    if !selectable.twins {
+        forbid_twins(net, &selected, &selectors.at, out)?;
+    }
+    let (message, help) = if selectors.is_empty() {
+        let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
+        ("an empty list selects no nodes", help)
+    } else if valid && selected.is_empty() {
+        let help = "the selectors that start with `!` exclude every node; remove one of them";
+        ("this list selects no nodes", help)
+    } else {
+        return valid.then_some(selected);
+    };
+    out.reject(code::EMPTY_SELECTION, &selectors.at, message, "empty selection", help)
+}
+
+/// Resolves selectors to nodes that must have been started.
+pub(crate) fn select_started(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    selectors: &At<Selectors>,
+    selectable: Selectable,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let nodes = select(ctx, timeline, selectors, selectable, out)?;
+    require_started(ctx, timeline, &nodes, &selectors.at, out).map(|()| nodes)
+}
+
+/// Resolves selectors to nodes that must have been started, and that no fault keeps down or paused.
+pub(super) fn select_running(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    selectors: &At<Selectors>,
+    selectable: Selectable,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let nodes = select(ctx, timeline, selectors, selectable, out)?;
+    require_running(ctx, timeline, &nodes, &selectors.at, out).map(|()| nodes)
+}
+
+/// Checks that the nodes have been started, and that no fault keeps them down or paused.
+pub(super) fn require_running(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    nodes: &Nodes,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    require_started(ctx, timeline, nodes, at, out)?;
+    require_up(ctx.net, timeline, nodes, at, true, out)
+}
+
+/// Resolves one selector, given without its `!` prefix.
+fn resolve_selector(net: &CheckedNetwork, selector: &At<String>, text: &str, out: &mut Reporter<'_>) -> Option<Nodes> {
+    if text == "all" {
+        return Some(net.all_nodes());
+    }
+
+    let nodes = &net.plan.network.nodes;
+    let groups: BTreeSet<&str> = nodes.iter().map(|node| node.group.as_str()).collect();
+    let groups = Vec::from_iter(groups);
+    let (found, message, help) = if let Some(group) = text.strip_prefix("group:") {
+        let found = net.nodes_where(|node| node.group == group);
+        (found, format!("unknown group `{group}`"), did_you_mean(group, groups))
+    } else if let Some(context) = text.strip_prefix("cluster:") {
+        let contexts = &net.plan.kubernetes.contexts;
+        let found = net.nodes_where(|node| contexts.get(&node.name).is_some_and(|own| own == context));
+        let known: BTreeSet<&str> = contexts.values().map(String::as_str).collect();
+        (
+            found,
+            format!("no group has the context `{context}`"),
+            did_you_mean(context, known),
+        )
+    } else if let Some(keyword @ ("validator" | "full")) = text.strip_prefix("role:") {
+        let role = if keyword == "full" { Role::Full } else { Role::Validator };
+        let found = net.nodes_where(|node| node.role == role);
+        let help = list(&groups, 12);
+        (
+            found,
+            format!("no node has the role `{keyword}`"),
+            format!("groups: {help}"),
+        )
+    } else if let Some(keyword) = text.strip_prefix("role:") {
+        let help = did_you_mean(keyword, ["validator", "full"]);
+        (Nodes::new(), format!("unknown role `{keyword}`"), help)
+    } else if net.plan.node_index(text).is_some() && groups.contains(&text) {
+        let message = format!("`{text}` is both a node and a group");
+        let help = format!("write `group:{text}` to select the group, or rename the group");
+        return out.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help);
+    } else {
+        let mut found = net.nodes_where(|node| node.name == text || node.group == text);
+        found.extend(net.plan.target_indices::<Nodes>([&text.to_owned()]));
+        if !found.is_empty() {
+            return Some(found);
+        }
+        let help = did_you_mean(text, net.plan.target_names().map(String::as_str).chain(groups));
+        (found, format!("unknown node or group `{text}`"), help)
+    };
+    if found.is_empty() {
+        return out.reject(code::UNKNOWN_NODE, &selector.at, message, "not found", help);
+    }
+    Some(found)
+}
+
+/// Returns the targets of an earlier fault.
+fn targets_of(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    selector: &At<String>,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let id = selector.as_str();
+    let step = resolve_ref(ctx, selector, RefKind::Fault, out)?;
+    if let Targets::Nodes(names) = &timeline.fault_of_step(step)?.targets {
+        return Some(ctx.plan.target_indices(names));
+    }
+    let message = format!("the targets of `{id}` are not known until run time");
+    let help = "`pick = \"leader\"` is resolved when the step starts; name the nodes in this step or in that fault";
+    out.reject(code::PICK, &selector.at, message, "targets the current leader", help)
+}
+
+/// Resolves a fault's `nodes` and `pick` to its targets. Rejects nodes that cannot have a fault of this `impact`.
+pub(super) fn resolve_targets(
+    step: &FaultStep<'_>,
+    impact: Impact,
+    selectable: Selectable,
+    out: &mut Reporter<'_>,
+) -> Option<Targets> {
+    let nodes = step.shared.nodes.as_ref();
+    let pick = step
+        .shared
+        .pick
+        .as_ref()
+        .map(|pick| pick.with(pick.as_str().to_owned()));
+    let pick = pick.as_ref();
+    let mut healthy = step.timeline.healthy_nodes();
+    healthy.retain(|node| {
+        !impact.twins
+            || step
+                .net
+                .plan
+                .twins()
+                .any(|(_, own)| own == *node && step.timeline.powers[own] > 0)
+    });
+    let candidates = match nodes {
+        Some(selectors) => {
+            let selected = select_started(step.ctx, step.timeline, selectors, selectable, out)?;
+            if pick.is_some() {
+                &selected & &healthy
+            } else {
+                require_up(
+                    step.net,
+                    step.timeline,
+                    &selected,
+                    &selectors.at,
+                    impact.needs_running_targets(),
+                    out,
+                )?;
+                selected
+            }
+        }
+        None if !step.net.nodes_known || step.ctx.has_parse_error => return None,
+        None => healthy,
+    };
+    let span = pick.map_or(nodes.map_or(step.span(), |nodes| &nodes.at), |pick| &pick.at);
+    if candidates.is_empty() {
+        let message = "no eligible targets: every candidate may have an active fault or has not been started";
+        let help = format!(
+            "heal a fault first; faults that may be active: {}",
+            step.timeline.list_active_faults()
+        );
+        return out.reject(code::EMPTY_SELECTION, span, message, "no eligible nodes", help);
+    }
+    match pick {
+        None => Some(Targets::Nodes(step.net.names(&candidates))),
+        Some(pick) => pick_targets(step.ctx, step.timeline, pick, &candidates, out),
+    }
+}
+
+fn pick_targets(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    keyword: &At<String>,
+    candidates: &Nodes,
+    out: &mut Reporter<'_>,
+) -> Option<Targets> {
+    let pick = match keyword.as_str() {
+        "leader" => return pick_leader(ctx.net, timeline, keyword, candidates, out),
+        "half" => Pick::Half,
+        "f" => Pick::F,
+        "f+1" => Pick::FPlusOne,
+        "minority" => Pick::Minority,
+        number => match number.parse::<usize>() {
+            Ok(count) if count > 0 => Pick::Count(count),
+            _ => {
+                let keywords = ["1", "half", "f", "f+1", "minority", "leader"];
+                let message = format!("invalid value \"{number}\" for `pick`");
+                let help = did_you_mean(number, keywords);
+                return out.reject(code::PICK, &keyword.at, message, "unknown value", help);
+            }
+        },
+    };
+    let order = shuffled(ctx.plan.seed, &ctx.id, candidates);
+    let picked = match pick {
+        // A count needs no quorum calculation.
+        Pick::Count(count) if count <= order.len() => order[..count].to_vec(),
+        Pick::Count(count) => {
+            let names = list(&ctx.net.names(candidates), 12);
+            let message = format!("cannot pick {count} nodes from {} candidates: {names}", order.len());
+            let help = "`pick` skips selected nodes that have not been started or that may have an active fault";
+            return out.reject(code::PICK, &keyword.at, message, "too few candidates", help);
+        }
+        _ => {
+            let mut model = net_of(ctx.plan, ctx.plan.network.consensus);
+            model.powers.clone_from(&timeline.powers);
+            match quorum::pick(&model, &timeline.quorum_effects(ctx.net), &order, pick) {
+                Ok(picked) => picked,
+                Err(reason) => {
+                    let message = format!("cannot satisfy `pick = \"{keyword}\"`: {reason}");
+                    let help = format!("faults that may be active: {}", timeline.list_active_faults());
+                    let label = "rejected by quorum analysis";
+                    return out.reject(code::QUORUM_PICK, &keyword.at, message, label, help);
+                }
+            }
+        }
+    };
+    Some(Targets::Nodes(ctx.net.names(&picked.into_iter().collect())))
+}
+
+fn pick_leader(
+    net: &CheckedNetwork,
+    timeline: &Timeline,
+    keyword: &At<String>,
+    candidates: &Nodes,
+    out: &mut Reporter<'_>,
+) -> Option<Targets> {
+    let help = "pick a number of nodes, or list them in `nodes`";
+    require_of_network(net, need::KEYS, "`pick = \"leader\"`", &keyword.at, out)?;
+    forbid_defined(
+        net,
+        &keyword.at,
+        "a chain definition has no query for the leader",
+        help,
+        out,
+    )?;
+    let among: Nodes = candidates.iter().copied().filter(|&i| timeline.powers[i] > 0).collect();
+    if among.is_empty() {
+        let message = "cannot pick the leader: none of the candidates is a validator";
+        let help = format!("candidates: {}", list(&net.names(candidates), 12));
+        return out.reject(code::PICK, &keyword.at, message, "requires a validator", help);
+    }
+    Some(Targets::Leader {
+        among: net.names(&among),
+    })
+}
+
+/// Checks that all of the nodes have been started.
+pub(super) fn require_started(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    nodes: &Nodes,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    require_running_twins(ctx, timeline, nodes, at, out)?;
+    let mut late = &(nodes - &timeline.started) - &timeline.services;
+    late.retain(|node| !ctx.plan.is_twin(*node));
+    if late.is_empty() {
+        return Some(());
+    }
+    out.used_before_start.extend(&late);
+    if ctx.may_have_rejected(&["start"]) {
+        return None;
+    }
+    let names = ctx.net.list(&late);
+    let message = format!("nodes not started before this step: {names}");
+    let quoted = names.replace(", ", "\", \"");
+    let help = format!("add `start = {{ nodes = [\"{quoted}\"] }}` before this step, or exclude these nodes");
+    let label = "selects nodes that are not running yet";
+    out.reject(code::NOT_STARTED, at, message, label, help)
+}
+
+/// Checks that no earlier fault keeps any of the nodes down, or paused if `or_paused` is set.
+pub(super) fn require_up(
+    net: &CheckedNetwork,
+    timeline: &Timeline,
+    nodes: &Nodes,
+    at: &Span,
+    or_paused: bool,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let down = |&node| Some((node, &timeline.fault_keeping_down(node, or_paused)?.fault));
+    let Some((node, Fault { id, keyword, .. })) = nodes.iter().find_map(down) else {
+        return Some(());
+    };
+    let name = net.name(node);
+    let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
+    let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
+    out.reject(code::ALREADY_DOWN, at, message, &format!("`{name}` is down here"), help)
+}
+
+/// Resolves an exact node name to its index.
+pub(crate) fn resolve_node(net: &CheckedNetwork, name: &At<String>, out: &mut Reporter<'_>) -> Option<usize> {
+    let node = resolve_node_or_twin(net, name, out)?;
+    forbid_twins(net, &[node].into(), &name.at, out)?;
+    Some(node)
+}
+
+/// Resolves the exact name of a node or a twin to its index.
+pub(crate) fn resolve_node_or_twin(net: &CheckedNetwork, name: &At<String>, out: &mut Reporter<'_>) -> Option<usize> {
+    if !net.nodes_known {
+        return None;
+    }
+    let found = net.plan.node_index(name);
+    if found.is_none() {
+        let known = net.plan.network.nodes.iter().map(|node| node.name.as_str());
+        let help = did_you_mean(name, known);
+        let message = format!("unknown node `{name}`");
+        let label = "expected the name of a single node";
+        out.report(code::UNKNOWN_NODE, &name.at, message, label, help);
+    }
+    found
+}
+
+/// Rejects a selection that has a twin.
+fn forbid_twins(net: &CheckedNetwork, selected: &Nodes, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let Some(&twin) = selected.iter().find(|node| net.plan.is_twin(**node)) else {
+        return Some(());
+    };
+    let message = format!("the twin `{}` cannot be selected here", net.name(twin));
+    let help = "link faults and expectations can select a twin; to stop it, heal its `twin` fault";
+    out.reject(code::TWIN, at, message, "selects a twin", help)
+}
+
+/// Rejects a selection that has a service.
+fn forbid_services(net: &CheckedNetwork, selected: &Nodes, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let service = selected.iter().find_map(|target| net.plan.service_at(*target));
+    let Some(service) = service else {
+        return Some(());
+    };
+    let message = format!("`{}` is a service, but only nodes can be selected here", service.name);
+    let help = "services support `kill`, `stop`, `restart`, `pause`, `stress` and disk faults without `pick` or \
+                `component`, as well as `start`, `run` and `expect.log`, `restarts`, `rpc` and `metric`";
+    out.reject(code::SERVICE, at, message, "selects a service", help)
+}
+
+/// Checks that a fault may be running each twin among `nodes`.
+fn require_running_twins(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    nodes: &Nodes,
+    at: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
+    let stopped = nodes
+        .iter()
+        .find(|node| ctx.plan.is_twin(**node) && !timeline.is_twin_active(&ctx.net.name(**node)));
+    let Some(&twin) = stopped.filter(|_| !ctx.may_have_rejected(&["twin"])) else {
+        return Some(());
+    };
+    let message = format!("`{}` is not running at this step", ctx.net.name(twin));
+    let help = "move this step between the `twin` step and its `heal`";
+    out.reject(code::TWIN, at, message, "not running", help)
+}
+
+/// Resolves the nodes that receive transactions: those selected, or all started nodes without an active fault.
+pub(super) fn select_recipients(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    nodes: Option<&At<Selectors>>,
+    key: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<Nodes> {
+    let Some(selectors) = nodes else {
+        if !ctx.net.nodes_known {
+            return None;
+        }
+        let free = &timeline.healthy_nodes() - &ctx.plan.network.discovery.seed_nodes();
+        if free.is_empty() {
+            let message = "no node can receive the transaction: every started node may have an active fault";
+            let help = "list the nodes explicitly, or heal a fault first";
+            return out.reject(code::EMPTY_SELECTION, key, message, "no eligible nodes", help);
+        }
+        return Some(free);
+    };
+    select_running(ctx, timeline, selectors, Selectable::NODES, out)
+}
+
+/// Shuffles the candidates. The order depends only on the seed and the step's ID, so editing other steps does not
+/// change it.
+fn shuffled(seed: u64, id: &str, candidates: &Nodes) -> Vec<usize> {
+    SeededRng::new(seed, id).shuffled(candidates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_seed_and_id_give_the_same_order() {
+        let nodes: Nodes = (0..10).collect();
+        assert_eq!(shuffled(7, "a", &nodes), shuffled(7, "a", &nodes));
+        assert_ne!(shuffled(7, "a", &nodes), shuffled(8, "a", &nodes));
+        assert_ne!(shuffled(7, "a", &nodes), shuffled(7, "b", &nodes));
+        let mut sorted = shuffled(7, "a", &nodes);
+        sorted.sort_unstable();
+        assert_eq!(sorted, (0..10).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn order_for_a_seed_is_stable() {
+        // If this fails, previously printed seeds now pick different nodes.
+        let nodes: Nodes = (0..6).collect();
+        assert_eq!(shuffled(1, "victim", &nodes), [1, 5, 0, 3, 4, 2]);
+    }
+}

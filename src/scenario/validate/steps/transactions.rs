@@ -1,0 +1,421 @@
+//! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
+
+use trialnet_chain::builtin::ethereum::{GENESIS_ALLOC, NETWORK_ID};
+use trialnet_chain::template::PLACEHOLDER;
+use trialnet_chain::{Queries, parse_messages};
+use trialnet_model::capability::need;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
+
+use super::context::StepContext;
+use super::membership::jail::require_not_jailed;
+use super::references::{RefKind, resolve_ref};
+use super::select::{require_running, resolve_node, select_recipients};
+use super::timeline::Timeline;
+use crate::diag::{Problem, Span};
+use crate::raw::OptionalKey as _;
+use crate::raw::{self, At, PresentKeys};
+use crate::validate::needs::{forbid_defined, reject_missing_query, require_of_network};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+use crate::validate::values::MAX_POWER;
+
+/// Maximum size of Ethereum init code (EIP-3860), in bytes.
+const MAX_CODE_BYTES: usize = 49_152;
+
+pub(super) fn validate_load(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    raw: &At<raw::Load>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    require_transactions(ctx.net, &ctx.key, out)?;
+    let duration = out.positive_duration(&raw.r#for);
+    ctx.advance_time(timeline, duration.unwrap_or_default());
+    check_call_input(raw.input.as_ref(), &raw.present, out)?;
+    let call = match (&raw.call, &raw.common.size) {
+        (Some(call), Some(size)) => {
+            let message = "`size` cannot be combined with `call`: the size of a call is that of its `input`";
+            let problem = out.report(code::TX, &size.key, message, "no effect", "remove `size`");
+            problem.add_related(&call.key, "call set here");
+            return None;
+        }
+        (Some(call), None) if raw.common.checked.value() == Some(true) => {
+            let message = "a checked load sends transfers, because the effect of a call is unknown";
+            return out.reject(
+                code::TX,
+                &call.key,
+                message,
+                "cannot be checked",
+                "remove `call` or `checked`",
+            );
+        }
+        (Some(call), None) => Some(validate_contract_call(ctx, call, raw.input.as_ref(), out)?),
+        (None, _) => None,
+    };
+    let load = validate_common_load(ctx, timeline, &raw.common, &ctx.key, out)?;
+    Some(Action::Load(Load {
+        id: ctx.id.clone(),
+        duration: Some(duration?),
+        size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
+        call,
+        ..load
+    }))
+}
+
+/// Validates the top-level `[load]`, against the network's initial state.
+pub(super) fn validate_steady_load(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    raw: &At<raw::SteadyLoad>,
+    out: &mut Reporter<'_>,
+) -> Option<Load> {
+    require_transactions(ctx.net, &raw.key, out)?;
+    validate_common_load(ctx, timeline, raw, &raw.key, out)
+}
+
+/// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
+fn validate_common_load(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    raw: &raw::SteadyLoad,
+    key: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<Load> {
+    let rate = raw.rate.as_ref().and_then(|At { value: rate, at, .. }| {
+        if *rate > 0.0 && *rate <= 1_000_000.0 {
+            return Some(*rate);
+        }
+        let message =
+            format!("`rate` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
+        out.push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
+        None
+    });
+    let size = out.number_or(&raw.size, "size", 32..=65_536, 64);
+    let nodes = select_recipients(ctx, timeline, raw.nodes.as_ref(), key, out)?;
+    let checked = raw.checked.as_ref().filter(|checked| checked.value);
+    if let Some(checked) = checked
+        && ctx.net.chain?.workload(&ctx.plan.network).is_none()
+    {
+        let help =
+            "remove `checked`; a chain definition needs the query `read_key`, and either `tx` or `send_tx.commits`";
+        return out.reject_on_chain(
+            &checked.key,
+            "trialnet can read neither keys nor balances from this chain",
+            help,
+        );
+    }
+    Some(Load {
+        checked: checked.is_some(),
+        id: Load::WHOLE_RUN_ID.to_owned(),
+        rate: rate?,
+        duration: None,
+        size: usize::try_from(size?).ok()?,
+        call: None,
+        nodes: ctx.net.names(&nodes),
+    })
+}
+
+pub(super) fn validate_tx(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    tx: &At<raw::Tx>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    require_transactions(ctx.net, &ctx.key, out)?;
+    let input = tx.input.as_ref();
+    check_call_input(input, &tx.present, out)?;
+    let body = match tx
+        .present
+        .among(&["value", "power", "code", "call", "message", "transfer"])
+        .as_slice()
+    {
+        [("value", _)] => tx
+            .value
+            .value
+            .as_ref()
+            .and_then(|value| validate_tx_value(ctx.net, value, out)),
+        [("power", _)] => tx
+            .power
+            .as_ref()
+            .and_then(|power| validate_tx_power(ctx.net, timeline, power, out)),
+        [("code", _)] => tx.code.as_ref().and_then(|code| validate_tx_code(ctx.net, code, out)),
+        [("message", _)] => tx
+            .message
+            .as_ref()
+            .and_then(|message| validate_tx_messages(ctx, message, tx.from.as_ref(), out)),
+        [("transfer", _)] => tx
+            .transfer
+            .as_ref()
+            .and_then(|transfer| super::expect::ibc::validate_transfer(ctx, transfer, out)),
+        [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
+        several => {
+            let message = match several {
+                [] => "`tx` requires one of `value`, `power`, `message`, `transfer`, `code` or `call`",
+                _ => "`value`, `power`, `message`, `transfer`, `code` and `call` are mutually exclusive",
+            };
+            let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
+                        to = 20 } }`";
+            out.reject(code::TX, &ctx.key, message, "in this `tx`", help)
+        }
+    };
+    if let Some(from) = tx.from.as_ref().filter(|_| !tx.present.has("message")) {
+        let help = "add `message`, or remove `from`";
+        return out.reject(code::TX, &from.key, "`from` requires `message`", "no effect", help);
+    }
+    let node = match &tx.node {
+        Some(name) => {
+            let node = resolve_node(ctx.net, name, out)?;
+            require_running(ctx, timeline, &[node].into(), &name.at, out)?;
+            node
+        }
+        None => *select_recipients(ctx, timeline, None, &ctx.key, out)?.first()?,
+    };
+    Some(Action::Tx(Tx {
+        id: ctx.id.clone(),
+        body: body?,
+        node: ctx.net.name(node),
+    }))
+}
+
+/// Returns the top-level `[load]` as a background step. It is the last step, so that the others keep the numbers that
+/// they have in the file.
+pub(super) fn plan_steady_load(
+    ctx: &StepContext<'_>,
+    at: &At<raw::SteadyLoad>,
+    load: Load,
+    out: &mut Reporter<'_>,
+) -> Option<Step> {
+    if let Some(step) = ctx.api_outage_step() {
+        let message = format!("`[load]` needs the API server to reach the nodes, but step {step} causes an API outage");
+        let help = "use `load` steps that finish before the outage";
+        return out.reject(code::API_OUTAGE, &at.key, message, "needs the API server", help);
+    }
+    Some(Step {
+        index: ctx.plan.steps.len(),
+        id: Some(load.id.clone()),
+        name: None,
+        when: None,
+        during: None,
+        change: None,
+        continue_on_failure: false,
+        background: true,
+        allow: Vec::new(),
+        line: out.line(&at.key),
+        action: Action::Load(load),
+    })
+}
+
+fn validate_tx_value(net: &CheckedNetwork, value: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
+    let fits = value.split_once('=').is_some_and(|(key, rest)| {
+        let plain = |text: &str| !text.is_empty() && text.len() <= 1000 && !text.contains(['=', ':', '"', '\\']);
+        plain(key) && plain(rest) && key != "val" && value.chars().all(|letter| letter.is_ascii_graphic())
+    });
+    // A `send_tx` query builds the transaction from any text.
+    if fits
+        || net
+            .plan
+            .network
+            .queries()
+            .is_some_and(|queries| queries.send_tx.is_some())
+    {
+        return Some(TxBody::Raw(value.value.clone()));
+    }
+    let message = format!("invalid transaction \"{value}\"");
+    let help = "use printable ASCII with exactly one `=` and no spaces, `:` or quotes; to change a validator, use \
+             `power`";
+    out.reject(code::TX, &value.at, message, "expected `key=value`", help)
+}
+
+/// Validates `tx.message` and `tx.from`. Only the chain's binary can check the fields of a message.
+fn validate_tx_messages(
+    ctx: &StepContext<'_>,
+    message: &At<serde_json::Value>,
+    from: Option<&At<String>>,
+    out: &mut Reporter<'_>,
+) -> Option<TxBody> {
+    if ctx.net.chain?.capabilities().messages.is_none() {
+        let help = "send a `value`, or call the chain's own tool in a `run` step";
+        return out.reject_on_chain(&message.key, "this chain does not take messages as JSON", help);
+    }
+    let rendered = check_template(&message.at, ctx.step_variables(None)?.render_json(message), out)?;
+    let is_complete = !rendered.as_str().is_some_and(|text| text.contains(PLACEHOLDER));
+    if let Some(reason) = parse_messages(rendered).err().filter(|_| is_complete) {
+        let help = "write `message = { \"@type\" = \"/cosmos.bank.v1beta1.MsgSend\", … }`";
+        return out.reject(code::TX, &message.at, reason, "invalid message", help);
+    }
+    let accounts = &ctx.plan.network.overrides.accounts;
+    let Some(from) = from.filter(|from| accounts.contains_key(&from.value)) else {
+        let at = from.map_or(&message.key, |from| &from.at);
+        let text = "`from` must name the account that signs";
+        let help = "declare `accounts.alice = \"1000000stake\"` in `[network]`, and set `from = \"alice\"`";
+        return out.reject(code::TX, at, text, "no such account", help);
+    };
+    Some(TxBody::Messages(Messages {
+        from: from.value.clone(),
+        template: message.value.clone(),
+    }))
+}
+
+fn validate_tx_power(
+    net: &CheckedNetwork,
+    timeline: &mut Timeline,
+    power: &At<raw::TxPower>,
+    out: &mut Reporter<'_>,
+) -> Option<TxBody> {
+    require_of_network(net, need::KEYS, "a change of voting power", &power.key, out)?;
+    let message = "a `tx` step cannot change the validators of a defined chain";
+    forbid_defined(net, &power.key, message, "use a `validators` step", out)?;
+    if net.plan.network.consensus.has_equal_votes() {
+        let message = "a transaction cannot change this chain's validators, which are added and removed by vote";
+        let help = "use a `validators` step: `validators = { add = [\"full-0\"] }`";
+        return out.reject_on_chain(&power.key, message, help);
+    }
+    let index = resolve_node(net, power.validator.as_ref()?, out)?;
+    let at = &power.to.as_ref()?.at;
+    require_not_jailed(net, timeline, index, at, out)?;
+    let to = out.number_in_range(&power.to, "to", 0, MAX_POWER)?;
+    let name = net.name(index);
+    let others: u64 = timeline.powers.iter().sum::<u64>() - timeline.powers[index];
+    let (message, help) = if to == 0 && timeline.powers[index] == 0 {
+        (
+            format!("`{name}` is not a validator at this step, and removing an unknown validator halts every node"),
+            "give it voting power first, or remove a different node",
+        )
+    } else if to == 0 && others == 0 {
+        (
+            format!("cannot remove `{name}`: it is the last validator"),
+            "give another node voting power first",
+        )
+    } else if to == timeline.powers[index] {
+        let message = format!(
+            "`{name}` already has this voting power, so trialnet cannot tell when the transaction takes effect; \
+             if a later update of this validator lands in the same block, every node halts"
+        );
+        (message, "set a different power, or remove this step")
+    } else {
+        timeline.powers[index] = to;
+        return Some(TxBody::Power {
+            validator: name,
+            power: to,
+        });
+    };
+    out.reject(code::TX, at, message, "would break the chain", help)
+}
+
+/// Validates `tx.code`, the bytecode of a contract to deploy.
+fn validate_tx_code(net: &CheckedNetwork, code: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
+    require_contracts(net, code, out)?;
+    Some(TxBody::Code(hex_digits(code, out)?))
+}
+
+/// Validates a contract call. Earlier steps must deploy the contract and wait for the deployment.
+fn validate_contract_call(
+    ctx: &StepContext<'_>,
+    call: &At<String>,
+    input: Option<&At<String>>,
+    out: &mut Reporter<'_>,
+) -> Option<Call> {
+    require_contracts(ctx.net, call, out)?;
+    resolve_ref(ctx, call, RefKind::Tx, out)?;
+    let named = ctx.plan.steps.iter().find_map(|step| match &step.action {
+        Action::Tx(Tx { id, body, .. }) if *id == call.value => Some(body),
+        _ => None,
+    });
+    // A step that is missing from the plan has already been reported.
+    if !matches!(named, None | Some(TxBody::Code(_))) {
+        let message = format!("step `{call}` does not deploy a contract");
+        let help = "refer to a step with `tx = { code = \"0x…\" }`";
+        return out.reject(code::TX, &call.at, message, "not a contract", help);
+    }
+    let condition = Condition::Tx { of: call.value.clone() };
+    let awaited = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition);
+    if named.is_some() && !ctx.plan.steps.iter().any(awaited) {
+        let message = format!("no step waits for contract `{call}` to be deployed");
+        let help = format!(
+            "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{call}\" }}` before \
+             this step"
+        );
+        return out.reject(code::TX, &call.at, message, "may not be deployed yet", help);
+    }
+    let input = match input {
+        Some(input) => hex_digits(input, out)?,
+        None => String::new(),
+    };
+    Some(Call {
+        contract: call.value.clone(),
+        input,
+    })
+}
+
+/// Reports an `input` without a `call`. `keys` are the keys of the enclosing table.
+fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Reporter<'_>) -> Option<()> {
+    let Some(input) = input.filter(|_| !keys.has("call")) else {
+        return Some(());
+    };
+    let message = "`input` requires `call`";
+    let help = "add `call`, or remove `input`";
+    out.reject(code::TX, &input.key, message, "no effect", help)
+}
+
+/// Rejects the Ethereum transactions at `at`, unless the chain definition's genesis funds their senders and has the
+/// chain ID for which trialnet signs them.
+fn require_funded_senders(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
+    let definition = net.plan.network.definition.as_ref()?;
+    let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
+        .into_iter()
+        .find(|name| !definition.mentions(name))
+    else {
+        return Some(());
+    };
+    let message = format!("no template of the chain definition uses `{name}`, so nodes would refuse transactions");
+    let help = "in the genesis, set `alloc` to `{{ genesis_alloc | tojson }}` and `chainId` to `{{ network_id }}`; \
+                or add `send_tx` to `[queries]`";
+    out.reject(code::UNSUPPORTED, at, message, "needs funded senders", help)
+}
+
+fn require_contracts(net: &CheckedNetwork, at: &At<String>, out: &mut Reporter<'_>) -> Option<()> {
+    let can_sign = net.plan.network.queries().is_none_or(Queries::signs_ethereum_txs);
+    if net.chain?.capabilities().contracts.is_some() && can_sign {
+        return Some(());
+    }
+    let message = "contracts are only supported on Ethereum";
+    let help = "send a `value`, or use `chain = \"ethereum\"`";
+    out.reject_on_chain(&at.key, message, help)
+}
+
+/// Validates `0x`-prefixed hex and returns the digits without the prefix.
+fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
+    let bytes = text.value.strip_prefix("0x").map(hex::decode);
+    if let Some(Ok(bytes)) = bytes
+        && (1..=MAX_CODE_BYTES).contains(&bytes.len())
+    {
+        return Some(hex::encode(bytes));
+    }
+    let message = format!("expected 1 to {MAX_CODE_BYTES} bytes in hexadecimal");
+    let help = "write `0x` followed by two hex digits per byte";
+    out.reject(code::TX, &text.at, message, "invalid hex data", help)
+}
+
+/// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
+fn require_transactions(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if net.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
+        require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
+    }
+    if net.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
+        return require_funded_senders(net, at, out);
+    }
+    if !net.plan.network.queries().is_none_or(Queries::can_send_tx) {
+        return reject_missing_query("send_tx", at, out);
+    }
+    if net
+        .chain
+        .is_none_or(|chain| chain.capabilities().transactions.is_some())
+    {
+        return Some(());
+    }
+    let help = "remove this key, or send transactions with an external tool during the run";
+    out.reject_on_chain(at, "trialnet cannot build transactions for this chain", help)
+}
