@@ -31,21 +31,21 @@ impl Chain {
 
 /// Listens on one port for each node and prints the addresses. Returns when standard input is closed.
 pub(crate) async fn serve(plan: &Plan) -> io::Result<()> {
-    let validators = Vec::from_iter(
-        plan.network
-            .nodes
-            .iter()
-            .filter(|node| node.power > 0)
-            .filter_map(|node| {
-                let key = trialnet_chain::validator_key(
-                    trialnet_chain::chain_by_name(&plan.network.chain),
-                    plan,
-                    &BTreeMap::new(),
-                    &node.name,
-                )?;
-                Some(json!({ "address": key.address, "pub_key": { "value": key.public }, "voting_power": node.power }))
-            }),
-    );
+    let validators: Vec<_> = plan
+        .network
+        .nodes
+        .iter()
+        .filter(|node| node.power > 0)
+        .filter_map(|node| {
+            let key = trialnet_chain::validator_key(
+                trialnet_chain::chain_by_name(&plan.network.chain),
+                plan,
+                &BTreeMap::new(),
+                &node.name,
+            )?;
+            Some(json!({ "address": key.address, "pub_key": { "value": key.public }, "voting_power": node.power }))
+        })
+        .collect();
     let chain = Arc::new(Chain {
         start: Instant::now(),
         block_time: plan.network.block_time,
@@ -103,7 +103,9 @@ async fn query(
             "node_info": { "network": "simulated", "version": "0.1.0" },
             "sync_info": { "latest_block_height": height, "latest_block_hash": hash(height), "catching_up": false },
         }),
-        "blockchain" => json!({ "block_metas": Vec::from_iter((number("minHeight")..=number("maxHeight")).map(meta)) }),
+        "blockchain" => {
+            json!({ "block_metas": (number("minHeight")..=number("maxHeight")).map(meta).collect::<Vec<_>>() })
+        }
         "block" => {
             let txs = lock(&chain.txs).remove(&height);
             json!({ "block": { "data": { "txs": txs }, "evidence": { "evidence": [] } } })

@@ -61,7 +61,7 @@ const OPTIONAL: &[Benchmark] = &[
 
 /// Returns the names of the benchmarks, for help and error messages.
 pub(crate) fn list() -> String {
-    let names = |all: &[Benchmark]| Vec::from_iter(all.iter().map(|(name, _)| *name)).join(", ");
+    let names = |all: &[Benchmark]| all.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
     format!(
         "Benchmarks:\n  by default: {}\n  if named: {}",
         names(DEFAULT),

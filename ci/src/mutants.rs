@@ -78,7 +78,7 @@ fn test_selected(filters: &[&str], resume: bool) -> Result<String> {
     let mut accepted = read_accepted()?;
     accepted.retain(is_selected);
     let mut mutants = list::list_mutants()?;
-    let packages = BTreeSet::from_iter(mutants.iter().map(|mutant| mutant.package.clone()));
+    let packages: BTreeSet<_> = mutants.iter().map(|mutant| mutant.package.clone()).collect();
     mutants.retain(|mutant| is_selected(&mutant.name));
     if mutants.is_empty() {
         return Err("no mutant matches the filter".into());
@@ -91,7 +91,10 @@ fn test_selected(filters: &[&str], resume: bool) -> Result<String> {
             .get(name)
             .is_some_and(|last| !last.is_missed() || accepted.contains(name))
     };
-    let pending = Vec::from_iter(mutants.iter().filter(|mutant| !(resume && is_settled(&mutant.name))));
+    let pending: Vec<_> = mutants
+        .iter()
+        .filter(|mutant| !(resume && is_settled(&mutant.name)))
+        .collect();
     if !pending.is_empty() {
         let build = build::build_tests(&dir, &packages, &pending)?;
         test_mutants(&build, &pending, &previous, &journal)?;

@@ -55,9 +55,12 @@ fn find_in_download(entry: &Path, download: &Download) -> Result<PathBuf, String
     let root = if is_archive { &archive } else { entry };
     let programs = list_executables(root).map_err(|error| error.to_string())?;
     let wanted = download.file.as_deref().unwrap_or_else(|| download.program_name());
-    let names = Vec::from_iter(programs.iter().filter_map(|path| path.strip_prefix(root).ok()));
+    let names: Vec<_> = programs
+        .iter()
+        .filter_map(|path| path.strip_prefix(root).ok())
+        .collect();
     let is_wanted = |name: &&Path| name.ends_with(wanted.trim_start_matches("./"));
-    let mut chosen = Vec::from_iter(names.iter().copied().filter(is_wanted));
+    let mut chosen: Vec<_> = names.iter().copied().filter(is_wanted).collect();
     if !is_archive || chosen.is_empty() && download.file.is_none() {
         chosen.clone_from(&names);
     }
@@ -67,7 +70,7 @@ fn find_in_download(entry: &Path, download: &Download) -> Result<PathBuf, String
         (None, []) => format!("no program {wanted}"),
         (None, _) => "several programs".to_owned(),
     };
-    let names = Vec::from_iter(names.iter().map(|name| name.to_string_lossy()));
+    let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
     let known = match names.is_empty() {
         true => String::new(),
         false => format!(" (it has {})", list(&names, MAX_LISTED)),

@@ -306,7 +306,7 @@ mod tests {
         for line in [&format!("{REACHED}{}", "x".repeat(MAX_OUTPUT)), REACHED, FAILED, FAILED] {
             assertions.push(line);
         }
-        assert_eq!(Vec::from_iter(assertions.lines.lines().skip(1)), [FAILED]);
+        assert_eq!(assertions.lines.lines().skip(1).collect::<Vec<_>>(), [FAILED]);
     }
 
     #[tokio::test]

@@ -79,7 +79,10 @@ impl Transactions for Kvstore {
     }
 
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        let txs = Vec::from_iter(numbers.iter().map(|n| load_tx(plan.seed, &load.id, *n, load.size)));
+        let txs: Vec<_> = numbers
+            .iter()
+            .map(|n| load_tx(plan.seed, &load.id, *n, load.size))
+            .collect();
         Box::pin(async move { rpc.send_txs(&txs).await })
     }
 }

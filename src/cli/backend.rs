@@ -185,7 +185,7 @@ mod tests {
             let options = crate::run::options(BackendKind::Kubernetes, Some(1));
             let text = format!("[network]\nchain = 'devnode'\nvalidators = 4\n{rest}");
             let runs = trialnet_scenario::load_all_text("test.toml", &text, &options).unwrap();
-            Vec::from_iter(used_features(runs[0].plan.first()))
+            used_features(runs[0].plan.first()).into_iter().collect::<Vec<_>>()
         };
         let default = [Feature::NetworkPolicy, Feature::DisruptionBudget, Feature::Volumes];
         assert_eq!(features(""), default);

@@ -313,7 +313,7 @@ impl Launch {
             });
         }
         let results = trialnet_engine::run_networks(setups).await;
-        let leftovers = Vec::from_iter(results.into_iter().flat_map(|finished| finished.leftovers));
+        let leftovers: Vec<_> = results.into_iter().flat_map(|finished| finished.leftovers).collect();
         let server = lock(outputs).server.take();
         // Setting the leftovers lets `trialnet down` return, and nothing may be left by then.
         if let Some(server) = &server {

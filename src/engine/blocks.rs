@@ -146,7 +146,7 @@ pub(crate) fn start_block_requests(network: &Arc<Network>) -> watch::Receiver<Se
 /// share of the hash rate, but none waits for more than two rounds.
 fn choose_miners(plan: &Plan) -> impl Iterator<Item = NodeName> + use<> {
     let validators = plan.network.nodes.iter().filter(|node| node.power > 0);
-    let mut miners = Vec::from_iter(validators.map(|node| node.name.clone()));
+    let mut miners: Vec<_> = validators.map(|node| node.name.clone()).collect();
     let mut random = ChaCha8Rng::seed_from_u64(plan.seed);
     let rounds = std::iter::from_fn(move || {
         miners.sort_by_cached_key(|_| random.next_u64());

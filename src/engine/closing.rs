@@ -70,7 +70,7 @@ impl<'a> ClosingAudit<'a> {
             // A request for a single height may follow the chain's tip forever.
             let remaining =
                 |request: &AuditRequest| (request.heights.len(), request.heights.iter().rev().nth(1).copied());
-            let current = Vec::from_iter(requests.iter().map(remaining));
+            let current: Vec<_> = requests.iter().map(remaining).collect();
             if current != previous {
                 previous = current;
                 progressed = Instant::now();
@@ -195,16 +195,19 @@ pub(crate) async fn shut_down(network: &Network) {
         .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
         .await;
     let is_searched = |name: &NodeName| network.logs.is_searched(name);
-    let services = Vec::from_iter(
-        network
-            .plan
-            .services
-            .iter()
-            .map(|service| service.name.clone())
-            .filter(is_searched),
-    );
-    let running =
-        move |judge: &Judge| Vec::from_iter(services.into_iter().filter(|name| !judge.view().has_exited(name)));
+    let services: Vec<_> = network
+        .plan
+        .services
+        .iter()
+        .map(|service| service.name.clone())
+        .filter(is_searched)
+        .collect();
+    let running = move |judge: &Judge| {
+        services
+            .into_iter()
+            .filter(|name| !judge.view().has_exited(name))
+            .collect::<Vec<_>>()
+    };
     stop_all(network, &network.engine.query(running).await).await;
 }
 

@@ -33,7 +33,7 @@ const PARTIAL: &str = ".partial-";
 /// `infra/checksum` if a file differs from its `sha256`, and `infra/download` for any other failure.
 pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), InfraError> {
     let programs = chain.plan_programs(plan).into_iter().flat_map(|(_, programs)| programs);
-    for (_, program) in Vec::from_iter(programs.flatten()) {
+    for (_, program) in programs.flatten().collect::<Vec<_>>() {
         let is_replaced =
             |name: &str| plan.backend == BackendKind::Kubernetes && plan.kubernetes.images.contains_key(name);
         if let Program::Chain {

@@ -258,7 +258,7 @@ impl Logs {
             .sources
             .iter()
             .filter(|source| step.is_none() && !source.patterns.is_empty());
-        let mut others = BTreeSet::from_iter(others.map(|source| &source.node));
+        let mut others: BTreeSet<_> = others.map(|source| &source.node).collect();
         others.retain(|node| !search.nodes.contains(*node));
         let reading = async {
             let mut gaps = self

@@ -70,7 +70,14 @@ impl Prepared {
         if step.change.is_some() || matches!(step.action, Action::Resource(_)) {
             let states = step.change.as_ref().and_then(|change| change.group.clone());
             self.objects
-                .add_states(Vec::from_iter(states), plan, chain, deployer, addresses, outputs)
+                .add_states(
+                    states.into_iter().collect::<Vec<_>>(),
+                    plan,
+                    chain,
+                    deployer,
+                    addresses,
+                    outputs,
+                )
                 .await?;
             let shared = NetworkVariables::new(chain, plan, addresses, outputs).shared;
             self.objects

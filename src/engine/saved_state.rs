@@ -25,7 +25,7 @@ async fn describe_state(network: &Network) -> Option<Manifest> {
     let is_gateway = |name: &str| plan.service(name).is_some_and(|service| service.is_gateway);
     let targets = plan.target_names().enumerate();
     let saved = targets.filter(|(index, name)| started.contains(*name) && !plan.is_twin(*index) && !is_gateway(name));
-    let names = Vec::from_iter(saved.map(|(_, name)| name.clone()));
+    let names: Vec<_> = saved.map(|(_, name)| name.clone()).collect();
     let heights = network.engine.query(move |judge| {
         names
             .iter()

@@ -158,7 +158,11 @@ impl Excuses {
             Record::InfraError(error) if is_exhaustion(error.code().into()) => self.listed.push(Excuse {
                 cause: Cause::Exhaustion,
                 description: error.message().to_owned(),
-                nodes: Vec::from_iter(error.node().and_then(|name| view.nodes.id_of(name))),
+                nodes: error
+                    .node()
+                    .and_then(|name| view.nodes.id_of(name))
+                    .into_iter()
+                    .collect(),
                 from: view.run.now().since(DETECTION_DELAY),
                 until: None,
             }),

@@ -67,7 +67,7 @@ pub(crate) fn rank_findings(view: &View, mut entries: Vec<FindingEntry>) -> Vec<
             entry.draft.node,
         )
     });
-    let mut findings = Vec::from_iter(entries.iter().map(|entry| to_finding(view, entry)));
+    let mut findings: Vec<_> = entries.iter().map(|entry| to_finding(view, entry)).collect();
     if let Some(first) = entries.first().filter(|first| lacks_progress(&first.draft)) {
         if let Some(fatal) = find_fatal_error(view, first) {
             findings.insert(0, to_finding(view, &fatal));
@@ -139,15 +139,18 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
         .iter()
         .filter_map(|tracked| Some((tracked.revert_verified()?, tracked)));
     let last = ended.filter(|(at, _)| *at <= draft.detected).max_by_key(|(at, _)| *at);
-    let mut lines = Vec::from_iter(last.map(|(at, tracked)| {
-        let targets = join_list(tracked.targets().iter().map(|i| view.nodes[*i].name().clone()));
-        let ago = format_duration(draft.detected.since(at));
-        format!(
-            "last fault: {} `{}` on {targets}, ended {ago} earlier",
-            tracked.fault().keyword(),
-            tracked.fault().id
-        )
-    }));
+    let mut lines: Vec<_> = last
+        .map(|(at, tracked)| {
+            let targets = join_list(tracked.targets().iter().map(|i| view.nodes[*i].name().clone()));
+            let ago = format_duration(draft.detected.since(at));
+            format!(
+                "last fault: {} `{}` on {targets}, ended {ago} earlier",
+                tracked.fault().keyword(),
+                tracked.fault().id
+            )
+        })
+        .into_iter()
+        .collect();
     let mut nodes = view.nodes.ids_where(|i| view.nodes[i].started());
     nodes.sort_by_key(|i| draft.node != Some(*i));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
@@ -167,7 +170,11 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
 }
 
 fn describe_state(node: &NodeTrack) -> String {
-    let mut parts = Vec::from_iter(node.height().map(|height| format!("height {height}")));
+    let mut parts: Vec<_> = node
+        .height()
+        .map(|height| format!("height {height}"))
+        .into_iter()
+        .collect();
     match (node.polls().rpc_failure(), node.polls().last()) {
         _ if node.process().alive() == Some(false) => parts.push("not running".to_owned()),
         (Some(streak), _) => parts.push(describe_cause(streak.cause).to_owned()),

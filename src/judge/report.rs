@@ -37,7 +37,11 @@ impl Judge {
             entries.push(FindingEntry::new(draft, view.faults.active_ids()));
         }
         let findings = rank_findings(view, entries);
-        let checks = Vec::from_iter(self.conclude_checks().into_iter().map(|check| check.into_report(view)));
+        let checks: Vec<_> = self
+            .conclude_checks()
+            .into_iter()
+            .map(|check| check.into_report(view))
+            .collect();
         let steps = view.run.plan().steps.iter().filter(|step| step.remote().is_none());
         let faults = view
             .faults

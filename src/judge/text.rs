@@ -13,5 +13,5 @@ pub(crate) fn format_duration(time: Ms) -> String {
 
 /// Joins items with commas, shortening a long list to its first items and a count.
 pub(crate) fn join_list(items: impl IntoIterator<Item = String>) -> String {
-    trialnet_model::list(&Vec::from_iter(items), 8)
+    trialnet_model::list(&items.into_iter().collect::<Vec<_>>(), 8)
 }

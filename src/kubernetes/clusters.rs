@@ -312,7 +312,9 @@ impl Deployer for Clusters {
         let left = join_all(removals.collect_vec()).await.into_iter().zip(&self.members);
         let describe = |(left, member): (Vec<String>, &Member)| {
             let prefix = (member.context.as_ref()).map_or_else(String::new, |context| format!("context {context}: "));
-            Vec::from_iter(left.iter().map(|resource| format!("{prefix}{resource}")))
+            left.iter()
+                .map(|resource| format!("{prefix}{resource}"))
+                .collect::<Vec<_>>()
         };
         left.flat_map(describe).collect()
     }

@@ -304,7 +304,10 @@ impl Deployer for Kubernetes {
             .with_view(NamespaceView::describe_pending)
             .unwrap_or_else(|| {
                 let connections = lock(&self.0.connections);
-                let pending = Vec::from_iter(connections.iter().filter_map(ConnectionWatch::describe_pending));
+                let pending: Vec<_> = connections
+                    .iter()
+                    .filter_map(ConnectionWatch::describe_pending)
+                    .collect();
                 match pending.is_empty() {
                     true => {
                         "all containers are running, but a node's process or a node agent has not started".to_owned()

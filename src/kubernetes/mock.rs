@@ -129,7 +129,11 @@ impl FakeProgram {
     /// Returns the arguments of each call that contains `text`, in sorted order.
     pub(super) fn calls_with(&self, text: &str) -> Vec<String> {
         let calls = std::fs::read_to_string(self.dir.path().join("calls")).unwrap();
-        let mut calls = Vec::from_iter(calls.lines().filter(|call| call.contains(text)).map(str::to_owned));
+        let mut calls: Vec<_> = calls
+            .lines()
+            .filter(|call| call.contains(text))
+            .map(str::to_owned)
+            .collect();
         calls.sort();
         calls
     }

@@ -332,7 +332,13 @@ mod tests {
             request.ports[0].wildcard_bind = true;
         }
         let addresses = in_slot(126, Path::new("/h"), &requests, &links, false).unwrap();
-        let numbers = |port: &str| BTreeSet::from_iter(addresses.nodes.values().map(|node| node.ports[port]));
+        let numbers = |port: &str| {
+            addresses
+                .nodes
+                .values()
+                .map(|node| node.ports[port])
+                .collect::<BTreeSet<_>>()
+        };
         assert_eq!((numbers("p2p").len(), numbers("rpc").len()), (2, 1));
         assert!(!numbers("p2p").contains(&addresses.links[&links[0]].port()));
         assert_eq!(addresses.nodes["n-1"].advertised["p2p"].port(), 21_756);

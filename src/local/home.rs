@@ -26,7 +26,7 @@ pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), Infra
     if missing.is_empty() {
         return Ok(());
     }
-    let message = Vec::from_iter(missing).join("; ");
+    let message = missing.into_iter().collect::<Vec<_>>().join("; ");
     Err(InfraError::new(InfraCode::BinaryNotFound, message))
 }
 

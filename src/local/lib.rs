@@ -262,7 +262,7 @@ impl Shared {
         for (name, server) in lock(&self.disk_servers).iter() {
             nodes.insert(server.pid(), (name.clone(), "disk server".to_owned()));
         }
-        for (group, wait) in meter.find_starved(&Vec::from_iter(nodes.keys().copied())) {
+        for (group, wait) in meter.find_starved(&nodes.keys().copied().collect::<Vec<_>>()) {
             let (node, component) = nodes[&group].clone();
             self.record(Record::CpuWait { node, component, wait });
         }

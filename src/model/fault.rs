@@ -2,12 +2,12 @@
 //!
 //! The engine applies these actions. All other code reads only their [`Impact`].
 
-#![warn(clippy::wildcard_enum_match_arm)]
-
 pub mod clock;
 pub mod disk;
+#[warn(clippy::wildcard_enum_match_arm)]
 mod disruption;
 pub mod dns;
+#[warn(clippy::wildcard_enum_match_arm)]
 mod impact;
 pub mod link;
 pub mod misbehave;

@@ -182,7 +182,7 @@ impl Results {
 
     /// Returns the groups with the new ones first.
     fn ranked_groups(&self) -> Vec<&Group> {
-        let mut groups = Vec::from_iter(self.groups.values());
+        let mut groups: Vec<_> = self.groups.values().collect();
         groups.sort_by_key(|group| (!group.example.blames_chain, self.known.contains(&group.example.id)));
         groups
     }
@@ -220,7 +220,7 @@ impl Results {
                 .filter(|path| dir.join(path).exists());
             json!({
                 "failure": group.example, "label": self.label(&group.example), "count": group.seeds.len(),
-                "rate": describe_rate(group), "file": scenario_path(&group.example.id), "runs": Vec::from_iter(runs),
+                "rate": describe_rate(group), "file": scenario_path(&group.example.id), "runs": runs.into_iter().collect::<Vec<_>>(),
             })
         };
         let describe_feature = |feature: &Feature| {

@@ -465,13 +465,17 @@ impl Summary<'_> {
         let moves_key = |index| (plan.upgrades()).any(|(step, upgrade)| step.index == index && upgrade.keys.is_some());
         let begun = (report.upgrades.iter()).filter(|upgrade| !upgrade.nodes.is_empty() && !moves_key(upgrade.step));
         self.push_list("upgrades", begun.take(MAX_FAULTS).map(format_upgrade));
-        let mixed = Vec::from_iter(report.mixed_versions.iter().map(|mixed| {
-            let versions = mixed.versions.join(" and ");
-            match mixed.to_ms {
-                Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
-                None => format!("{versions} until the end"),
-            }
-        }));
+        let mixed: Vec<_> = report
+            .mixed_versions
+            .iter()
+            .map(|mixed| {
+                let versions = mixed.versions.join(" and ");
+                match mixed.to_ms {
+                    Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
+                    None => format!("{versions} until the end"),
+                }
+            })
+            .collect();
         if !mixed.is_empty() {
             self.push_row("", &format!("mixed versions: {}", mixed.join(", ")), 2);
         }
@@ -529,9 +533,9 @@ fn format_finality(finality: &FinalityReport) -> String {
         0 => "no reorg was observed".to_owned(),
         reorgs => {
             let depth = count(finality.max_reorg_depth, "block");
-            let mut nodes = Vec::from_iter(&finality.reorg_depths);
+            let mut nodes: Vec<_> = finality.reorg_depths.iter().collect();
             nodes.sort_by_key(|(_, depth)| std::cmp::Reverse(**depth));
-            let nodes = Vec::from_iter(nodes.iter().map(|(node, depth)| format!("{node}: {depth}")));
+            let nodes: Vec<_> = nodes.iter().map(|(node, depth)| format!("{node}: {depth}")).collect();
             format!(
                 "{}, at most {depth} deep ({})",
                 count(reorgs, "reorg"),

@@ -104,9 +104,9 @@ mod tests {
         let rows = table
             .lines()
             .skip(1)
-            .map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
         assert_eq!(
-            Vec::from_iter(rows),
+            rows.into_iter().collect::<Vec<_>>(),
             [
                 "setup jobs and files 0.10s 0.10s",
                 "image load 2.00s 2.10s",

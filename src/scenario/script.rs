@@ -186,7 +186,7 @@ impl Script {
         let begun = self.merge_steps(position.planned_steps, |entry| {
             (!entry.was_skipped).then(|| entry.text.clone())
         });
-        let mut steps = Vec::from_iter(begun.iter().map(StepText::without_quorum_errors));
+        let mut steps: Vec<_> = begun.iter().map(StepText::without_quorum_errors).collect();
         texts.push(text.clone());
         steps.extend(texts.clone());
         let index = steps.len() - 1;

@@ -78,7 +78,7 @@ impl Host {
     fn expect_of(&self, child: Child, code: i32, text: &str) {
         let output = child.wait_with_output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let words = Vec::from_iter(printed.split_whitespace()).join(" ");
+        let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
         let words = words.replace(self.0.path().to_str().unwrap(), "");
         assert_eq!(output.status.code(), Some(code), "{printed}");
         assert!(words.contains(text), "`{text}` is missing in:\n{printed}");
@@ -104,7 +104,7 @@ impl Server {
         std::thread::spawn(move || {
             for stream in listener.incoming().map(Result::unwrap) {
                 let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-                let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
                 drop(sender.send((head[0].clone(), stream)));
             }
         });

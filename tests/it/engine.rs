@@ -445,7 +445,10 @@ async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectatio
         })
         .await;
         ended.assert_verdict(verdict);
-        assert_eq!(ended.codes(), Vec::from_iter(fails.then_some(("expect/tx", None))));
+        assert_eq!(
+            ended.codes(),
+            fails.then_some(("expect/tx", None)).into_iter().collect::<Vec<_>>()
+        );
     }
 }
 

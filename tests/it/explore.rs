@@ -49,7 +49,10 @@ fn a_bug_is_found_shrunk_and_then_known() {
     let base = with_hang_guards(&base).replace("[invariants]", "[invariants]\nassertions = true");
     fs::write(dir.join("base.toml"), &base).unwrap();
     let features = run_command(dir, "explore base.toml --list", 0);
-    let mut others = Vec::from_iter(features.lines().filter_map(|line| line.split_whitespace().nth(1)));
+    let mut others: Vec<_> = features
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(1))
+        .collect();
 
     // Runs of the base alone are no evidence.
     fs::write(

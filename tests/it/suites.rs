@@ -84,7 +84,7 @@ fn the_assertions_of_commands_and_of_a_launchers_child_are_read() {
     let verdict = fs::read(dir.path().join("assertions/verdict.json")).unwrap();
     let report: trialnet_model::verdict::Report = serde_json::from_slice(&verdict).unwrap();
     let violations = report.findings.iter().filter(|found| found.code == "safety/assertion");
-    let mut nodes = Vec::from_iter(violations.filter_map(|found| found.node.as_deref()));
+    let mut nodes: Vec<_> = violations.filter_map(|found| found.node.as_deref()).collect();
     nodes.sort_unstable();
     assert_eq!(nodes, ["full-0", "launcher", "validator-0"]);
 }

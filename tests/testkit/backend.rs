@@ -145,7 +145,7 @@ impl Deployer for Memory {
         }
         world.destroyed = true;
         let something = world.tamper == Tamper::LeaveSomething;
-        Vec::from_iter(something.then(|| "something".to_owned()))
+        something.then(|| "something".to_owned()).into_iter().collect()
     }
 }
 

@@ -219,7 +219,7 @@ impl NodeClient for Rpc {
             if first <= last && !self.has_block(first) {
                 return Err(absent(first));
             }
-            let heights = Vec::from_iter((first..=last).take_while(|height| self.has_block(*height)));
+            let heights: Vec<_> = (first..=last).take_while(|height| self.has_block(*height)).collect();
             if self.request_time().is_some() {
                 // Like a client that requests each header separately, several at once.
                 for batch in heights.get(1..).unwrap_or_default().chunks(4) {

@@ -218,7 +218,7 @@ impl World {
                     }
                 }
             }
-            let power = net.power_of(&Vec::from_iter(reached.iter().copied()));
+            let power = net.power_of(&reached.iter().copied().collect::<Vec<_>>());
             if power > best.0 {
                 best = (power, reached);
             }

@@ -33,7 +33,11 @@ pub(super) fn build_tests(dir: &Path, packages: &BTreeSet<String>, mutants: &[&M
         let mut files = BTreeMap::new();
         for of_file in mutants.chunk_by(|a, b| a.file == b.file) {
             let path = of_file[0].file.as_str();
-            let viable = Vec::from_iter(of_file.iter().copied().filter(|mutant| !unviable.contains(&mutant.id)));
+            let viable: Vec<_> = of_file
+                .iter()
+                .copied()
+                .filter(|mutant| !unviable.contains(&mutant.id))
+                .collect();
             files.insert(path, instrument(str::from_utf8(&sources[path])?, &viable)?);
         }
         write_workspace(&workspace, &sources, packages, &files)?;
@@ -55,13 +59,13 @@ pub(super) fn build_tests(dir: &Path, packages: &BTreeSet<String>, mutants: &[&M
             .iter()
             .map(|line| &line["message"])
             .filter(|message| message["level"] == "error");
-        let failed = Vec::from_iter(errors.clone().filter_map(|error| find_mutant(error, &files)));
+        let failed: Vec<_> = errors.clone().filter_map(|error| find_mutant(error, &files)).collect();
         if failed.is_empty() {
-            let errors = String::from_iter(errors.filter_map(|error| error["rendered"].as_str()));
+            let errors: String = errors.filter_map(|error| error["rendered"].as_str()).collect();
             return Err(format!("the build failed:\n{errors}{}", String::from_utf8_lossy(&output.stderr)).into());
         }
         // The type error of one replaced iterator spreads to the others of its function, which enclose it.
-        let failed = Vec::from_iter(mutants.iter().filter(|mutant| failed.contains(&mutant.id)));
+        let failed: Vec<_> = mutants.iter().filter(|mutant| failed.contains(&mutant.id)).collect();
         let nested = failed.chunk_by(|a, b| a.span.start == b.span.start && a.replacement.starts_with("::std::iter"));
         unviable.extend(nested.filter_map(|group| Some(group.last()?.id)));
     }
@@ -109,11 +113,10 @@ fn write_workspace(
     packages: &BTreeSet<String>,
     mutated: &BTreeMap<&str, Instrumented>,
 ) -> Result<()> {
-    let roots = Vec::from_iter(
-        packages
-            .iter()
-            .map(|name| name.replace("trialnet-", "src/") + "/lib.rs"),
-    );
+    let roots: Vec<_> = packages
+        .iter()
+        .map(|name| name.replace("trialnet-", "src/") + "/lib.rs")
+        .collect();
     for (path, original) in sources {
         let mut content = match mutated.get(path.as_str()) {
             Some(file) => file.text.clone().into_bytes(),

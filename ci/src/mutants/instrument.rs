@@ -168,7 +168,7 @@ fn binds_variables(expression: &Expr) -> bool {
 pub(super) fn instrument(source: &str, mutants: &[&Mutant]) -> Result<Instrumented> {
     let mut sites = Sites::default();
     sites.visit_file(&syn::parse_file(source)?);
-    let mut wrappers = Vec::from_iter(mutants.iter().filter_map(|mutant| sites.wrap(source, mutant)));
+    let mut wrappers: Vec<_> = mutants.iter().filter_map(|mutant| sites.wrap(source, mutant)).collect();
     // Outer wrappers come first. A function's body encloses an expression with the same range.
     wrappers.sort_by_key(|wrapper| (Reverse(wrapper.range.len()), !wrapper.after.is_empty()));
     let mut insertions: BTreeMap<usize, Vec<(usize, String)>> = BTreeMap::new();

@@ -87,7 +87,11 @@ fn measure_test<'a>(binary: &'a TestBinary, name: &str) -> Result<Test<'a>> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     let parse_id = |line: &str| line.strip_prefix("reached mutant ")?.parse().ok();
     if !output.status.success() {
-        let message = Vec::from_iter(stderr.lines().filter(|line| parse_id(line).is_none())).join("\n");
+        let message = stderr
+            .lines()
+            .filter(|line| parse_id(line).is_none())
+            .collect::<Vec<_>>()
+            .join("\n");
         return Err(format!("{name} fails without a mutant:\n{message}").into());
     }
     Ok(Test {

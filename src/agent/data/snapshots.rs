@@ -42,7 +42,7 @@ pub(crate) fn read(volume: &Path, file: &str) -> Result<String, InfraError> {
 /// Removes the node's data from a volume. Keeps the relative paths in `keep`, the snapshots, and the volume itself,
 /// which may be a mount point.
 pub fn wipe(volume: &Path, keep: &[String]) -> Result<(), InfraError> {
-    let keep = Vec::from_iter(keep.iter().map(PathBuf::from));
+    let keep: Vec<_> = keep.iter().map(PathBuf::from).collect();
     let wiped = ConfinedDir::create(volume).and_then(|volume| wipe_data(&volume, Path::new(""), &keep));
     wiped.context(InfraCode::Home, format!("cannot wipe {}", volume.display()))
 }

@@ -91,7 +91,9 @@ impl Access {
         }
         let entries = fs_err::read_dir(&self.pod_logs).context(InfraCode::AgentFailed, "cannot list the pods")?;
         let pods = entries.flatten().filter_map(|entry| Pod::from_directory(entry.path()));
-        let new = Vec::from_iter(pods.filter(|pod| claims.pods.contains(&pod.uid) && !granted.contains_key(&pod.uid)));
+        let new: Vec<_> = pods
+            .filter(|pod| claims.pods.contains(&pod.uid) && !granted.contains_key(&pod.uid))
+            .collect();
         if let Some(foreign) = new.iter().find(|pod| !claims.covers(&pod.namespace)) {
             let message = format!("the key of {:?} does not allow pod {:?}", claims.namespace, foreign.uid);
             return Err(InfraError::new(InfraCode::AgentRefused, message));
@@ -172,7 +174,7 @@ pub(super) mod tests {
     async fn only_whole_uids_of_the_keys_namespace_are_granted() {
         let (_root, access) = cluster_node();
         let granted = grant(&access, "a", &["mine", "", "the", "gone"]).await.unwrap();
-        assert_eq!(Vec::from_iter(granted.keys()), ["mine"]);
+        assert_eq!(granted.keys().collect::<Vec<_>>(), ["mine"]);
         let refused = grant(&access, "a", &["mine", "theirs"]).await.err().unwrap();
         assert_eq!(refused.code(), InfraCode::AgentRefused);
     }

@@ -265,7 +265,7 @@ impl Batch {
             self.rule(IN, LOCAL_IN.1, &rule.from, |list| add_drop(list, rule));
         }
         // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's faults.
-        let senders = Vec::from_iter(rules.queued_senders());
+        let senders: Vec<_> = rules.queued_senders().into_iter().collect();
         if !senders.is_empty() {
             self.rule(IN, LOCAL_IN.1, &senders, |list| add_queue(list, queueing));
         }

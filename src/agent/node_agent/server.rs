@@ -293,7 +293,7 @@ async fn authorize(request: &AgentRequest, client: &Client) -> Result<(), InfraE
         return Ok(());
     }
     let allowed = client.pods.keys().cloned().collect();
-    let containers = Vec::from_iter(containers.into_iter().cloned());
+    let containers: Vec<_> = containers.into_iter().cloned().collect();
     let foreign = blocking(move || pods::find_foreign_container(&allowed, &containers)).await;
     match foreign.context(InfraCode::AgentRefused, "cannot check the request's containers")? {
         None => Ok(()),

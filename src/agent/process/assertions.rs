@@ -102,7 +102,7 @@ mod tests {
             std::fs::write(pipe.pipe.path(), text).unwrap();
         }
         drop(pipe);
-        let lines = Vec::from_iter(lines);
+        let lines: Vec<_> = lines.into_iter().collect();
         let has_prefixes = lines
             .iter()
             .zip(prefixes)

@@ -111,7 +111,7 @@ mod tests {
             let mut mask = Mask::new(Secrets::new(secrets.map(|(name, value)| (name, value.to_owned()))));
             let chunks = text.chunks(size).chain([&[][..]]);
             assert_eq!(
-                Vec::from_iter(chunks.flat_map(|chunk| mask.apply(chunk))),
+                chunks.flat_map(|chunk| mask.apply(chunk)).collect::<Vec<_>>(),
                 b"a <secret:B> b <secret:A> c tok"
             );
         }

@@ -122,7 +122,7 @@ mod tests {
         };
         write_files(&task).unwrap();
         let found = read_outputs(&task).unwrap();
-        assert_eq!(Vec::from_iter(found.keys()), ["config/a.json", "keys/deep/.key"]);
+        assert_eq!(found.keys().collect::<Vec<_>>(), ["config/a.json", "keys/deep/.key"]);
         assert_eq!(found["config/a.json"], b"config/a.json");
         std::os::unix::fs::symlink("/etc/passwd", directory.path().join("keys/out")).unwrap();
         for (pattern, error) in [

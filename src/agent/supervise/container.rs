@@ -235,7 +235,7 @@ impl ContainerSupervisor {
             SupervisorRequest::Acknowledge(id) => core.platform.acknowledge(id),
             SupervisorRequest::Renew => {
                 core.renew_lease();
-                let groups = Vec::from_iter(self.node().groups());
+                let groups: Vec<_> = self.node().groups().collect();
                 return responder.respond(Ok(self
                     .cpu_wait
                     .find_starved(&groups)

@@ -333,7 +333,7 @@ impl Node {
         }
         // Only in a node with one component is it clear which component a detached process belongs to.
         if which.is_none() && self.processes.len() == 1 && self.is_running() {
-            let detached = Vec::from_iter(self.detached(members));
+            let detached: Vec<_> = self.detached(members).collect();
             self.stopping.extend(detached.into_iter().map(|pid| (pid, 0)));
         }
         match which.map(|index| self.processes[index].group()) {

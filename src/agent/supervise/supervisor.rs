@@ -94,7 +94,12 @@ impl<P: Platform> Supervisor<P> {
     /// Adds a node, or replaces its definition. Components that are running get their new command at their next start.
     /// A node whose list of components changes must be down.
     pub(super) fn define(&mut self, def: NodeDef) -> Result<(), InfraError> {
-        let names = |def: &NodeDef| Vec::from_iter(def.components.iter().map(|component| component.name.clone()));
+        let names = |def: &NodeDef| {
+            def.components
+                .iter()
+                .map(|component| component.name.clone())
+                .collect::<Vec<_>>()
+        };
         if let Some(node) = self.nodes.get_mut(&def.name)
             && names(&node.def) == names(&def)
         {
@@ -119,7 +124,7 @@ impl<P: Platform> Supervisor<P> {
             SupervisorRequest::Start => return to.respond(node.start(platform)),
             SupervisorRequest::SkewClock(skew) => {
                 node.clock = skew;
-                to.respond(node.apply_clock(&platform.members(&Vec::from_iter(node.groups())), true));
+                to.respond(node.apply_clock(&platform.members(&node.groups().collect::<Vec<_>>()), true));
                 self.next_poll = Some(Instant::now());
             }
             SupervisorRequest::StartLeased => {
@@ -140,7 +145,7 @@ impl<P: Platform> Supervisor<P> {
                     .for_each(|process| process.held_down = true);
                 match request {
                     SupervisorRequest::Stop(grace) => {
-                        let members = platform.members(&Vec::from_iter(node.groups()));
+                        let members = platform.members(&node.groups().collect::<Vec<_>>());
                         node.stop(which, grace.duration(), &members, platform);
                     }
                     _ => node.kill(which, platform),
@@ -271,7 +276,7 @@ impl<P: Platform> Supervisor<P> {
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut().filter(|node| node.is_skewed()) {
             node.clock = ClockSkew::default();
-            let members = self.platform.members(&Vec::from_iter(node.groups()));
+            let members = self.platform.members(&node.groups().collect::<Vec<_>>());
             node.apply_clock(&members, false)
                 .unwrap_or_else(|error| self.platform.report(error));
         }

@@ -341,8 +341,12 @@ pub(super) fn core_variables(
         settings.entry(key).or_insert_with(|| format!("{ms}ms").into());
     }
 
-    let dialed_by_node =
-        |links: &BTreeSet<(usize, usize)>| Vec::from_iter(links.range((index, 0)..(index + 1, 0)).map(|(_, to)| *to));
+    let dialed_by_node = |links: &BTreeSet<(usize, usize)>| {
+        links
+            .range((index, 0)..(index + 1, 0))
+            .map(|(_, to)| *to)
+            .collect::<Vec<_>>()
+    };
     let seeds = dialed_by_node(&network.discovery.seeds);
     // These peers are not persistent. A seed node disconnects the nodes that dial it, so only the seed node keeps
     // their connection open.

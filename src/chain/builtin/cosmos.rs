@@ -458,7 +458,7 @@ async fn send_in_sequence(
     count: usize,
     make: impl Fn(u64) -> Vec<u8>,
 ) -> Vec<Result<String, RpcError>> {
-    let build = |first: u64| Vec::from_iter((first..=u64::MAX).take(count).map(&make));
+    let build = |first: u64| (first..=u64::MAX).take(count).map(&make).collect::<Vec<_>>();
     let mut results = rpc.send_txs(&build(first)).await;
     if let Some(expected) = results[0].as_ref().err().and_then(expected_sequence) {
         results = rpc.send_txs(&build(expected)).await;
@@ -569,11 +569,11 @@ fn staked_tokens(plan: &Plan, owner: &str) -> u128 {
 fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
     let initial = match plan.saved_plan() {
         Some(saved) => staked_powers(saved, owner, usize::MAX),
-        None => Vec::from_iter(
-            genesis_validators(plan)
-                .find(|node| node.name == owner)
-                .map(|node| node.power),
-        ),
+        None => genesis_validators(plan)
+            .find(|node| node.name == owner)
+            .map(|node| node.power)
+            .into_iter()
+            .collect::<Vec<_>>(),
     };
     // Key moves and jailing keep the stake and involve no transaction.
     let sends_tx = |step: &Step| {

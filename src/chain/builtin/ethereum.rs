@@ -61,7 +61,7 @@ impl Transactions for Signer {
                 Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
                 None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
             };
-            rpc.send_txs(&Vec::from_iter((first..).take(numbers.len()).map(build)))
+            rpc.send_txs(&(first..).take(numbers.len()).map(build).collect::<Vec<_>>())
                 .await
         })
     }

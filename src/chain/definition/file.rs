@@ -24,7 +24,7 @@ use crate::{P2P, RPC};
 #[must_use]
 pub fn parse_definition(text: &str) -> Definition {
     let file: File = parse_toml(text);
-    let mut components = Vec::from_iter(file.components);
+    let mut components: Vec<_> = file.components.into_iter().collect();
     // Components start in the order of the file.
     components.sort_by_key(|(name, _)| name.span().start);
     let components = components

@@ -131,7 +131,7 @@ fn build_job(
         user,
         timeout: job.timeout,
         node: index.map(|_| node.name.clone()),
-        volumes: Vec::from_iter(index.map(|_| HOME.to_owned())),
+        volumes: index.map(|_| HOME.to_owned()).into_iter().collect(),
     })
 }
 
@@ -169,7 +169,7 @@ fn collect_inputs(
         let has_run = runs.clone().any(|(_, output)| output.stdout != PLACEHOLDER.as_bytes());
         if selected.is_empty() && has_run {
             let paths = runs.flat_map(|(_, output)| output.files.keys().map(String::as_str));
-            let paths = Vec::from_iter(paths.take(10)).join(", ");
+            let paths = paths.take(10).collect::<Vec<_>>().join(", ");
             let reason = format!("the input \"{input}\" has no files; job `{job}` has output [{paths}]");
             return Err(ChainError::new(subject, reason));
         }

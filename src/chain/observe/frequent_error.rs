@@ -15,7 +15,7 @@ const LEVELS: [&str; 5] = ["err", "error", "erro", "crit", "fatal"];
 /// Lines that differ only in tokens with digits, such as times, heights and hashes, count as one error.
 #[must_use]
 pub fn find_frequent_error(files: &[PathBuf]) -> Option<(String, u64)> {
-    let tails = Vec::from_iter(files.iter().filter_map(|file| read_tail(file).ok()));
+    let tails: Vec<_> = files.iter().filter_map(|file| read_tail(file).ok()).collect();
     most_frequent_error(&tails.join("\n"))
 }
 
@@ -33,7 +33,7 @@ fn most_frequent_error(text: &str) -> Option<(String, u64)> {
     let mut errors: BTreeMap<String, (u64, usize, String)> = BTreeMap::new();
     for (position, line) in text.lines().enumerate().filter(|(_, line)| is_error(line)) {
         // Without the leading timestamp, nodes with the same error have the same text.
-        let words = Vec::from_iter(line.split_whitespace().skip_while(has_digit));
+        let words: Vec<_> = line.split_whitespace().skip_while(has_digit).collect();
         let message = if words.is_empty() {
             line.to_owned()
         } else {

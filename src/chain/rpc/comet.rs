@@ -244,7 +244,7 @@ impl NodeClient for CometClient {
                 n_peers: Number(count),
                 peers,
             } = self.get("net_info", &[]).await?;
-            let mut names = Vec::from_iter(peers.into_iter().map(|peer| truncate(peer.node_info.moniker)));
+            let mut names: Vec<_> = peers.into_iter().map(|peer| truncate(peer.node_info.moniker)).collect();
             names.sort();
             Ok(Peers { count, names })
         })

@@ -191,12 +191,11 @@ impl Connection {
         method: &str,
         params: Vec<Value>,
     ) -> Vec<Result<T, RpcError>> {
-        let mut calls = Vec::from_iter(
-            params
-                .iter()
-                .enumerate()
-                .map(|(id, params)| request(id, method, params)),
-        );
+        let mut calls: Vec<_> = params
+            .iter()
+            .enumerate()
+            .map(|(id, params)| request(id, method, params))
+            .collect();
         let body = if calls.len() == 1 {
             calls.remove(0)
         } else {

@@ -129,11 +129,11 @@ pub(super) fn parse_responses<T: DeserializeOwned>(
         return (count == 1).then(|| vec![Ok(result)]).ok_or_else(single);
     }
     let responses = from_json::<Vec<Response<T>>>(body)?.into_iter();
-    let mut by_id = BTreeMap::from_iter(responses.map(|response| (response.id.as_u64(), response)));
+    let mut by_id: BTreeMap<_, _> = responses.map(|response| (response.id.as_u64(), response)).collect();
     let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
-    Ok(Vec::from_iter((0..count as u64).map(|id| {
-        by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result()
-    })))
+    Ok((0..count as u64)
+        .map(|id| by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result())
+        .collect::<Vec<_>>())
 }
 
 /// Parses a JSON-RPC response and returns its result, which may be `null`.

@@ -69,7 +69,10 @@ fn select_samples<'a>(page: &'a str, selector: &MetricSelector) -> Result<BTreeM
 
 /// Returns the reading for a `page` without the `wanted` series. It lists the samples with the most similar names.
 fn explain_missing(page: &str, wanted: &str) -> Reading {
-    let mut lines = Vec::from_iter(page.lines().filter_map(|line| Some((parse_sample(line)?.name, line))));
+    let mut lines: Vec<_> = page
+        .lines()
+        .filter_map(|line| Some((parse_sample(line)?.name, line)))
+        .collect();
     if lines.is_empty() {
         let reason = format!("no metrics in the response `{:.80}`", page.trim());
         // A program may have no series at all before its first event.
@@ -83,7 +86,9 @@ fn explain_missing(page: &str, wanted: &str) -> Reading {
     lines.dedup_by(|next, kept| next.0 == kept.0 && next.0 != wanted);
     lines.sort_by_cached_key(|(name, _)| (!name.contains(unprefixed), strsim::levenshtein(name, wanted)));
     let similar = lines.iter().take(3).filter_map(|(_, line)| parse_sample(line));
-    let similar = Vec::from_iter(similar.map(|sample| format!("{:.200}", sample.describe_series())));
+    let similar: Vec<_> = similar
+        .map(|sample| format!("{:.200}", sample.describe_series()))
+        .collect();
     Reading::NoSeries(format!("no such series (similar: {})", similar.join(", ")))
 }
 

@@ -226,7 +226,7 @@ impl NodeClient for QueryClient {
                 let decode = move |found: &Value| parse_header(block, height, found);
                 self.look_up(&block.query, ("height", height.into()), decode)
             };
-            let heights = Vec::from_iter(from..=to);
+            let heights: Vec<_> = (from..=to).collect();
             let mut size = BatchSize::up_to(CONCURRENT_REQUESTS);
             let mut headers = Vec::new();
             while headers.len() < heights.len() {

@@ -110,7 +110,7 @@ fn describe_shared_key(name: &str, keys: &[&Key], width: usize) -> String {
 
 fn list_names(width: usize) -> String {
     let codes = codes::all().map(|(code, title, _)| (code, title)).collect_vec();
-    let mut sections = Vec::from_iter(format_section("Codes", &codes, width));
+    let mut sections: Vec<_> = format_section("Codes", &codes, width).into_iter().collect();
     for (title, table) in [
         ("Top-level keys", None),
         ("Keys of a step", Some("steps")),

@@ -90,7 +90,7 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
                 .map_or("yes".to_owned(), |reason| format!("no: {reason}"));
             [feature.kind.as_str().to_owned(), feature.name.clone(), state]
         });
-        ui.out(&table("", &Vec::from_iter(rows)));
+        ui.out(&table("", &rows.into_iter().collect::<Vec<_>>()));
         return Ok(exit::PASSED);
     }
     let dir = match &args.dir {

@@ -55,7 +55,7 @@ fn describe_file(file: &Path, text: &str) -> Option<String> {
     };
     let networks = match table.get("networks").and_then(toml::Value::as_table) {
         None if table.contains_key("extends") && !trialnet_scenario::is_definition(file, text) => {
-            Vec::from_iter(table.get("network"))
+            table.get("network").into_iter().collect::<Vec<_>>()
         }
         Some(networks) => networks.values().collect(),
         None => vec![table.get("network").filter(|network| network.get("chain").is_some())?],

@@ -212,7 +212,7 @@ pub fn objects_with_images(
         .iter()
         .cloned()
         .chain(jobs.iter().map(objects::job::spec));
-    let images = images(&Vec::from_iter(specs))?;
+    let images = images(&specs.into_iter().collect::<Vec<_>>())?;
     let options = Options {
         related_runs: related_runs.to_vec(),
         scope,

@@ -501,13 +501,12 @@ async fn run_once(
         note_event(run_dir);
         terminal.event(run_dir, event);
     };
-    let archives = Vec::from_iter(
-        loaded
-            .plan
-            .networks()
-            .iter()
-            .filter_map(|plan| plan.network.data.save.clone()),
-    );
+    let archives: Vec<_> = loaded
+        .plan
+        .networks()
+        .iter()
+        .filter_map(|plan| plan.network.data.save.clone())
+        .collect();
     let outcome = match args.hold {
         Hold::Never => Box::pin(run::run(loaded, options, show))
             .await

@@ -179,7 +179,7 @@ impl LoadArgs {
             ui,
         )?;
         self.check_assignments(&runs)?;
-        let mut runs = Vec::from_iter(runs.into_iter().map(|run| (file.to_owned(), run)));
+        let mut runs: Vec<_> = runs.into_iter().map(|run| (file.to_owned(), run)).collect();
         if let Some(name) = &self.only {
             runs = select_runs(runs, name)?;
         }

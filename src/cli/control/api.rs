@@ -334,7 +334,7 @@ impl From<InfraError> for ControlError {
 }
 
 fn verdict_schema(_: &mut SchemaGenerator) -> Schema {
-    let names = Vec::from_iter(Verdict::VARIANTS.iter().map(|(verdict, _)| verdict.as_str()));
+    let names: Vec<_> = Verdict::VARIANTS.iter().map(|(verdict, _)| verdict.as_str()).collect();
     json_schema!({ "enum": names })
 }
 

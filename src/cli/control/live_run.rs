@@ -396,7 +396,7 @@ impl LiveRun {
         let mut unknown = names.unwrap_or_default().to_vec();
         for (plan, (_, control)) in script.plans().iter().zip(&self.networks) {
             let active = control.inspector().map(|network| network.faults()).unwrap_or_default();
-            let mut ids = Vec::from_iter(active.iter().rev().map(|active| active.fault.id.clone()));
+            let mut ids: Vec<_> = active.iter().rev().map(|active| active.fault.id.clone()).collect();
             // A repeated fault can also be healed between two occurrences.
             let pending = plan.repeats.iter().filter(|repeat| !ended.contains(&repeat.fault.id));
             ids.extend(

@@ -48,7 +48,7 @@ pub(crate) async fn explore(
     let Limits { jobs, shrink_runs, .. } = limits;
     let args =
         format!("explore {BASE} --dir /tmp/explore --jobs {jobs} --shrink-runs {shrink_runs} --worker-until {until}");
-    let plans = Vec::from_iter(runner.generator.plans_of_all_versions());
+    let plans: Vec<_> = runner.generator.plans_of_all_versions().into_iter().collect();
     if image.is_none() {
         let Some(downloaded) = crate::run::download_binaries(&plans, &runner.options.cancel).await else {
             return Ok(());

@@ -7,7 +7,7 @@ pub(super) async fn shrink(mut candidate: Candidate, mut fails: impl AsyncFnMut(
     // Large chunks first, and late parts first, because the run may have failed before them. Part 0 is the base's.
     let mut size = candidate.parts().len().div_ceil(2);
     while size > 0 {
-        let parts = Vec::from_iter(candidate.parts().into_iter().filter(|part| *part > 0));
+        let parts: Vec<_> = candidate.parts().into_iter().filter(|part| *part > 0).collect();
         for chunk in parts.rchunks(size) {
             let smaller = candidate.without_parts(chunk);
             if fails(&smaller).await {

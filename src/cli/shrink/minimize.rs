@@ -51,10 +51,13 @@ impl Case {
 pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMut(Vec<Case>) -> Option<usize>) -> Case {
     let without_steps = |case: &Case| {
         let schedule = case.schedule.clone();
-        Vec::from_iter(case.with_steps.then_some(Case {
-            schedule,
-            with_steps: false,
-        }))
+        case.with_steps
+            .then_some(Case {
+                schedule,
+                with_steps: false,
+            })
+            .into_iter()
+            .collect::<Vec<_>>()
     };
     let mut case = reduce(case, fails, without_steps).await;
     case = remove_faults(case, fails).await;
@@ -63,7 +66,10 @@ pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMu
     for index in 0..case.schedule.len() {
         let halve = |case: &Case| {
             let shorter = halve_duration(&case.schedule[index].fault);
-            Vec::from_iter(shorter.map(|fault| case.with_fault(index, fault)))
+            shorter
+                .map(|fault| case.with_fault(index, fault))
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         case = reduce(case, fails, halve).await;
     }
@@ -74,7 +80,7 @@ pub(super) async fn minimize(plan: &Plan, case: Case, fails: &mut impl AsyncFnMu
         };
         case = reduce(case, fails, remove_targets).await;
     }
-    reduce(case, fails, |case| Vec::from_iter(shift_earlier(case))).await
+    reduce(case, fails, |case| shift_earlier(case).into_iter().collect::<Vec<_>>()).await
 }
 
 /// Repeatedly replaces the fault schedule `case` with a smaller one from `reductions` that still reproduces the
@@ -129,7 +135,7 @@ fn halve_all(case: &Case) -> Vec<Case> {
             *fault = half;
         }
     }
-    Vec::from_iter((shorter != *case).then_some(shorter))
+    (shorter != *case).then_some(shorter).into_iter().collect()
 }
 
 /// Returns the fault with half its duration; `None` if it cannot be shortened.

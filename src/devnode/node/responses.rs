@@ -248,15 +248,17 @@ impl<'a> Responses<'a> {
         let shown = set
             .iter()
             .filter(|_| !self.misbehaviours.is_active(Misbehaviour::NoValidators));
-        let list = Vec::from_iter(shown.map(|validator| {
-            json!({
-                "address": validator.address,
-                "pub_key": pub_key(validator.key),
-                "voting_power": validator.power.to_string(),
-                "proposer_priority": "0",
-                "name": validator.name,
+        let list: Vec<_> = shown
+            .map(|validator| {
+                json!({
+                    "address": validator.address,
+                    "pub_key": pub_key(validator.key),
+                    "voting_power": validator.power.to_string(),
+                    "proposer_priority": "0",
+                    "name": validator.name,
+                })
             })
-        }));
+            .collect();
         let count = list.len().to_string();
         Ok(json!({ "block_height": height.to_string(), "validators": list, "count": count, "total": count }))
     }

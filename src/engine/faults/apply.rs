@@ -288,7 +288,10 @@ impl Injector {
 impl FaultController {
     /// Checks that the clocks that the faults of `plan` will skew can be skewed and read, unless that is known.
     pub(crate) async fn calibrate_clocks(&self, plan: &Plan) -> Result<(), InfraError> {
-        let mut targets = Vec::from_iter(plan.targets_of(|disruption| matches!(disruption, Disruption::Clock(_))));
+        let mut targets: Vec<_> = plan
+            .targets_of(|disruption| matches!(disruption, Disruption::Clock(_)))
+            .into_iter()
+            .collect();
         targets.retain(|node| !lock(&self.prober.clock_baselines).contains_key(node));
         let desired = lock(&self.state).desired();
         let running = desired.select(&targets, |node| node.is_running() && node.clock == ClockSkew::default());
@@ -304,7 +307,7 @@ impl FaultController {
     pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
         let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
         let targets = &targets | &self.plan.network.preparation.disks;
-        let running = Vec::from_iter(&targets & &lock(&self.state).present);
+        let running: Vec<_> = targets.intersection(&lock(&self.state).present).cloned().collect();
         for_each(&running, |node| async move {
             self.prober
                 .ops

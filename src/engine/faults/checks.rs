@@ -415,11 +415,10 @@ impl<'a> Checks<'a> {
         let others = DesiredState::new(self.state, |other| stays(other) && other.id() != self.fault.id());
         let bounds = |link: LinkId| {
             let (now, lasting) = (self.desired.shapes.get(&link)?, lasting.shapes.get(&link)?);
-            let flows = Vec::from_iter(
-                directions([&link])
-                    .into_iter()
-                    .map(|(from, to)| self.desired.flow(from, to)),
-            );
+            let flows: Vec<_> = directions([&link])
+                .into_iter()
+                .map(|(from, to)| self.desired.flow(from, to))
+                .collect();
             let is_blocked = now.cut || flows.iter().any(|flow| flow.loss >= 1.0);
             let may_retransmit = flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty());
             // On a rate-limited link, a full packet also waits in the queue.

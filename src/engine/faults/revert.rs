@@ -284,7 +284,7 @@ impl FaultController {
             };
             drop(ticket);
             if fault.remaining_targets().is_empty() || fault.impact.on_links && fault.links(|_| true).is_empty() {
-                let (id, dropped) = (fault.id(), Vec::from_iter(fault.dropped.clone()));
+                let (id, dropped) = (fault.id(), fault.dropped.clone().into_iter().collect::<Vec<_>>());
                 if let Err(failure) = this.verify_nodes(&dropped, &NodeCheck::Responds, VERIFY_TIMEOUT).await {
                     tracing::debug!("{id} has ended, but not all targets have recovered: {failure}");
                 }

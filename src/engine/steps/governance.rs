@@ -159,7 +159,7 @@ where
 /// until the nodes halt.
 pub(super) async fn inject_halt(network: &Network, fault: &Fault, proposal: &Proposal) -> Result<(), StepFailure> {
     let nodes = fault.targets.nodes();
-    let height = pass_proposal(network, &fault.id, proposal, &Vec::from_iter(nodes)).await?;
+    let height = pass_proposal(network, &fault.id, proposal, &nodes.iter().collect::<Vec<_>>()).await?;
     let halt = expect_halt(network, height, false).await;
     let failures = halt.check(&network.engine, nodes).await.failures;
     if !failures.is_empty() {

@@ -180,7 +180,7 @@ impl Generator<'_> {
             if due.elapsed() > MAX_DELAY {
                 continue;
             }
-            let numbers = Vec::from_iter(numbers.by_ref().take(size));
+            let numbers: Vec<_> = numbers.by_ref().take(size).collect();
             lock(&self.counts).sent += size as u64;
             let _in_flight = self.uncommitted.begin_request(sender).await;
             for result in self.transactions.send_load(&network.plan, load, rpc, &numbers).await {

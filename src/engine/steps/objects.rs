@@ -103,7 +103,7 @@ impl Objects {
                 prober.check_replaced(node, before, false, None)
             }))
         });
-        let (evidence, _) = select_ok(Vec::from_iter(first)).await.map_err(failed)?;
+        let (evidence, _) = select_ok(first.into_iter().collect::<Vec<_>>()).await.map_err(failed)?;
         engine.record_evidence(id, FaultState::Verified, nodes, evidence);
 
         // All nodes must respond at once, because a controller may replace a pod twice.
@@ -135,7 +135,7 @@ impl Objects {
         let expected = format!("{} get pods that respond within {}", nodes.join(", "), change.within);
         self.make_change(network, change, nodes).await?;
         let responses = (nodes.iter()).map(|node| network.faults.prober.wait_for_rpc(node, change.within, |_| {}));
-        let responded = try_join_all(Vec::from_iter(responses)).await;
+        let responded = try_join_all(responses.into_iter().collect::<Vec<_>>()).await;
         let evidence = responded
             .map_err(|failure| rollout_failure(change, expected, &failure))?
             .concat();
@@ -165,7 +165,7 @@ impl Objects {
         self.make_change(network, change, nodes).await?;
         engine.record_fault(id, FaultState::Injected, nodes, "");
         let gone = (nodes.iter()).map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
-        let gone = try_join_all(Vec::from_iter(gone)).await;
+        let gone = try_join_all(gone.into_iter().collect::<Vec<_>>()).await;
         let evidence = gone.map_err(|failure| rollout_failure(change, expected, &failure))?;
         engine.record_evidence(id, FaultState::Verified, nodes, evidence.concat());
         Ok(())

@@ -123,7 +123,10 @@ async fn scrape(connection: &Connection, metric: &MetricSelector) -> Result<Stri
 /// Returns the finite value of each metric, if it has one. Consecutive metrics of one endpoint share a request.
 async fn scrape_all(connection: &Connection, metrics: Vec<&MetricSelector>) -> Vec<Option<f64>> {
     let mut values = Vec::new();
-    for group in Vec::from_iter(metrics.chunk_by(|one, next| one.endpoint == next.endpoint)) {
+    for group in metrics
+        .chunk_by(|one, next| one.endpoint == next.endpoint)
+        .collect::<Vec<_>>()
+    {
         let page = scrape(connection, group[0]).await.unwrap_or_default();
         let numbers = (group.iter()).map(|metric| read_metric(&page, metric).value()?.as_str()?.parse::<f64>().ok());
         values.extend(numbers.map(|number| number.filter(|number| number.is_finite())));

@@ -30,7 +30,12 @@ impl Services {
 
     /// Starts the services whose `start` is `when`, in order, and waits for each to be ready.
     pub(crate) async fn start_services(&self, network: &Network, when: ServiceStart) -> Result<(), InfraError> {
-        let mut services = Vec::from_iter(network.plan.services.iter().filter(|service| service.start == when));
+        let mut services: Vec<_> = network
+            .plan
+            .services
+            .iter()
+            .filter(|service| service.start == when)
+            .collect();
         services.sort_by_key(|service| !service.is_gateway);
         for service in services {
             let name = &service.name;

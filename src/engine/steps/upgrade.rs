@@ -126,7 +126,7 @@ impl Upgrades {
     pub(super) async fn upgrade(&self, network: &Arc<Network>, upgrade: &Upgrade) -> Result<(), StepFailure> {
         let halt = match &upgrade.proposal {
             Some(proposal) => {
-                let nodes = Vec::from_iter(upgrade.nodes());
+                let nodes: Vec<_> = upgrade.nodes().collect();
                 Some(pass_proposal(network, &upgrade.id, proposal, &nodes).await?)
             }
             None if let Some(id) = upgrade.replays.clone() => Some(
@@ -310,7 +310,7 @@ async fn wait_for_next_halt(
         .upgrades()
         .skip_while(|(_, other)| other.id != upgrade.id)
         .skip(1);
-    let upgraded_later = Vec::from_iter(later.flat_map(|(_, other)| other.nodes()));
+    let upgraded_later: Vec<_> = later.flat_map(|(_, other)| other.nodes()).collect();
     let only_exits = failures
         .iter()
         .all(|failure| failure.code == FindingCode::UpgradeExited);

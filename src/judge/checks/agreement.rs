@@ -127,7 +127,7 @@ impl Check for Agreement {
     }
 
     fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
-        Vec::from_iter(self.conflicts.deadline(view))
+        self.conflicts.deadline(view).into_iter().collect()
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {

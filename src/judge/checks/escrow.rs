@@ -46,7 +46,7 @@ impl Check for Escrow {
                     format!("every packet is acknowledged or times out within {timeout} after the last step");
                 let observed = format!(
                     "still pending: {}; the relayer's log may show why",
-                    trialnet_model::list(&Vec::from_iter(&escrow.pending), 3)
+                    trialnet_model::list(&escrow.pending.iter().collect::<Vec<_>>(), 3)
                 );
                 let draft = DraftFinding::new(
                     FindingCode::LivenessPacket,
@@ -69,12 +69,11 @@ impl Check for Escrow {
         let obligations = counterparties.iter().map(|name| (None, self.obligation_of(view, name)));
         let mut totals = Vec::new();
         for escrow in self.0.values().flatten().flatten() {
-            let tokens = Vec::from_iter(
-                escrow
-                    .tokens
-                    .iter()
-                    .map(|token| format!("{}{}", token.escrowed, token.denom)),
-            );
+            let tokens: Vec<_> = escrow
+                .tokens
+                .iter()
+                .map(|token| format!("{}{}", token.escrowed, token.denom))
+                .collect();
             let tokens = if tokens.is_empty() {
                 "nothing".to_owned()
             } else {

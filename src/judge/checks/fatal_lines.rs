@@ -43,12 +43,12 @@ impl Check for FatalLines {
         };
         self.pending.retain(|i, lines| {
             let is_due = |(at, _): &mut (Ms, String)| is_over || view.nodes[*i].polls().grew() > *at + MAX_GAP;
-            let due = Vec::from_iter(lines.extract_if(.., is_due));
+            let due: Vec<_> = lines.extract_if(.., is_due).collect();
             // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
             let halts = due
                 .iter()
                 .filter(|(_, line)| view.upgrade_halts().is_planned_halt(line));
-            let halts = BTreeSet::from_iter(halts.map(|(at, _)| at));
+            let halts: BTreeSet<_> = halts.map(|(at, _)| at).collect();
             for (at, line) in due.iter().filter(|(at, _)| !halts.contains(at)) {
                 judge_line(view, *i, *at, line, ledger);
             }

@@ -57,7 +57,10 @@ impl Check for Loads {
             .steps
             .iter()
             .any(|step| matches!(&step.action, Action::Load(load) if !load.checked));
-        Vec::from_iter(has_load.then(|| Obligations::new(LOAD, self.results.clone())))
+        has_load
+            .then(|| Obligations::new(LOAD, self.results.clone()))
+            .into_iter()
+            .collect()
     }
 }
 

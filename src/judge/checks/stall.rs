@@ -41,7 +41,7 @@ impl Check for Stall {
     fn deadlines(&self, view: &View, ledger: &Ledger) -> Vec<Ms> {
         let began = self.began.filter(|_| !view.run.is_disabled(Invariant::MaxStall));
         let from = began.and_then(|began| ledger.timeout_start(MAX_STALL, None, began));
-        Vec::from_iter(from.map(|from| from + self.limit))
+        from.map(|from| from + self.limit).into_iter().collect()
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -126,6 +126,6 @@ impl Stall {
             let observed = format!("no node reported a new block for {duration}, and too few validators responded");
             DraftFinding::new(FindingCode::EvidenceGap, *from, expected, observed)
         });
-        whole_network(Vec::from_iter(unproven))
+        whole_network(unproven.into_iter().collect::<Vec<_>>())
     }
 }

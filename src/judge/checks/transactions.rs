@@ -62,7 +62,7 @@ impl Check for Transactions {
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
                 self.pruned = self.pruned.saturating_add(*pruned);
                 let wiped_height = view.nodes[i].data().wiped_height();
-                let lost = Vec::from_iter(lost.iter().filter(|(_, height)| *height > wiped_height));
+                let lost: Vec<_> = lost.iter().filter(|(_, height)| *height > wiped_height).collect();
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
                     let observed = format!(

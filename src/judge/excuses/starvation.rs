@@ -111,7 +111,7 @@ impl Starvation {
 
     /// Whether nodes waited for a CPU for more than a tolerable share of the time from `from` to `to`.
     pub(crate) fn has_excessive_waits(&self, from: Ms, to: Ms) -> bool {
-        self.sum_waits(&Vec::from_iter(self.nodes.keys().copied()), from, to) > tolerable_delay(to.since(from))
+        self.sum_waits(&self.nodes.keys().copied().collect::<Vec<_>>(), from, to) > tolerable_delay(to.since(from))
     }
 
     /// Returns for how long between two times at least one of `nodes` waited.
@@ -141,13 +141,13 @@ impl Starvation {
         };
         let is_involved = |i: NodeId| draft.node == Some(i) || !is_local && view.chain.power(&view.nodes, i) > 0;
         let is_starved = |i: &NodeId| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
-        let nodes = Vec::from_iter(
-            self.nodes
-                .keys()
-                .copied()
-                .filter(|i| !view.nodes.is_service(*i))
-                .filter(is_starved),
-        );
+        let nodes: Vec<_> = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|i| !view.nodes.is_service(*i))
+            .filter(is_starved)
+            .collect();
         let period = view.run.now().since(since);
         let waited = self.sum_waits(&nodes, since, view.run.now());
         let (description, nodes) = if waited > tolerable_delay(period) {
@@ -188,7 +188,7 @@ impl NodeWaits {
 
     /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
     fn is_starved(&self, view: &View, i: NodeId, since: Ms, symptom: Symptom) -> bool {
-        let waits = Vec::from_iter(self.waits.iter().filter(|wait| wait.to > since));
+        let waits: Vec<_> = self.waits.iter().filter(|wait| wait.to > since).collect();
         let Some(first) = waits.first() else { return false };
         let node = &view.nodes[i];
         let blocks = node.polls().max_height().saturating_sub(first.height);

@@ -130,11 +130,10 @@ impl Source for NodeCondition {
             _ if self.expect.scope() == ExpectScope::Network => self.read_network(view, subject),
             Some(i) => self.read_node(view, i),
             None => {
-                let all = Vec::from_iter(
-                    checked_nodes(view, &self.expect)
-                        .into_iter()
-                        .map(|i| self.read_node(view, i)),
-                );
+                let all: Vec<_> = checked_nodes(view, &self.expect)
+                    .into_iter()
+                    .map(|i| self.read_node(view, i))
+                    .collect();
                 let holding = all
                     .iter()
                     .flatten()

@@ -167,5 +167,5 @@ fn describe_goal(load: &LoadView<'_>, starvation: &Starvation, goal: LoadGoal, f
             .ok()
             .map(|baseline| format!("earlier, without faults: {}", describe(baseline))),
     ];
-    Vec::from_iter(parts.into_iter().flatten()).join("; ")
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

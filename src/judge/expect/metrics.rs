@@ -209,7 +209,11 @@ impl<'a> Comparison<'a> {
             Test::IsVersion(name) => name.to_owned(),
             Test::HasValidators(count, powers) => {
                 let count = count.map(|count| format!("{count} validators"));
-                Vec::from_iter(count.into_iter().chain(describe_powers(powers))).join(", ")
+                count
+                    .into_iter()
+                    .chain(describe_powers(powers))
+                    .collect::<Vec<_>>()
+                    .join(", ")
             }
         };
         self.metric.expected.replace("{}", &value)

@@ -55,7 +55,7 @@ impl Readings {
         }
         let current = |i: &NodeId| self.last[i].0.value();
         let is_fresh = |i: &&NodeId| self.read(**i).is_some_and(|other| now.since(other.received) <= MAX_GAP);
-        let values = Vec::from_iter(nodes.iter().filter(is_fresh).filter_map(current));
+        let values: Vec<_> = nodes.iter().filter(is_fresh).filter_map(current).collect();
         let equal = values.iter().filter(|value| Some(**value) == current(&i)).count();
         let truth = (2 * equal > values.len()).into();
         (values.len() > 1).then_some(Observation { truth, ..observation })

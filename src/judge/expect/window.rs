@@ -162,7 +162,12 @@ impl<S: Source> Rule for Evaluator<S> {
             Window::Now => vec![self.began + timeout.max(NOW_TIMEOUT)],
             Window::Within(time) => vec![self.began + time],
             Window::For(time) => vec![self.began + time, self.began + time + timeout],
-            Window::Never => Vec::from_iter(view.run.settling().map(|end| end + timeout)),
+            Window::Never => view
+                .run
+                .settling()
+                .map(|end| end + timeout)
+                .into_iter()
+                .collect::<Vec<_>>(),
         }
     }
 

@@ -113,7 +113,7 @@ fn only_a_long_hold_excuses_a_stall() {
         hold_sync(&mut sim, 2, false);
         sim.run(4600 - held);
         assert_eq!(
-            Vec::from_iter(sim.findings.iter().map(|finding| finding.class)),
+            sim.findings.iter().map(|finding| finding.class).collect::<Vec<_>>(),
             [class]
         );
     }

@@ -191,7 +191,7 @@ fn a_fatal_error_has_the_class_of_the_failure_that_it_explains() {
         .findings
         .iter()
         .map(|finding| finding.observed.contains("bad block"));
-    assert_eq!(Vec::from_iter(quotes), [true, false]);
+    assert_eq!(quotes.into_iter().collect::<Vec<_>>(), [true, false]);
 }
 
 #[test]

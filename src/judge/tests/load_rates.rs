@@ -284,12 +284,11 @@ fn the_report_lists_the_periods_around_each_fault_that_last_a_block_time() {
     load.at(2000).sim.revert("b");
     let report = load.at(2100).totals(accepted(210)).sim.tear_down();
     assert_eq!(
-        Vec::from_iter(
-            report
-                .load
-                .iter()
-                .map(|period| (period.name.as_str(), period.duration_ms))
-        ),
+        report
+            .load
+            .iter()
+            .map(|period| (period.name.as_str(), period.duration_ms))
+            .collect::<Vec<_>>(),
         [
             ("total", 2100),
             ("before a", 200),

@@ -129,7 +129,7 @@ fn a_fault_that_needs_a_running_node_does_not_pass_while_a_timed_fault_keeps_it_
         let mut sim = Sim::up(&plan);
         sim.inject(first);
         sim.inject(second);
-        let expected = Vec::from_iter(is_reported.then_some("evidence/fault-unverified"));
+        let expected: Vec<_> = is_reported.then_some("evidence/fault-unverified").into_iter().collect();
         assert_eq!(sim.codes(), expected, "{case}");
     }
 }

@@ -69,11 +69,16 @@ fn conclude(mut sim: Sim) -> String {
         .iter()
         .rev()
         .filter(|timed| matches!(timed.record, Record::Reading { .. }));
-    for timed in Vec::from_iter(readings.take(4).cloned()) {
+    for timed in readings.take(4).cloned().collect::<Vec<_>>() {
         sim.push(timed.record);
     }
     match sim.finish().findings.first() {
-        Some(Finding { code, node, .. }) => Vec::from_iter(node.iter().cloned().chain([code.to_string()])).join(" "),
+        Some(Finding { code, node, .. }) => node
+            .iter()
+            .cloned()
+            .chain([code.to_string()])
+            .collect::<Vec<_>>()
+            .join(" "),
         None => "passed".to_owned(),
     }
 }

@@ -117,7 +117,7 @@ fn a_rollout_of_a_version_changes_the_version_of_its_nodes() {
     sim.inject(step);
     sim.revert("rollout");
     assert_eq!(
-        Vec::from_iter(sim.report().versions.into_values().take(4)),
+        sim.report().versions.into_values().take(4).collect::<Vec<_>>(),
         ["2", "2", "2", "1"]
     );
 }

@@ -361,7 +361,11 @@ fn a_starved_stall_precedes_the_steps_that_it_has_prevented() {
     starve(&mut sim, &[0], 5);
     let report = sim.tear_down();
     assert_eq!(
-        Vec::from_iter(report.findings.iter().map(|finding| finding.code.as_str())),
+        report
+            .findings
+            .iter()
+            .map(|finding| finding.code.as_str())
+            .collect::<Vec<_>>(),
         ["evidence/starved", "evidence/no-progress", "evidence/not-evaluated"]
     );
 }

@@ -173,7 +173,7 @@ fn a_node_may_double_sign_once_a_step_has_tampered_with_its_signing_state() {
             Targets::Nodes(names(&[0])),
             FaultDuration::UntilHealed,
         );
-        let keep = Vec::from_iter(keep.map(str::to_owned));
+        let keep: Vec<_> = keep.map(str::to_owned).into_iter().collect();
         Action::Fault(Fault { wipe, keep, ..fault })
     };
     let restore = |resets_signing_state| {

@@ -766,7 +766,7 @@ fn a_migration_is_timed_from_the_start_of_the_new_process() {
     sim.upgrade_state(1, false, UpgradeState::Migrated);
     let report = sim.report();
     let times = report.upgrades[0].nodes.iter().map(|one| one.migration_ms);
-    assert_eq!(Vec::from_iter(times), [None, Some(600)]);
+    assert_eq!(times.into_iter().collect::<Vec<_>>(), [None, Some(600)]);
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn report_audit(mut sim: Sim, audit: impl IntoIterator<Item = WorkloadEvent>) ->
 }
 
 fn list_codes(report: &Report) -> Vec<&'static str> {
-    let mut codes = Vec::from_iter(report.findings.iter().map(|finding| finding.code.as_str()));
+    let mut codes: Vec<_> = report.findings.iter().map(|finding| finding.code.as_str()).collect();
     codes.dedup();
     codes
 }
@@ -52,7 +52,7 @@ fn judge_audit(audit: impl IntoIterator<Item = WorkloadEvent>) -> Vec<&'static s
 fn read_back(node: usize, lost: bool) -> WorkloadEvent {
     WorkloadEvent::ReadBack {
         node: names(&[node]).concat(),
-        lost: Vec::from_iter(lost.then(|| "key".to_owned())),
+        lost: lost.then(|| "key".to_owned()).into_iter().collect(),
     }
 }
 

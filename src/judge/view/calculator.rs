@@ -49,7 +49,11 @@ impl Calculator<'_> {
         let absent = self.nodes.absent();
         let (while_recovering, without_quorum) = self.analyze(&set);
         // A reverted fault lets its targets lag for a while, but no longer lets the chain halt.
-        let active = Vec::from_iter(set.iter().copied().filter(|fault| self.faults[*fault].is_declared()));
+        let active: Vec<_> = set
+            .iter()
+            .copied()
+            .filter(|fault| self.faults[*fault].is_declared())
+            .collect();
         let offline = self.nodes.ids_where(|i| self.nodes[i].may_be_offline());
         let (mut required, _) = self.analyze_without(&active, &offline);
         let finalizes = required == ExpectedLiveness::MustProgress;

@@ -245,7 +245,11 @@ impl Chain {
         let Some((_, set)) = tally.into_iter().max_by_key(|(count, set)| (*count, set.height)) else {
             return;
         };
-        let mut powers = Vec::from_iter(nodes.chain_nodes().iter().map(|node| set.power_of(node.name())));
+        let mut powers: Vec<_> = nodes
+            .chain_nodes()
+            .iter()
+            .map(|node| set.power_of(node.name()))
+            .collect();
         let sum = |powers: &mut dyn Iterator<Item = &u64>| powers.fold(0, |sum: u64, power| sum.saturating_add(*power));
         let foreign = sum(&mut set.powers.values()).saturating_sub(sum(&mut powers.iter()));
         powers.push(foreign);

@@ -77,12 +77,11 @@ impl Logs {
         if found.is_empty() {
             return format!("no line with \"{pattern}\"");
         }
-        let silent = Vec::from_iter(
-            listed
-                .iter()
-                .filter(|i| describe(i).is_none())
-                .map(|i| nodes[*i].name().clone()),
-        );
+        let silent: Vec<_> = listed
+            .iter()
+            .filter(|i| describe(i).is_none())
+            .map(|i| nodes[*i].name().clone())
+            .collect();
         let needs_all = |expect: &Expect| expect.window != Window::Never && !expect.any_node;
         if !silent.is_empty() && run.expectation(step).is_some_and(needs_all) {
             return format!(

@@ -117,7 +117,7 @@ impl Upgrades {
         let from_ms = run.since_ready(run.now());
         let started = nodes.iter().filter(|node| node.started());
         let versions: BTreeSet<String> = started.map(|node| node.version().to_owned()).collect();
-        let versions = Vec::from_iter(versions);
+        let versions: Vec<_> = versions.into_iter().collect();
         let periods = &mut self.mixed_periods;
         match periods.last_mut().filter(|mixed| mixed.to_ms.is_none()) {
             Some(open) if open.versions == versions => return,
@@ -201,7 +201,7 @@ impl Upgrades {
         let moved = self.upgraded_count(run, &upgrade.id);
         let is_rolled_back = |report: &&MoveReport| report.rollback && report.gated_ms.is_some();
         let rolled_back = self.move_reports(step).filter(is_rolled_back);
-        let rolled_back = Vec::from_iter(rolled_back.map(|report| report.node.clone()));
+        let rolled_back: Vec<_> = rolled_back.map(|report| report.node.clone()).collect();
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),

@@ -332,7 +332,7 @@ mod tests {
                 let mut node = AttachedNode::new();
                 node.expect_exit(terminated);
                 let events = states[skipped..].iter().flat_map(|pod| node.observe(pod.clone()));
-                assert_eq!(Vec::from_iter(events), expected, "{uid} {skipped}");
+                assert_eq!(events.into_iter().collect::<Vec<_>>(), expected, "{uid} {skipped}");
             }
         }
     }

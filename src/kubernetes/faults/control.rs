@@ -467,7 +467,10 @@ impl Follower {
                 code: None,
                 signal: Some(SIGKILL),
                 requested,
-                tail: Vec::from_iter((!requested).then(|| "its pod was deleted and replaced".to_owned())),
+                tail: (!requested)
+                    .then(|| "its pod was deleted and replaced".to_owned())
+                    .into_iter()
+                    .collect(),
                 cause: None,
             });
         }

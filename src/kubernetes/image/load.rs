@@ -152,13 +152,13 @@ async fn load_into_stores(
     images: &[BuiltImage],
 ) -> Result<(), BoxError> {
     let stores = stores::find(programs, provider, cluster).await?;
-    let lists = try_join_all(Vec::from_iter(stores.iter().map(Store::list))).await?;
+    let lists = try_join_all(stores.iter().map(Store::list).collect::<Vec<_>>()).await?;
     if missing_from(&lists, images).is_empty() {
         return Ok(());
     }
     // One trialnet process on this host loads the images; the others then find them present.
     let _lock = lock(cluster).await?;
-    let loads = Vec::from_iter(stores.iter().map(|store| load_into_store(store, images)));
+    let loads: Vec<_> = stores.iter().map(|store| load_into_store(store, images)).collect();
     try_join_all(loads).await?;
     Ok(())
 }

@@ -91,13 +91,18 @@ async fn find_containers<'a>(engine: &'a str, provider: Provider, cluster: &str)
     let marking = marking.ok_or("its cluster nodes are not containers")?;
     let filter = format!("label={}={cluster}", marking.cluster_label);
     let names = container_engine::list(engine, &["--filter", &filter]).await?;
-    let inspections = Vec::from_iter(names.iter().map(|name| container_engine::inspect(engine, name)));
+    let inspections: Vec<_> = names
+        .iter()
+        .map(|name| container_engine::inspect(engine, name))
+        .collect();
     let containers = try_join_all(inspections).await?;
     let nodes = (names.iter().zip(containers)).filter(|(_, container)| marking.runs_pods(container));
-    let stores = Vec::from_iter(nodes.map(|(node, _)| Store::Container {
-        engine,
-        node: node.clone(),
-    }));
+    let stores: Vec<_> = nodes
+        .map(|(node, _)| Store::Container {
+            engine,
+            node: node.clone(),
+        })
+        .collect();
     if stores.is_empty() {
         let help = format!("check the cluster's name, and that it is not on another {engine} host");
         return Err(format!("`{engine} ps --filter {filter}` shows no cluster node; {help}").into());

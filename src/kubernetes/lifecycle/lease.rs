@@ -201,7 +201,10 @@ mod tests {
             let owners = requests
                 .iter()
                 .filter_map(|request| request.body["metadata"]["ownerReferences"][0]["uid"].as_str());
-            assert_eq!(Vec::from_iter(owners), ["job", "a"][..=usize::from(has_address)]);
+            assert_eq!(
+                owners.into_iter().collect::<Vec<_>>(),
+                ["job", "a"][..=usize::from(has_address)]
+            );
         }
     }
 }

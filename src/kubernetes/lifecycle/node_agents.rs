@@ -75,7 +75,9 @@ pub fn installation(options: &Options, namespaces: &[String]) -> Vec<Manifest> {
     let accounts = namespaces
         .iter()
         .map(|namespace| format!("system:serviceaccounts:{namespace}"));
-    objects.extend(roles::connect_to_agents(&Vec::from_iter(accounts.map(Subject::Group))));
+    objects.extend(roles::connect_to_agents(
+        &accounts.map(Subject::Group).collect::<Vec<_>>(),
+    ));
     objects
 }
 

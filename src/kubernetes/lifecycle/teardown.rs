@@ -279,7 +279,7 @@ impl<'a> Removal<'a> {
         }
         let show = api.kubectl(None, &format!("get namespace {namespace} -o yaml"));
         let reason = match self.last_failure {
-            _ if !self.reasons.is_empty() => Vec::from_iter(self.reasons).join(" "),
+            _ if !self.reasons.is_empty() => self.reasons.into_iter().collect::<Vec<_>>().join(" "),
             Some(failure) => failure.to_string(),
             None => "the cluster reports no reason".to_owned(),
         };

@@ -212,7 +212,7 @@ impl MountedFiles {
         let mut objects = vec![config_map(metadata, specs.chain(files), options)];
         if !self.secrets.is_empty() {
             let encoded = (self.secrets.iter()).map(|(key, content)| (key, ByteString(content.clone())));
-            let secret = json!({ "metadata": metadata, "type": "Opaque", "data": BTreeMap::from_iter(encoded) });
+            let secret = json!({ "metadata": metadata, "type": "Opaque", "data": encoded.into_iter().collect::<BTreeMap<_, _>>() });
             objects.push(options.build::<Secret>(secret));
         }
         objects

@@ -20,7 +20,7 @@ pub fn prerequisites(options: &Options) -> Vec<Manifest> {
         "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
     }));
     // A LimitRange applies to all workloads of its namespace.
-    let mut objects = Vec::from_iter((!options.scope.is_shared()).then_some(defaults));
+    let mut objects: Vec<_> = (!options.scope.is_shared()).then_some(defaults).into_iter().collect();
     objects.extend(network_policy::isolate(options));
     if let Some(min) = options.min_available {
         let voting = options.select_pods(json!({ VOTING: "true" }));

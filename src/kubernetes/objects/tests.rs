@@ -97,7 +97,9 @@ pub(crate) fn large_network(count: usize) -> (Vec<NodeSpec>, Addresses) {
         ports: vec!["rpc".into()],
         ..component("core")
     };
-    let specs = Vec::from_iter((0..count).map(|index| node(&format!("full-{index}"), vec![core.clone()])));
+    let specs: Vec<_> = (0..count)
+        .map(|index| node(&format!("full-{index}"), vec![core.clone()]))
+        .collect();
     let addresses = addresses(&node_requests(&specs), &[], &RunScope::default()).unwrap();
     (specs, addresses)
 }
@@ -250,7 +252,7 @@ fn a_node_of_six_services_is_one_pod() {
         .iter()
         .map(|container| (container["name"].as_str().unwrap(), ports(container).unwrap()))
         .collect();
-    assert_eq!(observed, Vec::from_iter(services.into_iter().zip(50_000..)));
+    assert_eq!(observed, services.into_iter().zip(50_000..).collect::<Vec<_>>());
     let reserved =
         json!([{ "name": "net.ipv4.ip_local_reserved_ports", "value": "50000,50001,50002,50003,50004,50005" }]);
     assert_eq!(pod["securityContext"]["sysctls"], reserved);
@@ -498,7 +500,10 @@ fn files_that_do_not_fit_into_an_object_are_uploaded() {
             .extend([large("one", b'1'), large("two", b'2')]);
         let uploads = select_uploads(&specs[0]);
         assert_eq!(
-            Vec::from_iter(uploads.iter().map(|file| file.path.to_str().unwrap())),
+            uploads
+                .iter()
+                .map(|file| file.path.to_str().unwrap())
+                .collect::<Vec<_>>(),
             ["two"]
         );
         let pod = pod_of(&network_of(&specs, &options(&specs)).unwrap(), "validator-0");

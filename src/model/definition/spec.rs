@@ -107,7 +107,7 @@ impl Program {
         };
         let plain = self.file_name().and_then(split_version).map(|(name, _)| name);
         let names = [program, plain, self.file_name()].into_iter().flatten();
-        let mut names = Vec::from_iter(names.filter(|name| !name.is_empty()).map(str::to_owned));
+        let mut names: Vec<_> = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
         names.dedup();
         names
     }

@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     fn copy(from: &Path, paths: &[&str], to: &Path) -> io::Result<()> {
-        let (paths, mut bytes) = (Vec::from_iter(paths.iter().map(ToString::to_string)), Vec::new());
+        let (paths, mut bytes) = (paths.iter().map(ToString::to_string).collect::<Vec<_>>(), Vec::new());
         Selection::new(ConfinedDir::open(from)?, &paths)?.pack(Path::new(""), &mut bytes)?;
         check(io::Cursor::new(&bytes))?;
         unpack(&bytes[..], &ConfinedDir::create(to)?)

@@ -27,7 +27,7 @@ impl std::fmt::Display for CommandLine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::List(args) => f.write_str(&args.join(" ")),
-            Self::Text(text) => f.write_str(&Vec::from_iter(text.split_whitespace()).join(" ")),
+            Self::Text(text) => f.write_str(&text.split_whitespace().collect::<Vec<_>>().join(" ")),
         }
     }
 }

@@ -650,7 +650,7 @@ proptest! {
     #[test]
     fn fault_tolerance_holds_for_any_choice_of_nodes((net, _, present) in any_choice()) {
         let weigh = |nodes: &[usize]| nodes.iter().map(|node| weight(&net, *node)).sum::<u64>();
-        let total = weigh(&Vec::from_iter(0..net.powers.len()));
+        let total = weigh(&(0..net.powers.len()).collect::<Vec<_>>());
         let is_quorum = |power: u64| match net.consensus {
             ConsensusModel::Bft | ConsensusModel::Gasper { .. } => 3 * power > 2 * total,
             ConsensusModel::Clique | ConsensusModel::Raft => 2 * power > total,

@@ -116,7 +116,7 @@ mod tests {
             let json = serde_json::json!({ "antithesis_assert": {
                 "assert_type": kind, "hit": hit, "must_hit": must_hit, "condition": condition, "message": "m",
             }});
-            let lines = Vec::from_iter(to_log_lines(json.to_string().as_bytes()));
+            let lines: Vec<_> = to_log_lines(json.to_string().as_bytes()).collect();
             assert!(lines.len() == 1 && lines[0].starts_with(prefix), "{json}: {lines:?}");
         }
         assert_eq!(to_log_lines(br#"{"antithesis_setup": {}}"#).count(), 0);

@@ -172,7 +172,7 @@ proptest! {
         let weights = kind_names().into_iter().map(|kind| format!("kinds.{kind} = {}\n", u8::from(kind != "twin")));
         let keys = format!(
             "every = '{every}ms'\nfor = ['200ms', '{longest}ms']\nmargin = '{margin}ms'\nbudget = '{budget}'\n{}",
-            String::from_iter(weights)
+            weights.into_iter().collect::<String>()
         );
         let Some((plan, schedule)) = generate(seed, &powers, &keys) else { return Ok(()) };
         let net = net_of(&plan, ConsensusModel::Bft);

@@ -10,7 +10,7 @@ const PROGRAM_KEYS: [&str; 7] = ["binary", "url", "sha256", "image", "program", 
 /// name, and other values are replaced.
 pub(crate) fn merge<'a>(inherited: &mut DeTable<'a>, own: DeTable<'a>, path: &str) {
     if ["binary", "url", "image"].iter().any(|key| own.contains_key(*key)) {
-        let replaced: &[&str] = match Vec::from_iter(path.split('.'))[..] {
+        let replaced: &[&str] = match path.split('.').collect::<Vec<_>>()[..] {
             ["components", _, ""] => &PROGRAM_KEYS,
             // An inherited image would run another version than the new binary.
             ["services" | "versions", _, ""] => &["binary", "url", "sha256", "image"],

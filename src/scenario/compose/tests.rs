@@ -85,12 +85,11 @@ fn errors_point_into_the_file_that_has_them() {
 #[test]
 fn set_overrides_the_matrix_which_overrides_the_environment() {
     let values = |own: &str, set| {
-        Vec::from_iter(
-            load(BASE, own, set)
-                .unwrap()
-                .iter()
-                .map(|run| run.plan.first().params["a"].clone()),
-        )
+        load(BASE, own, set)
+            .unwrap()
+            .iter()
+            .map(|run| run.plan.first().params["a"].clone())
+            .collect::<Vec<_>>()
     };
     let declared = "params.a = { default = \"x\", env = \"PATH\" }\n";
     assert_eq!(values(declared, &[]), [json!(std::env::var("PATH").unwrap())]);

@@ -42,7 +42,9 @@ pub(super) fn add_actions(builder: &mut Builder<'_>, features: &Features) {
     ]
     .concat();
     let rng = &mut builder.rng;
-    let mut kinds = Vec::from_iter((0..rng.between(1, MAX_KINDS)).filter_map(|_| rng.choose(&all).copied()));
+    let mut kinds: Vec<_> = (0..rng.between(1, MAX_KINDS))
+        .filter_map(|_| rng.choose(&all).copied())
+        .collect();
     let mut triggers = features.of_kind(FeatureKind::Trigger);
     triggers.retain(|_| rng.one_in(2));
     let mut remaining = rng.between(1, MAX_ACTIONS);

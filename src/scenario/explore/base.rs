@@ -120,7 +120,7 @@ impl Base {
         let mut candidate = candidate.clone();
         let problems = analyze_plan(&plan, plan.network.consensus).problems;
         for of_step in problems.chunk_by(|one, next| one.step == next.step) {
-            let codes = Vec::from_iter(of_step.iter().map(|problem| problem.code));
+            let codes: Vec<_> = of_step.iter().map(|problem| problem.code).collect();
             let keys = &mut candidate.steps[of_step[0].step].keys;
             *keys = format!("{keys}\nallow = {codes:?}");
         }
@@ -191,7 +191,7 @@ impl Base {
 pub(super) fn path_of(key: &str) -> Vec<String> {
     let path = match key.split_once("config.") {
         // The keys of `config` have dots of their own.
-        Some((table, rest)) => Vec::from_iter(table.split_terminator('.').chain(["config", rest])),
+        Some((table, rest)) => table.split_terminator('.').chain(["config", rest]).collect::<Vec<_>>(),
         None => key.split('.').collect(),
     };
     let root = (path[0] != "load").then_some("network");

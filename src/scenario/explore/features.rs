@@ -163,7 +163,7 @@ impl Features {
                     .preview(|draft| draft.set(None, path_of(key), value.clone()))
                     .err()
             };
-            let errors = Vec::from_iter(values.iter().filter_map(try_value));
+            let errors: Vec<_> = values.iter().filter_map(try_value).collect();
             // A definition lists the settings of all releases.
             if let Some(error) = errors.first().filter(|_| base.plan.explore.vary.contains_key(key)) {
                 return Err(format!("`{key}` in `explore.vary` is invalid: {error}"));

@@ -62,7 +62,7 @@ fn check_progress(plan: &Plan) -> Result<(), String> {
 /// A link fault has an effect only if both ends of one of its links are running.
 fn check_links_in_use(plan: &Plan, timeline: &FaultTimeline) -> Result<(), String> {
     let manual = plan.network.nodes.iter().filter(|node| node.start == Start::Manual);
-    let mut absent = BTreeSet::from_iter(manual.map(|node| &node.name));
+    let mut absent: BTreeSet<_> = manual.map(|node| &node.name).collect();
     for step in &plan.steps {
         match &step.action {
             Action::Start { nodes } => absent.retain(|node| !nodes.contains(node)),
@@ -147,7 +147,7 @@ fn check_fault_model(plan: &Plan) -> Result<(), String> {
             .filter(|(_, node)| node.start == Start::Manual && !node.is_twin())
             .map(|(index, _)| index),
     );
-    let byzantine = Vec::from_iter(byzantine);
+    let byzantine: Vec<_> = byzantine.into_iter().collect();
     for net in nets_of(plan, plan.network.consensus) {
         let analysis = evaluate(&net, &[Effect::Down(faulty.clone())]);
         if analysis.liveness != ExpectedLiveness::MustProgress {

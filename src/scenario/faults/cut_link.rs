@@ -85,7 +85,7 @@ mod tests {
         let (_, fault) = plan.faults().next().unwrap();
         let cut = effects::cut_links(&plan, fault, fault.targets.nodes());
         let cut: std::collections::BTreeSet<_> = cut.into_iter().map(|(a, b)| (a.min(b), a.max(b))).collect();
-        assert_eq!(Vec::from_iter(cut), [(0, 1), (0, 2)]);
+        assert_eq!(cut.into_iter().collect::<Vec<_>>(), [(0, 1), (0, 2)]);
         assert!(plan.affected_nodes(fault).is_empty());
     }
 

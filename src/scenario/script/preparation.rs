@@ -53,7 +53,7 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
 fn check_twin(running: &Plan, needed: &Plan, twin: &NodeName) -> Result<(), Box<Problem>> {
     let links_of = |plan: &Plan| {
         let links = plan.links_of(&plan.node_indices([twin])).into_iter();
-        BTreeSet::from_iter(links.flat_map(|(one, other)| [one, other]))
+        links.flat_map(|(one, other)| [one, other]).collect::<BTreeSet<_>>()
     };
     if running.node_index(twin).is_none() {
         let mut nodes = needed.network.nodes.iter().filter(|node| node.name == *twin);

@@ -61,7 +61,7 @@ fn the_replay_has_the_sent_steps_and_the_pauses_between_them() {
     script.mark_failed(2, true);
 
     let replay = load_replay(&script);
-    let actions = |plan: &Plan| Vec::from_iter(plan.steps.iter().map(|step| step.action.clone()));
+    let actions = |plan: &Plan| plan.steps.iter().map(|step| step.action.clone()).collect::<Vec<_>>();
     assert_eq!(actions(&replay), actions(&script.plans[0]));
     assert_eq!(replay.network, script.plans[0].network);
     assert_eq!(replay.steps[1].when, Some(StartCondition::After(Ms(2500))));

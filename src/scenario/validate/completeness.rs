@@ -87,7 +87,10 @@ fn check_never_versions(net: &CheckedNetwork, timeline: &Timeline, spans: &[Span
         _ => None,
     };
     let unknown: Vec<_> = net.plan.steps.iter().filter_map(unknown).collect();
-    let help = format!("possible versions: {}", list(&Vec::from_iter(reported), 6));
+    let help = format!(
+        "possible versions: {}",
+        list(&reported.into_iter().collect::<Vec<_>>(), 6)
+    );
     for (step, is) in unknown {
         let message = format!("this can never fail: no node can report version \"{is}\"");
         let problem = Problem::new(

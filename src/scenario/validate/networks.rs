@@ -38,12 +38,11 @@ pub(crate) fn validate_networks(
         let mut found = Vec::new();
         let mut raw = raw::read::<raw::Scenario>(document, &mut found).unwrap_or_default();
         if let Some(services) = &mut raw.services {
-            connecting = Vec::from_iter(
-                services
-                    .0
-                    .iter()
-                    .map(|(name, keys)| (name.value.clone(), raw::values(keys.connects.as_ref()))),
-            );
+            connecting = services
+                .0
+                .iter()
+                .map(|(name, keys)| (name.value.clone(), raw::values(keys.connects.as_ref())))
+                .collect::<Vec<_>>();
             // The first network also gets the services whose `network` is unknown, and reports them.
             services.value.0.retain(|(_, service)| {
                 let named = service.network.value().filter(|network| names.contains(network));
@@ -54,12 +53,11 @@ pub(crate) fn validate_networks(
         parsed.push((name, raw, found, seed));
     }
     let clients_of = |name: &String| {
-        Vec::from_iter(
-            connecting
-                .iter()
-                .filter(|(_, networks)| networks.contains(name))
-                .cloned(),
-        )
+        connecting
+            .iter()
+            .filter(|(_, networks)| networks.contains(name))
+            .cloned()
+            .collect::<Vec<_>>()
     };
     // Templates can refer to the nodes of any network, so a first pass determines the nodes.
     let mut all = Vec::new();

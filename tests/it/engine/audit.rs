@@ -98,7 +98,7 @@ async fn only_the_absence_of_all_oldest_blocks_is_pruning() {
         (&[(1, 12), (16, 36)], Verdict::Inconclusive),
     ] {
         let defect = |&(from, to): &(u64, u64)| (From::Audit, &[2][..], NodeDefect::LacksBlocks(from, to));
-        let defects = Vec::from_iter(lacked.iter().map(defect));
+        let defects: Vec<_> = lacked.iter().map(defect).collect();
         let ended = run_with_defects(plan(vec![wait(2)]), &defects).await;
         assert_eq!(ended.finished.report.verdict, verdict, "{lacked:?}");
     }

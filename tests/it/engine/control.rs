@@ -152,7 +152,12 @@ async fn a_failed_invariant_holds_the_network_with_its_faults() {
         sleep(Duration::from_secs(100)).await;
         let network = control.inspector().unwrap();
         assert_eq!(network.faults().len(), 1);
-        let responds = Vec::from_iter(network.read_nodes().await.iter().map(|node| node.height.is_some()));
+        let responds: Vec<_> = network
+            .read_nodes()
+            .await
+            .iter()
+            .map(|node| node.height.is_some())
+            .collect();
         assert_eq!(responds, [true, false, false, true]);
         assert_eq!(
             control.send(to_sent(progress(1))).await.unwrap_err().code(),

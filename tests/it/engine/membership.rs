@@ -137,7 +137,7 @@ async fn a_submission_without_a_response_blames_the_node_unless_the_connection_f
         (NodeDefect::Hangs, "liveness/hang"),
     ] {
         let ended = run_with_defect(send(TxBody::Raw("a=b".to_owned())), defect).await;
-        assert_eq!(Vec::from_iter(ended.codes().iter().map(|(code, _)| *code)), [code]);
+        assert_eq!(ended.codes().iter().map(|(code, _)| *code).collect::<Vec<_>>(), [code]);
     }
 }
 

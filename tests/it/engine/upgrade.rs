@@ -345,7 +345,7 @@ async fn a_halt_times_out_only_on_a_node_that_has_not_passed_its_height() {
         } => Some(timeout.is_some()),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(timeouts), [true, false, false, false]);
+    assert_eq!(timeouts.into_iter().collect::<Vec<_>>(), [true, false, false, false]);
     let is_timeout = |stamped: &TimedRecord| match stamped.record {
         Record::Step {
             state: StepState::Failed { timeout, .. },

@@ -363,7 +363,10 @@ fn the_node_agents_are_rendered_with_one_key_for_each_namespace() {
         })
         .collect();
     let namespaces = std::collections::BTreeSet::from_iter(keys.into_values());
-    assert_eq!(Vec::from_iter(namespaces), ["a", "b", "trialnet-system"]);
+    assert_eq!(
+        namespaces.into_iter().collect::<Vec<_>>(),
+        ["a", "b", "trialnet-system"]
+    );
     let pod = &of_kind("DaemonSet").next().unwrap()["spec"]["template"]["spec"];
     assert_eq!(pod["containers"][0]["image"], "agent:1");
     assert!(pod["affinity"].is_null() && pod["automountServiceAccountToken"] == false);

@@ -219,7 +219,10 @@ impl Team {
     pub(super) fn kubectl(&self, args: &str, input: &str) -> Result<String, String> {
         let kubeconfig = ["--kubeconfig", self.kubeconfig.to_str().unwrap()];
         try_kubectl(
-            &Vec::from_iter(kubeconfig.into_iter().chain(args.split_whitespace())),
+            &kubeconfig
+                .into_iter()
+                .chain(args.split_whitespace())
+                .collect::<Vec<_>>(),
             input,
         )
     }
@@ -251,5 +254,8 @@ pub(super) fn doctor(dir: &Path, scenario: &str, kubeconfig: Option<&Path>) -> (
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    (output.status.code(), Vec::from_iter(text.split_whitespace()).join(" "))
+    (
+        output.status.code(),
+        text.split_whitespace().collect::<Vec<_>>().join(" "),
+    )
 }

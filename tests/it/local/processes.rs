@@ -70,7 +70,10 @@ async fn replacing_one_component_leaves_the_other_running() {
     let mut spec = deploy_two_components(&net).await;
     let states = async || {
         let components = net.local.state("two").await.unwrap().components;
-        Vec::from_iter(components.iter().map(|one| (one.run, one.generation)))
+        components
+            .iter()
+            .map(|one| (one.run, one.generation))
+            .collect::<Vec<_>>()
     };
     let socket = dir.path().join("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();

@@ -174,7 +174,7 @@ fn check_laws(consensus: ConsensusModel) {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => {
             let first = support::seed().wrapping_mul(FULL_TRIALS) % (u64::MAX / 2);
-            Vec::from_iter(first..first + support::repetitions(LAW_TRIALS, FULL_LAW_TRIALS))
+            (first..first + support::repetitions(LAW_TRIALS, FULL_LAW_TRIALS)).collect::<Vec<_>>()
         }
     };
     let violations = seeds.into_iter().filter_map(|seed| {
@@ -183,7 +183,7 @@ fn check_laws(consensus: ConsensusModel) {
         let first = report.findings.first().map(|finding| (finding.code, &finding.observed));
         (!trial.allows(report.verdict)).then(|| format!("seed {seed}: {} {first:?}\n{trial:?}", report.verdict))
     });
-    let violations = Vec::from_iter(violations.take(3));
+    let violations: Vec<_> = violations.take(3).collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
@@ -222,7 +222,9 @@ fn a_network_in_which_every_node_prunes_passes() {
     let trial = Trial {
         steps: vec![r#"wait = "10s""#],
         defect: Defect::Nothing,
-        degraded: Vec::from_iter((0..5).map(|node| (node, Request::Headers, Degradation::Pruned(15)))),
+        degraded: (0..5)
+            .map(|node| (node, Request::Headers, Degradation::Pruned(15)))
+            .collect(),
         is_noisy: false,
         after: [Ms(0); 3],
     };

@@ -165,7 +165,7 @@ fn suggest_key(known: &Value, key: &str) -> Option<String> {
         }
     }
     keys.sort_by_key(|known| strsim::damerau_levenshtein(known, key));
-    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     let suggest = |key| ConfigProblem::of_key(String::new()).with_suggestion(key, &keys).help;
     suggest(key.rsplit('.').next()?).or_else(|| suggest(key))
 }

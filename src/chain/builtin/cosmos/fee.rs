@@ -92,7 +92,7 @@ impl fmt::Display for GasPrices {
             let number = format!("{}.{:018}", price / ONE, price % ONE);
             format!("{}{denom}", number.trim_end_matches('0').trim_end_matches('.'))
         });
-        f.write_str(&Vec::from_iter(prices).join(","))
+        f.write_str(&prices.into_iter().collect::<Vec<_>>().join(","))
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     fn fees_are_rounded_up() {
         let prices = GasPrices::parse("10uatom, 0.025stake,0free").unwrap();
         assert_eq!(prices.to_string(), "0.025stake,10uatom");
-        let fee = Vec::from_iter(prices.fee(500_041));
+        let fee: Vec<_> = prices.fee(500_041).collect();
         assert_eq!(fee, [("stake".into(), 12_502), ("uatom".into(), 5_000_410)]);
     }
 

@@ -236,7 +236,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
 fn initial_coins(plan: &Plan, power: u128) -> Value {
     let prices = GasPrices::of(plan);
     let fees = prices.fee(GAS).map(|(denom, fee)| (denom, fee * FUNDED_TXS));
-    let mut coins = BTreeMap::from_iter(fees);
+    let mut coins: BTreeMap<_, _> = fees.into_iter().collect();
     *coins.entry(denom(plan).to_owned()).or_default() += BALANCE + power * TOKENS_PER_POWER;
     let coin = |(denom, amount): (String, u128)| json!({ "denom": denom, "amount": amount.to_string() });
     coins.into_iter().map(coin).collect()

@@ -309,7 +309,7 @@ mod tests {
     fn only_operators_with_a_stake_vote() {
         let plan = plan("cosmos-sdk", 2, 1);
         let validators = plan.network.nodes[..2].iter().map(|node| operator(&node.name));
-        assert_eq!(voters(&plan, "v2"), Vec::from_iter(validators));
+        assert_eq!(voters(&plan, "v2"), validators.into_iter().collect::<Vec<_>>());
     }
 
     #[test]

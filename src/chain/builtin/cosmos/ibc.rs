@@ -204,7 +204,9 @@ async fn read_tokens(route: Route<'_>, channel: &Channel) -> Result<Vec<Escrowed
         .source
         .transfers()
         .filter(|(_, transfer)| !transfer.denom.starts_with(&format!("{}/", transfer.network)));
-    let mut balances = BTreeMap::from_iter(sent.map(|(_, transfer)| (transfer.denom.clone(), "0".to_owned())));
+    let mut balances: BTreeMap<_, _> = sent
+        .map(|(_, transfer)| (transfer.denom.clone(), "0".to_owned()))
+        .collect();
     balances.extend(coins.into_iter().map(|coin| (coin.denom, coin.amount)));
     let mut tokens = Vec::new();
     for (denom, escrowed) in balances {
@@ -233,7 +235,7 @@ async fn read_path(rpc: &Rpc, denom: &str) -> Result<String, RpcError> {
     match query(rpc, "/ibc.applications.transfer.v1.Query/Denom", &request).await {
         Ok(proto::QueryDenomResponse { denom }) => {
             let hops = denom.trace.into_iter().flat_map(|hop| [hop.port, hop.channel]);
-            Ok(Vec::from_iter(hops.chain([denom.base])).join("/"))
+            Ok(hops.chain([denom.base]).collect::<Vec<_>>().join("/"))
         }
         Err(error) if is_unknown_method(&error) => {
             let proto::QueryDenomTraceResponse { trace } =

@@ -27,7 +27,11 @@ impl Sample<'_> {
         if self.labels.is_empty() {
             return self.name.to_owned();
         }
-        let labels = Vec::from_iter(self.labels.iter().map(|(name, value)| format!("{name}={value:?}")));
+        let labels: Vec<_> = self
+            .labels
+            .iter()
+            .map(|(name, value)| format!("{name}={value:?}"))
+            .collect();
         format!("{}{{{}}}", self.name, labels.join(","))
     }
 }

@@ -44,7 +44,9 @@ pub(super) async fn restart_batch(
     loop {
         let MissedHalts { failures, left_behind } = missed;
         require_none(failures)?;
-        let halted = Vec::from_iter(pending.extract_if(.., |node| !left_behind.contains(&node.node)));
+        let halted: Vec<_> = pending
+            .extract_if(.., |node| !left_behind.contains(&node.node))
+            .collect();
         evidence.extend(restart_nodes(&network, &fault, &halted, halt).await?);
         if pending.is_empty() {
             break;

@@ -88,7 +88,7 @@ impl<'a> Audit<'a> {
     /// only if none of the missing ones appears for `timeouts.settle`.
     async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
         let plan = &self.network.plan;
-        let written = || Vec::from_iter(self.acknowledged().map(|(write, _)| *write));
+        let written = || self.acknowledged().map(|(write, _)| *write).collect::<Vec<_>>();
         let mut read = self.read_keys(&node, &written()).await;
         if !read.missing.is_empty() {
             // The node may only be behind.

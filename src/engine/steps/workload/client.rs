@@ -151,7 +151,7 @@ impl Client {
     /// The error of the first lookup that keeps failing.
     pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<bool, String> {
         let mut awaits_finality = false;
-        for (operation, hash) in Vec::from_iter(self.backlog.iter().chain(&self.pending).cloned()) {
+        for (operation, hash) in self.backlog.iter().chain(&self.pending).cloned().collect::<Vec<_>>() {
             let look_up = || async {
                 match shared.network.rpc[node].tx(&hash).await {
                     Err(RpcError::NotFinal(_)) => Ok(ControlFlow::Continue(())),

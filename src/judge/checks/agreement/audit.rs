@@ -326,11 +326,10 @@ impl Audit {
         if let skipped @ 1.. = self.skipped.count(first, last) {
             extent = format!("{extent}, {skipped} without a block");
         }
-        let pruning = Vec::from_iter(
-            audited()
-                .map(|(key, _)| (key.0, self.reported[key].pruned_below))
-                .filter(|(_, below)| *below > first),
-        );
+        let pruning: Vec<_> = audited()
+            .map(|(key, _)| (key.0, self.reported[key].pruned_below))
+            .filter(|(_, below)| *below > first)
+            .collect();
         if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
             let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(i, _)| i)), 2);
             let pruned = first..=last.min(below - 1);

@@ -64,9 +64,9 @@ pub(super) fn compare(view: &View, i: NodeId, query: Query, (height, hash): (u64
 pub(crate) fn select_for_saving(view: &View, conflicts: &Conflicts) -> SavedHashes {
     let select = |query| {
         let inherited = saved_hashes(view, query).iter();
-        let mut all = BTreeMap::from_iter(inherited.map(|(height, hash)| (*height, hash.as_str())));
+        let mut all: BTreeMap<_, _> = inherited.map(|(height, hash)| (*height, hash.as_str())).collect();
         all.extend(conflicts.table(query).undisputed(view.chain.quorum_height()));
-        sample(&Vec::from_iter(all), MAX_SAVED)
+        sample(&all.into_iter().collect::<Vec<_>>(), MAX_SAVED)
             .map(|(height, hash)| (*height, (*hash).to_owned()))
             .collect()
     };

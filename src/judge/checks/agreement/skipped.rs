@@ -32,7 +32,12 @@ impl SkippedHeights {
             unresolved.insert(header.height, header.parent.clone());
         }
         // The header may be the child above a gap, and the parent below the next one.
-        for child in Vec::from_iter(unresolved.range(header.height..).take(2).map(|(height, _)| *height)) {
+        for child in unresolved
+            .range(header.height..)
+            .take(2)
+            .map(|(height, _)| *height)
+            .collect::<Vec<_>>()
+        {
             let Some((below, hash)) = blocks.highest_below(i, child) else {
                 continue;
             };

@@ -171,7 +171,11 @@ fn an_unreachable_validator_does_not_hide_the_lag_of_another() {
     for disruption in [sample::PAUSE, hang()] {
         let mut sim = start_with_unreachable_and_stalled_nodes(disruption);
         sim.run(8000);
-        let found = Vec::from_iter(sim.summaries().into_iter().map(|(code, node, ..)| (code, node)));
+        let found: Vec<_> = sim
+            .summaries()
+            .into_iter()
+            .map(|(code, node, ..)| (code, node))
+            .collect();
         assert_eq!(found, [("liveness/lag", Some("validator-2"))]);
     }
 }

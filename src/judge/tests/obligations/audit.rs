@@ -54,7 +54,10 @@ fn the_audit_requests_only_what_an_enabled_invariant_still_needs() {
         let mut sim = settled(&plan, 0);
         sim.push(Record::Phase(Phase::Auditing));
         let requests = sim.judge.audit_requests();
-        assert_eq!(Vec::from_iter(requests.iter().map(|request| request.query)), [query; 2]);
+        assert_eq!(
+            requests.iter().map(|request| request.query).collect::<Vec<_>>(),
+            [query; 2]
+        );
         sim.audit();
         assert!(sim.judge.audit_requests().is_empty());
     }
@@ -83,7 +86,10 @@ fn a_node_that_has_pruned_every_audited_height_still_needs_a_comparison() {
         .audit_requests()
         .into_iter()
         .map(|request| (request.node, request.heights));
-    assert_eq!(Vec::from_iter(requests), [("validator-2".to_owned(), vec![tip - 1])]);
+    assert_eq!(
+        requests.into_iter().collect::<Vec<_>>(),
+        [("validator-2".to_owned(), vec![tip - 1])]
+    );
     let report = sim.tear_down();
     let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, Some(2));
     assert_eq!(

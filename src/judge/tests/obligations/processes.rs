@@ -65,7 +65,7 @@ fn a_node_may_fail_to_stop_only_if_a_fault_takes_its_disk_or_its_pod() {
         sim.inject(fault);
         sim.inject(stop);
         sim.stopped(1, 66);
-        let expected = Vec::from_iter((!is_excused).then_some("liveness/shutdown"));
+        let expected: Vec<_> = (!is_excused).then_some("liveness/shutdown").into_iter().collect();
         assert_eq!(sim.codes(), expected, "{kind:?} on {target}");
     }
 }

@@ -41,7 +41,7 @@ fn recheck(sim: &mut Sim, lost_at: Option<u64>, unanswered: u64) {
         id: "l".to_owned(),
         node: names(&[2]).concat(),
         confirmed: 0,
-        lost: Vec::from_iter(lost_at.map(|height| ("AB".to_owned(), height))),
+        lost: lost_at.map(|height| ("AB".to_owned(), height)).into_iter().collect(),
         pruned: 0,
         unanswered,
     });
@@ -105,7 +105,7 @@ fn the_check_of_an_expectation_names_its_step() {
         .checks
         .iter()
         .filter_map(|check| Some((check.step?, check.name.as_str())));
-    assert_eq!(Vec::from_iter(of_steps), [(step, "expect/height")]);
+    assert_eq!(of_steps.into_iter().collect::<Vec<_>>(), [(step, "expect/height")]);
 }
 
 #[test]
@@ -159,7 +159,10 @@ fn a_failed_transaction_fails_its_own_step_unless_an_expectation_will_report_it(
             reason: "with code 5".to_owned(),
         };
         sim.push(Record::Tx { id: id(), event });
-        let expected = Vec::from_iter((!expects).then_some("ExpectationFailed expect/tx in step 0"));
+        let expected: Vec<_> = (!expects)
+            .then_some("ExpectationFailed expect/tx in step 0")
+            .into_iter()
+            .collect();
         assert_eq!(summarize(&sim.findings), expected);
     }
 }

@@ -274,7 +274,9 @@ impl<'a> LoadView<'a> {
             .blocks
             .windows(2)
             .skip_while(|pair| pair[0].included() == 0);
-        let pairs = Vec::from_iter(pairs.filter(|pair| pair[1].at <= until && !is_disturbed(pair[0].at, pair[1].at)));
+        let pairs: Vec<_> = pairs
+            .filter(|pair| pair[1].at <= until && !is_disturbed(pair[0].at, pair[1].at))
+            .collect();
         let time = Ms(pairs.iter().map(|pair| pair[1].at.since(pair[0].at).0).sum());
         let commits = self
             .step
@@ -345,13 +347,18 @@ impl<'a> LoadView<'a> {
     /// as after the first. Periods shorter than one block time are omitted.
     fn periods(&self, starvation: &Starvation) -> Vec<LoadPeriod> {
         let (start, end) = (self.start, self.end());
-        let mut faults = Vec::from_iter(self.view.faults.iter().filter_map(|tracked| {
-            let (from, to) = (
-                tracked.planned()?.max(start),
-                tracked.revert_verified().unwrap_or(end).min(end),
-            );
-            (from <= to).then_some((from, to, &tracked.fault().id))
-        }));
+        let mut faults: Vec<_> = self
+            .view
+            .faults
+            .iter()
+            .filter_map(|tracked| {
+                let (from, to) = (
+                    tracked.planned()?.max(start),
+                    tracked.revert_verified().unwrap_or(end).min(end),
+                );
+                (from <= to).then_some((from, to, &tracked.fault().id))
+            })
+            .collect();
         faults.sort();
         let mut periods = vec![("total".to_owned(), start, end)];
         periods.extend(

@@ -34,7 +34,7 @@ fn the_default_role_has_no_cluster_wide_access_to_workloads_or_secrets() {
     let objects = build(&Options::default());
     assert_eq!(objects[0].kind(), "ValidatingAdmissionPolicy");
     assert_eq!(
-        Vec::from_iter(granted(&objects, "trialnet", None)),
+        granted(&objects, "trialnet", None).into_iter().collect::<Vec<_>>(),
         [
             "bind clusterroles/trialnet-run",
             "create namespaces",
@@ -81,7 +81,7 @@ fn the_node_agent_adds_only_a_key_and_a_port_forward() {
     in_system.retain(|right| {
         right.contains("secrets") || !["get", "list", "watch"].iter().any(|verb| right.starts_with(verb))
     });
-    assert_eq!(Vec::from_iter(in_system), ["create pods/portforward"]);
+    assert_eq!(in_system.into_iter().collect::<Vec<_>>(), ["create pods/portforward"]);
 }
 
 #[test]
@@ -98,7 +98,9 @@ fn features_can_be_left_out_and_pull_secrets_are_granted_by_name() {
         "{rights}"
     );
     assert_eq!(
-        Vec::from_iter(granted(&objects, "trialnet", Some("ci"))),
+        granted(&objects, "trialnet", Some("ci"))
+            .into_iter()
+            .collect::<Vec<_>>(),
         ["get secrets/registry"]
     );
 }

@@ -236,7 +236,7 @@ fn creation_error<'a>(
     now: Instant,
 ) -> Option<PodError> {
     let own = (events.into_iter()).filter(|event| event.kind == "StatefulSet" && event.name == set);
-    let own = Vec::from_iter(own);
+    let own: Vec<_> = own.into_iter().collect();
     let since_last_pod = own.rsplit(|event| event.reason == "SuccessfulCreate");
     let mut refused = (since_last_pod.take(1).flatten())
         .filter(|event| event.warning && !event.predates_run && event.reason == "FailedCreate");

@@ -172,7 +172,7 @@ impl Inner {
 /// `infra/agent-timeout` with the state of an agent's pod, `infra/agent-refused`, or any API failure.
 pub async fn check_installed(api: &Api, agents: &Agents) -> Result<String, InfraError> {
     let pods = api.list(Some(&agents.namespace), &agents.selector()).await?;
-    let pods = Vec::from_iter(pods.into_iter().map(|pod| convert_pod(pod, None)));
+    let pods: Vec<_> = pods.into_iter().map(|pod| convert_pod(pod, None)).collect();
     let describe = api.kubectl(Some(&agents.namespace), "describe daemonsets,pods");
     let unusable = |message: String| {
         InfraError::new(InfraCode::AgentTimeout, message).with_help(format!("for details, run `{describe}`"))

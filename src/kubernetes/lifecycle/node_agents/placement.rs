@@ -87,7 +87,7 @@ mod tests {
                 pods: [pod("a-0", Some("a"), host), pod("observer-0", None, Some("other"))].into(),
                 ..NamespaceView::default()
             };
-            Vec::from_iter(desired_hosts(&view, &mut last_hosts))
+            desired_hosts(&view, &mut last_hosts).into_iter().collect::<Vec<_>>()
         };
         assert!(hosts(None).is_empty());
         assert_eq!(hosts(Some("m1")), ["m1"]);

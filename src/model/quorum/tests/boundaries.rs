@@ -105,7 +105,7 @@ fn a_search_is_exhaustive_only_within_its_budget() {
     net.links.retain(|&(a, b)| b != 89 || a == 88);
     assert_eq!(evaluate(&net, &[some_down(40, 1)]).liveness, MustProgress);
     assert_eq!(evaluate(&net, &[some_down(90, 2)]).liveness, Undetermined);
-    let order = Vec::from_iter(0..88);
+    let order: Vec<_> = (0..88).collect();
     assert_eq!(pick(&net, &[], &order, Pick::FPlusOne).unwrap(), order[..30]);
 }
 

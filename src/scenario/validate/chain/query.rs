@@ -252,7 +252,9 @@ fn validate_lookup(
     let render = |variables: &Variables| {
         let variables = with_responses(variables, query.request.with.keys().map(String::as_str));
         let requests = query.request.with.values().chain([&query.request]);
-        Vec::from_iter(requests.map(|request| RenderedRequest::new(request, &variables)))
+        requests
+            .map(|request| RenderedRequest::new(request, &variables))
+            .collect::<Vec<_>>()
     };
     let rendered = render(&one);
     // A template that reads the output of a job or another response may render as a placeholder.

@@ -128,7 +128,10 @@ fn describe_validators(plan: &Plan) -> String {
     let mut powers: BTreeMap<&NodeName, u64> = plan.network.nodes.iter().map(|node| (&node.name, node.power)).collect();
     powers.extend(plan.power_changes().map(|(_, node, power)| (node, power)));
     let voting = powers.iter().filter(|(_, power)| **power > 0);
-    Vec::from_iter(voting.map(|(node, power)| format!("{node}={power}"))).join(", ")
+    voting
+        .map(|(node, power)| format!("{node}={power}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Describes the first setting of `plan`, which has no steps yet, that contradicts the state that `saved` has left.

@@ -151,7 +151,10 @@ mod tests {
     }
 
     fn peers(groups: &str) -> Vec<(usize, usize)> {
-        Vec::from_iter(net_of(&plan("devnode", groups), ConsensusModel::Bft).links)
+        net_of(&plan("devnode", groups), ConsensusModel::Bft)
+            .links
+            .into_iter()
+            .collect()
     }
 
     const SENTRIES: &str = r#"

@@ -167,7 +167,7 @@ fn resolve_selector(net: &CheckedNetwork, selector: &At<String>, text: &str, out
 
     let nodes = &net.plan.network.nodes;
     let groups: BTreeSet<&str> = nodes.iter().map(|node| node.group.as_str()).collect();
-    let groups = Vec::from_iter(groups);
+    let groups: Vec<_> = groups.into_iter().collect();
     let (found, message, help) = if let Some(group) = text.strip_prefix("group:") {
         let found = net.nodes_where(|node| node.group == group);
         (found, format!("unknown group `{group}`"), did_you_mean(group, groups))

@@ -158,8 +158,13 @@ impl Timeline {
 
     /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
     pub(crate) fn quorum_effects(&self, net: &CheckedNetwork) -> Vec<Effect> {
-        let of_fault =
-            |tracked: &TrackedFault| effects_of(&net.plan, &tracked.fault, &Vec::from_iter(tracked.targets.clone()));
+        let of_fault = |tracked: &TrackedFault| {
+            effects_of(
+                &net.plan,
+                &tracked.fault,
+                &tracked.targets.clone().into_iter().collect::<Vec<_>>(),
+            )
+        };
         let missing = &net.all_nodes() - &self.started;
         let missing = (!missing.is_empty()).then_some(Effect::Down(missing));
         self.active_faults().flat_map(of_fault).chain(missing).collect()
@@ -172,7 +177,9 @@ impl Timeline {
         let mut impaired = match cut_off_nodes(&net.plan, fault, &self.powers) {
             _ if impact.only_degrades() || impact.restarts => Nodes::new(),
             Some(cut_off) => &targets & &cut_off,
-            None => net.plan.nodes_down_with(&Vec::from_iter(targets.clone())),
+            None => net
+                .plan
+                .nodes_down_with(&targets.clone().into_iter().collect::<Vec<_>>()),
         };
         if !impact.restarts {
             // A node also falls behind if the fault takes away its last route to the quorum.
@@ -180,7 +187,11 @@ impl Timeline {
             model.powers.clone_from(&self.powers);
             let mut effects = self.quorum_effects(net);
             let before = disconnected_nodes(&model, &effects);
-            effects.extend(effects_of(&net.plan, fault, &Vec::from_iter(targets.clone())));
+            effects.extend(effects_of(
+                &net.plan,
+                fault,
+                &targets.clone().into_iter().collect::<Vec<_>>(),
+            ));
             impaired.extend(&disconnected_nodes(&model, &effects) - &before);
         }
         let last_injection = self.elapsed + repeat_span;

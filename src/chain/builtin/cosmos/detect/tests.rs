@@ -53,7 +53,7 @@ fn detects_the_keys_that_the_scenario_omits() {
             .into_iter()
             .chain([false.into()]),
     );
-    let plan = plan_with(&Vec::from_iter(own));
+    let plan = plan_with(&own.into_iter().collect::<Vec<_>>());
     assert_eq!(detect(&plan, &job(true)).unwrap(), plan.network.config);
 }
 

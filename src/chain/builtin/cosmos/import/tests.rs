@@ -75,7 +75,7 @@ fn validators_are_unbonded_and_their_stake_changes_pools() {
             let address = &account.unwrap()["base_account"]["address"];
             let balances = list(&genesis, "bank.balances").iter();
             let own = balances.filter(|one| one["address"] == *address);
-            Vec::from_iter(own.map(|one| amount(&one["coins"][0]["amount"])))
+            own.map(|one| amount(&one["coins"][0]["amount"])).collect::<Vec<_>>()
         });
         assert_eq!(pools, [vec![], vec![staked]]);
     }

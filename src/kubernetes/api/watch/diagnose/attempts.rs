@@ -137,7 +137,10 @@ impl Operation {
 
     /// Returns whether `message` reports a failure that no retry resolves. Quoted names are ignored.
     fn is_certain(&self, message: &str) -> bool {
-        let unquoted = Vec::from_iter(message.split('"').step_by(2))
+        let unquoted = message
+            .split('"')
+            .step_by(2)
+            .collect::<Vec<_>>()
             .join("\"\"")
             .to_lowercase();
         self.certain.iter().any(|text| unquoted.contains(text))

@@ -359,7 +359,7 @@ fn a_failed_attempt_is_an_error_only_when_it_repeats() {
     for (reason, message, limit, code) in RETRIED {
         let pod = pod_before(reason);
         // The watch appends an event again each time it recurs.
-        let events = Vec::from_iter((1..=limit).map(|count| failure(reason, message, count)));
+        let events: Vec<_> = (1..=limit).map(|count| failure(reason, message, count)).collect();
         let (error, cause) = diagnose_later(&pod, &events[..events.len() - 1]);
         assert_eq!(error, None, "{reason}");
         assert_eq!(

@@ -19,9 +19,9 @@ pub(crate) fn validate_transfer(
         .all
         .iter()
         .filter(|other| other.name != networks.own && other.has_ibc);
-    let receivers = Vec::from_iter(
-        others.flat_map(|other| other.accounts.iter().map(|account| format!("{}/{account}", other.name))),
-    );
+    let receivers: Vec<_> = others
+        .flat_map(|other| other.accounts.iter().map(|account| format!("{}/{account}", other.name)))
+        .collect();
     if ctx.net.chain?.capabilities().ibc.is_none() || receivers.is_empty() {
         let help = "declare two Cosmos SDK networks with `accounts`, and a service with `extends = \"hermes\"`";
         return out.reject_on_chain(&raw.key, "a transfer needs two networks that support IBC", help);

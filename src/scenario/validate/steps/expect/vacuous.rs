@@ -103,7 +103,7 @@ fn impossible_version(
     let reported = version.and_then(|version| version.reported_version.as_ref());
     let fits = |names: &BTreeSet<String>| names.contains(is) || reported.is_some_and(|name| names.contains(name));
     let other_versions = |node: usize| possible_versions(net, timeline, node).filter(|names| !fits(names));
-    let show = |names: BTreeSet<String>| list(&Vec::from_iter(names), 6);
+    let show = |names: BTreeSet<String>| list(&names.into_iter().collect::<Vec<_>>(), 6);
     if let Some(all) = net
         .all_nodes()
         .into_iter()
