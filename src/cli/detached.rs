@@ -24,7 +24,7 @@ use trialnet_report::run_dir::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
-use crate::control::api::{ControlError, RunState};
+use crate::control::api::{ControlError, Stage};
 use crate::control::{LiveRun, RunHandle};
 use crate::exit;
 use crate::run::{Launch, Mode, RunOptions, RunOutcome};
@@ -249,7 +249,7 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
                     drop(messages.send(Message::Ready(socket)));
                 }
             }
-            Event::Done(report) if run_dir == live.info.run_dir && live.state() == RunState::Held => {
+            Event::Done(report) if run_dir == live.info.run_dir && live.stage() == Stage::Held => {
                 let outcome = RunOutcome {
                     report: report.clone(),
                     leftovers: Vec::new(),

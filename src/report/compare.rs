@@ -44,17 +44,22 @@ impl RunMetrics {
     fn read_network(mut run: StoredRun) -> Result<Self, RunDirError> {
         let collector = Collector::read(&mut run)?;
         let timeline = &collector.timeline;
-        let judged = timeline.ready.unwrap_or(i64::MAX)..timeline.teardown.unwrap_or(i64::MAX);
+        let judged = collector.ready().unwrap_or(i64::MAX)..collector.teardown().unwrap_or(i64::MAX);
         let increases = timeline
             .height_increases()
             .filter(|increase| judged.contains(&increase.at));
         let intervals = increases.map(|increase| (increase.interval.max(0).unsigned_abs(), increase.blocks));
-        let nodes = &collector.plan.network.nodes;
+        let nodes = &collector.state.plan.network.nodes;
         Ok(Self {
             run_dir: run.path,
             versions: nodes.iter().map(|node| node.version.clone()).collect(),
             report: collector.judge.report(),
-            upgrade_faults: collector.plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
+            upgrade_faults: collector
+                .state
+                .plan
+                .upgrade_faults()
+                .map(|fault| fault.id.clone())
+                .collect(),
             block_intervals: intervals.sorted().collect(),
             longest_stall: collector.longest_stall().map(|(_, time)| time.unsigned_abs()),
         })

@@ -16,6 +16,8 @@ pub mod outcome;
 pub mod page;
 pub mod repeated;
 pub mod run_dir;
+pub mod state;
+mod status;
 mod step_lines;
 pub mod stored_run;
 pub mod suite;
@@ -23,7 +25,6 @@ pub mod summary;
 pub mod terminal;
 mod timings;
 pub mod ui;
-mod view;
 
 #[doc(hidden)]
 pub mod sample;

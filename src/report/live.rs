@@ -1,7 +1,7 @@
 //! The live report: serves the HTML report of a run in progress on localhost, and streams updates to it.
 //!
 //! It follows the run directory, so the run can belong to any process. Each client receives the full data first, then
-//! diffs. Access requires the random token in the URL.
+//! JSON patches (RFC 6902). Access requires the random token in the URL.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ use axum::response::{Html, IntoResponse, Json};
 use axum::routing::{get, post};
 use futures::future::BoxFuture;
 use futures::stream::{self, Stream};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -203,10 +203,9 @@ async fn events(State(mut page): State<Snapshots>) -> Sse<impl Stream<Item = Res
         let snapshot = Arc::clone(&page.borrow_and_update());
         let event = match last {
             None => Event::default().event("snapshot").json_data(&snapshot.data),
-            Some(last) => {
-                let change = json_diff(&last.data, &snapshot.data).unwrap_or_else(|| json!({ "parts": {} }));
-                Event::default().event("change").json_data(change)
-            }
+            Some(last) => Event::default()
+                .event("change")
+                .json_data(json_patch::diff(&last.data, &snapshot.data)),
         };
         Some((Ok(event.ok()?), (page, Some(snapshot))))
     });
@@ -234,98 +233,4 @@ async fn request_heal(
         None | Some("") => Err("the run has not started".to_owned()),
         Some(run) => heal(run.to_owned(), fault).await,
     })
-}
-
-/// Returns the diff from `old` to `new` that `page.js` applies; `None` if they are equal. It has one of three forms:
-/// `{value}` replaces the value, `{parts}` holds a diff per key or index, and `{keep, add}` truncates an array to
-/// `keep` elements and appends `add`.
-fn json_diff(old: &Value, new: &Value) -> Option<Value> {
-    let is_container = |value: &Value| value.is_array() || value.is_object();
-    let parts = |parts: Map<String, Value>| Some(json!({ "parts": parts }));
-    match (old, new) {
-        (old, new) if old == new => None,
-        (Value::Object(old), Value::Object(new)) if old.keys().all(|key| new.contains_key(key)) => {
-            let changed = |(key, new): (&String, &Value)| {
-                let change = match old.get(key) {
-                    Some(old) => json_diff(old, new)?,
-                    None => json!({ "value": new }),
-                };
-                Some((key.clone(), change))
-            };
-            parts(new.iter().filter_map(changed).collect())
-        }
-        (Value::Array(old), Value::Array(new)) if old.len() == new.len() && new.iter().all(is_container) => {
-            let pairs = old.iter().zip(new).enumerate();
-            parts(
-                pairs
-                    .filter_map(|(at, (old, new))| Some((at.to_string(), json_diff(old, new)?)))
-                    .collect(),
-            )
-        }
-        (Value::Array(old), Value::Array(new)) => {
-            let keep = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-            Some(json!({ "keep": keep, "add": new[keep..] }))
-        }
-        _ => Some(json!({ "value": new })),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::sample;
-    use super::*;
-
-    /// Applies a diff as `page.js` does.
-    fn apply(old: Value, change: &Value) -> Value {
-        if let Some(value) = change.get("value") {
-            return value.clone();
-        }
-        if let Some(parts) = change["parts"].as_object() {
-            let mut new = old;
-            for (key, change) in parts {
-                let part = match &mut new {
-                    Value::Array(list) => &mut list[key.parse::<usize>().unwrap()],
-                    Value::Object(map) => map.entry(key.clone()).or_insert(Value::Null),
-                    other => panic!("{other} has no parts"),
-                };
-                *part = apply(part.take(), change);
-            }
-            return new;
-        }
-        let keep = usize::try_from(change["keep"].as_u64().unwrap()).unwrap();
-        let kept = old.as_array().unwrap()[..keep].iter();
-        kept.chain(change["add"].as_array().unwrap()).cloned().collect()
-    }
-
-    #[test]
-    fn diffs_reproduce_each_snapshot() {
-        let mut collector = Collector::new(sample::plan());
-        let nowhere = Path::new("");
-        let mut last = serde_json::to_value(collector.data(nowhere, RunProgress::Live)).unwrap();
-        for (at, record) in sample::records().iter().enumerate() {
-            collector.feed(record);
-            let progress = if at == 20 {
-                RunProgress::Finished
-            } else {
-                RunProgress::Live
-            };
-            let next = serde_json::to_value(collector.data(nowhere, progress)).unwrap();
-            let change = json_diff(&last, &next);
-            let patched = change.map_or(last.clone(), |change| apply(last, &change));
-            assert_eq!(patched, next, "record {at}");
-            last = patched;
-        }
-    }
-
-    #[test]
-    fn diff_omits_unchanged_data() {
-        let old =
-            json!({ "nodes": [{ "heights": [[1, 2, 3, 4]], "name": "a" }, { "heights": [], "name": "b" }], "end": 4 });
-        let new = json!({ "nodes": [{ "heights": [[1, 2, 3, 5, 6, 7]], "name": "a" }, { "heights": [], "name": "b" }], "end": 6 });
-        let diff = json_diff(&old, &new).unwrap();
-        let heights = json!({ "parts": { "0": { "keep": 3, "add": [5, 6, 7] } } });
-        let nodes = json!({ "parts": { "0": { "parts": { "heights": heights } } } });
-        assert_eq!(diff, json!({ "parts": { "nodes": nodes, "end": { "value": 6 } } }));
-        assert_eq!(json_diff(&new, &new), None);
-    }
 }

@@ -16,11 +16,12 @@ use crate::describe::{
 };
 use crate::finding;
 use crate::run_dir::{is_network_path, relative_path};
+use crate::state::RunState;
+use crate::status::phase_name;
 use crate::step_lines::{StepLines, heading};
 use crate::summary::{Layout, summary};
 use crate::timings::Timings;
 use crate::ui::{LiveStatus, Ui, paint};
-use crate::view::{View, phase_name};
 
 /// Interval at which the state of the nodes is printed if status lines cannot be redrawn in place, as in CI. It applies
 /// while the network starts, and to verbose output.
@@ -63,7 +64,7 @@ struct NetworkReporter {
     /// The width of a line after its prefix, in columns.
     width: usize,
     verbosity: Verbosity,
-    view: View,
+    run: RunState,
     live: Option<LiveStatus>,
     /// The time of the last status update: a redraw of the status lines or, as in CI, a line about the nodes.
     last_status: Ms,
@@ -77,12 +78,12 @@ impl Terminal {
     /// Creates the reporter for a run of the scenario `file`.
     #[must_use]
     pub fn new(ui: &Ui, plan: &ScenarioPlan, file: &Path, verbosity: Verbosity) -> Self {
-        let run = verbosity.is_in_suite.then(|| format!("[{}] ", plan.name()));
+        let run_name = verbosity.is_in_suite.then(|| format!("[{}] ", plan.name()));
         let names = plan.networks().iter().filter_map(Plan::network_name);
         let width = names.map(str::len).max().unwrap_or_default();
         let reporter = |network: &Plan| {
             let name = network.network_name().map(|name| format!("{name:<width$} "));
-            let prefix = run.clone().unwrap_or_default() + &name.unwrap_or_default();
+            let prefix = run_name.clone().unwrap_or_default() + &name.unwrap_or_default();
             NetworkReporter::new(ui, network, &prefix, verbosity)
         };
         Self {
@@ -96,7 +97,7 @@ impl Terminal {
 
     /// Prints an event of the run and updates the live status. `run_dir` is the directory that stores the event.
     pub fn event(&mut self, run_dir: &Path, event: &Event) {
-        let is_source = |network: &&mut NetworkReporter| is_network_path(run_dir, &network.view.plan);
+        let is_source = |network: &&mut NetworkReporter| is_network_path(run_dir, &network.run.plan);
         if let Some(network) = self.networks.iter_mut().find(is_source) {
             network.event(event);
         }
@@ -107,7 +108,7 @@ impl Terminal {
     pub fn final_plan(&self, report: &Report) -> ScenarioPlan {
         let mut plan = self.plan.clone();
         for (plan, network) in plan.networks_mut().iter_mut().zip(&self.networks) {
-            plan.clone_from(&network.view.plan);
+            plan.clone_from(&network.run.plan);
         }
         // The displayed name may have a repetition number, which the command that reproduces the run must not have.
         plan.rename(&report.scenario);
@@ -139,7 +140,7 @@ impl NetworkReporter {
             },
             width,
             verbosity,
-            view: View::new(plan),
+            run: RunState::new(plan.clone()),
             live: ui.live_status(),
             last_status: Ms(0),
             steps: (verbosity == Verbosity::default()).then(|| StepLines::new(plan, width)),
@@ -149,7 +150,8 @@ impl NetworkReporter {
     }
 
     fn event(&mut self, event: &Event) {
-        let text = apply_event(&mut self.view, event).unwrap_or_default();
+        let text = describe_event(&self.run, event).unwrap_or_default();
+        self.run.apply(event);
         if self.verbosity.is_verbose {
             text.lines().for_each(|line| self.print_with_time(line));
         }
@@ -178,11 +180,7 @@ impl NetworkReporter {
             }
             // A step that ends undecided gets its line when the run is over.
             Event::Step(result) if result.state != StepEnd::NotReached => {
-                if let Some(line) = self
-                    .steps
-                    .as_mut()
-                    .and_then(|steps| steps.step(&self.view.plan, result))
-                {
+                if let Some(line) = self.steps.as_mut().and_then(|steps| steps.step(&self.run.plan, result)) {
                     self.print(&line);
                 }
             }
@@ -200,7 +198,7 @@ impl NetworkReporter {
     fn finish(&mut self, report: &Report) {
         self.live = None;
         self.print_heading(None);
-        let lines = self.steps.as_mut().map(|steps| steps.finish(&self.view.plan, report));
+        let lines = self.steps.as_mut().map(|steps| steps.finish(&self.run.plan, report));
         lines.iter().flatten().for_each(|line| self.print(line));
         if !self.verbosity.is_verbose {
             return;
@@ -215,7 +213,7 @@ impl NetworkReporter {
 
     fn print_heading(&mut self, ready: Option<Ms>) {
         if self.steps.is_some() && !std::mem::replace(&mut self.has_heading, true) {
-            let text = heading(&self.view.plan, self.view.provider, ready);
+            let text = heading(&self.run.plan, self.run.provider, ready);
             for line in wrap(&text, self.width, NOTICE_LINES) {
                 self.print(&paint::bold(&line));
             }
@@ -233,7 +231,7 @@ impl NetworkReporter {
     }
 
     fn print_with_time(&self, line: &str) {
-        let time = self.view.phase.map(|_| self.view.clock());
+        let time = self.run.phase().map(|_| self.run.clock());
         self.print(&format!(
             "{}  {line}",
             paint::dim(&format!("{:>8}", time.unwrap_or_default()))
@@ -241,67 +239,46 @@ impl NetworkReporter {
     }
 
     fn show_status(&mut self, is_urgent: bool) {
-        let (view, is_verbose) = (&self.view, self.verbosity.is_verbose);
+        let (run, is_verbose) = (&self.run, self.verbosity.is_verbose);
         let interval = match &self.live {
             Some(_) if is_urgent => Ms(0),
             Some(_) => REDRAW,
-            None if is_verbose || view.is_starting() && self.steps.is_some() => HEARTBEAT_INTERVAL,
+            None if is_verbose || run.is_starting() && self.steps.is_some() => HEARTBEAT_INTERVAL,
             None => QUIET_HEARTBEAT_INTERVAL,
         };
-        if view.now < self.last_status + interval {
+        if run.now < self.last_status + interval {
             return;
         }
-        self.last_status = view.now;
+        self.last_status = run.now;
         if let Some(live) = &mut self.live {
-            let mut lines = view.frame();
+            let mut lines = run.frame();
             // Concurrent runs share the screen.
             if self.verbosity.is_in_suite {
-                lines.truncate(if view.is_starting() { 2 } else { 1 });
+                lines.truncate(if run.is_starting() { 2 } else { 1 });
             }
             return live.show(lines);
         }
-        let lines = match view.phase {
+        let lines = match run.phase() {
             Some(Phase::TearingDown) => Vec::new(),
-            _ if view.is_starting() => view.waits(),
-            _ => vec![view.heights()],
+            _ if run.is_starting() => run.waits(),
+            _ => vec![run.heights()],
         };
         for line in lines {
             match is_verbose {
                 true => self.print_with_time(&line),
-                false => self.print_notice(&format!("{}: {line}", view.clock())),
+                false => self.print_notice(&format!("{}: {line}", run.clock())),
             }
         }
     }
 }
 
-/// Turns the events of one network into the lines that a verbose [`Terminal`] prints for them.
-pub struct ProgressLines(View);
-
-impl ProgressLines {
-    /// Creates the state from before the first event of the network of `plan`.
-    #[must_use]
-    pub fn new(plan: &Plan) -> Self {
-        Self(View::new(plan))
-    }
-
-    /// Processes the next event, and returns its colored lines; `None` if it has none.
-    pub fn describe(&mut self, event: &Event) -> Option<String> {
-        apply_event(&mut self.0, event)
-    }
-}
-
-/// Updates `view` from an event, and returns the event's colored lines.
-fn apply_event(view: &mut View, event: &Event) -> Option<String> {
+/// Returns the colored lines that a verbose [`Terminal`] prints for `event`; `None` if it prints none. `run` is the
+/// state before the event.
+#[must_use]
+pub fn describe_event(run: &RunState, event: &Event) -> Option<String> {
     match event {
-        Event::Record(timed) if view.is_remote_step(&timed.record) => None,
-        Event::Record(timed) => {
-            // The text depends on the state before the record.
-            let text = describe_record(view, timed.at, &timed.record);
-            view.apply(timed);
-            text
-        }
+        Event::Record(timed) => describe_record(run, timed.at, &timed.record),
         Event::Finding(found) => {
-            view.apply_finding(found);
             let class = finding::colored_headline(found.class);
             Some(format!("{class}: {}", finding::one_line(found, FINDING_WIDTH)))
         }
@@ -309,27 +286,26 @@ fn apply_event(view: &mut View, event: &Event) -> Option<String> {
     }
 }
 
-/// Returns the colored progress lines for `record`; `None` if the terminal does not show that record. Call this before
-/// applying the record to `view`.
-fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
+fn describe_record(run: &RunState, at: Ms, record: &Record) -> Option<String> {
     Some(match record {
-        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&view.plan.title())),
-        Record::Phase(Phase::Starting) => format!("starting {}", count(view.plan.network.nodes.len(), "node")),
+        Record::Begin { seed, .. } => format!("{}, seed {seed}", paint::bold(&run.plan.title())),
+        Record::Phase(Phase::Starting) => format!("starting {}", count(run.plan.network.nodes.len(), "node")),
         Record::Phase(phase) => phase_name(*phase),
         Record::Ready => {
-            let nodes = count(view.running_nodes(), "node");
+            let nodes = count(run.running_nodes(), "node");
             format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
         }
-        Record::Node { node, event } => describe_node_event(view, node, event)?,
+        Record::Node { node, event } => describe_node_event(run, node, event)?,
         Record::Trigger { step, event } => match event {
-            Some(event) => format!("{} triggered: {event:.160}", view.step_number(*step)),
-            None => format!("{} not triggered in time", view.step_number(*step)),
+            Some(event) => format!("{} triggered: {event:.160}", run.step_number(*step)),
+            None => format!("{} not triggered in time", run.step_number(*step)),
         },
-        Record::Step { step, state } => describe_step(view, *step, state, at),
+        Record::Step { step, .. } if run.is_remote_step(*step) => return None,
+        Record::Step { step, state } => describe_step(run, *step, state, at),
         // The `Upgrade` records describe these steps, and "reverted" would read like a rollback.
         Record::Fault { id, state, .. }
             if (FaultState::Injected..=FaultState::RevertVerified).contains(state)
-                && view.plan.upgrade_faults().any(|batch| batch.id == *id) =>
+                && run.plan.upgrade_faults().any(|batch| batch.id == *id) =>
         {
             return None;
         }
@@ -343,7 +319,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             let detail = prefixed(": ", (!detail.is_empty()).then(|| ellipsize(detail, DETAIL_WIDTH)));
             format!(
                 "{} {id} {}{detail}",
-                view.fault_kind(id),
+                run.fault_kind(id),
                 describe_fault_state(*state, targets)
             )
         }
@@ -355,13 +331,13 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
             rollback,
             state,
         } => {
-            let upgrade = view.plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
+            let upgrade = run.plan.upgrades().find(|(_, upgrade)| upgrade.id == *id);
             match upgrade.and_then(|(_, upgrade)| upgrade.keys.as_ref()) {
                 Some(keys) => describe_key_move(node, keys, state)?,
                 None => describe_upgrade(node, (from, to), *rollback, state)?,
             }
         }
-        Record::DoubleSign { validator, height, .. } if !view.double_signers.contains(validator) => {
+        Record::DoubleSign { validator, height, .. } if !run.double_signers.contains(validator) => {
             format!("block {height} has evidence that {validator} double-signed")
         }
         Record::Membership { node, power, state, .. } => {
@@ -380,7 +356,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
                 format!("upgrade plan {plan} {passed}; the nodes will halt at height {height}")
             }
         },
-        Record::Tx { id, event } => format!("transaction {id} {}", describe_tx(view, id, event)?),
+        Record::Tx { id, event } => format!("transaction {id} {}", describe_tx(run, id, event)?),
         Record::Interrupted { signal } => {
             let label = paint::warn("interrupted");
             format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
@@ -401,7 +377,7 @@ fn describe_record(view: &View, at: Ms, record: &Record) -> Option<String> {
     })
 }
 
-fn describe_node_event(view: &View, node: &str, event: &NodeEvent) -> Option<String> {
+fn describe_node_event(run: &RunState, node: &str, event: &NodeEvent) -> Option<String> {
     Some(match event {
         NodeEvent::Started { pid, generation, .. } if *generation > 1 => match pid {
             0 => format!("{node} restarted (generation {generation})"),
@@ -421,7 +397,7 @@ fn describe_node_event(view: &View, node: &str, event: &NodeEvent) -> Option<Str
             };
             let output = output.iter().map(|line| format!("\n  | {}", ellipsize(line, width)));
             let (label, status) = (paint::bad("exit:"), describe_exit(*code, *signal));
-            let how = view
+            let how = run
                 .disk_fault_of(node)
                 .map_or("unexpectedly".to_owned(), |id| format!("under the disk fault {id},"));
             format!("{label} {node} exited {how} {status}{}", output.collect::<String>())
@@ -437,20 +413,20 @@ fn describe_node_event(view: &View, node: &str, event: &NodeEvent) -> Option<Str
     })
 }
 
-fn describe_step(view: &View, step: usize, state: &StepState, at: Ms) -> String {
-    let result = match (state, view.failed.get(&step)) {
+fn describe_step(run: &RunState, step: usize, state: &StepState, at: Ms) -> String {
+    let result = match (state, run.worst_class_of(step)) {
         (StepState::Waiting, _) => {
-            let when = view.plan.steps.get(step).and_then(|step| step.when.as_ref());
+            let when = run.plan.steps.get(step).and_then(|step| step.when.as_ref());
             format!("waiting to start{}", prefixed(" ", when.map(describe_when)))
         }
-        (StepState::Began, _) => return view.step_name(step),
+        (StepState::Began, _) => return run.step_name(step),
         (StepState::Ended, None) => paint::good("done"),
         (StepState::Ended, Some(Class::Inconclusive)) => paint::warn("INCONCLUSIVE"),
         // The details are in a finding.
         (StepState::Ended | StepState::Failed { .. }, _) => paint::bad("FAILED"),
     };
-    let time = (view.steps.get(&step)).map(|began| format!(" ({})", format_seconds(at.since(*began).0)));
-    format!("{} {result}{}", view.step_number(step), time.unwrap_or_default())
+    let time = (run.running_steps.get(&step)).map(|began| format!(" ({})", format_seconds(at.since(*began).0)));
+    format!("{} {result}{}", run.step_number(step), time.unwrap_or_default())
 }
 
 fn describe_fault_state(state: FaultState, targets: &[String]) -> String {
@@ -510,7 +486,7 @@ fn describe_key_move(node: &str, KeyMove { from, to, .. }: &KeyMove, state: &Upg
     Some(format!("validators: {node} {text}"))
 }
 
-fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
+fn describe_tx(run: &RunState, id: &str, event: &TxEvent) -> Option<String> {
     Some(match event {
         TxEvent::Accepted { node, hash } => format!("accepted by {node} with hash {}", ellipsize(hash, 16)),
         TxEvent::Refused { node, reason } => {
@@ -521,7 +497,7 @@ fn describe_tx(view: &View, id: &str, event: &TxEvent) -> Option<String> {
             )
         }
         // Show only the first node's commit; the judge waits for all nodes.
-        TxEvent::Committed { .. } | TxEvent::Failed { .. } if view.committed.contains(id) => return None,
+        TxEvent::Committed { .. } | TxEvent::Failed { .. } if run.committed_txs.contains(id) => return None,
         TxEvent::Committed { node, height, code } => {
             format!("committed at height {height} on {node}, result code {code}")
         }
@@ -569,7 +545,7 @@ mod tests {
     #[test]
     fn key_move_is_not_shown_as_upgrade() {
         let plan = sample::load_plan(include_str!("../../scenarios/upgrades/cometbft-key-moves.toml"));
-        assert_eq!(View::new(&plan).fault_kind("replaced.1"), "key move");
+        assert_eq!(RunState::new(plan.clone()).fault_kind("replaced.1"), "key move");
         let keys = plan.upgrades().find_map(|(_, upgrade)| upgrade.keys.clone()).unwrap();
         for state in [
             UpgradeState::Begun,

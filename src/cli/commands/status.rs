@@ -8,7 +8,7 @@ use trialnet_report::ui::Ui;
 
 use super::context::{Context, print_json};
 use crate::control::RunHandle;
-use crate::control::api::{NodeStatus, RunState, Status};
+use crate::control::api::{NodeStatus, Stage, Status};
 use crate::error::Result;
 use crate::exit;
 
@@ -62,7 +62,7 @@ pub(super) fn render_with_commands(status: &Status) -> String {
         format!("logs {run} {node}"),
         format!("exec {run} {node} -- ls"),
     ];
-    if status.state != RunState::Held {
+    if status.state != Stage::Held {
         commands.push(match node.split_once('/') {
             Some((network, node)) => format!("inject {run} --network {network} 'pause = {{ nodes = [\"{node}\"] }}'"),
             None => format!("inject {run} 'pause = {{ nodes = [\"{node}\"] }}'"),

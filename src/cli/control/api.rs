@@ -43,9 +43,9 @@ pub struct RunInfo {
 }
 
 /// How far a run has got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum RunState {
+pub enum Stage {
     /// The network is not ready yet. A step waits until it is.
     Starting,
     /// The run accepts steps.
@@ -63,7 +63,7 @@ pub struct Status {
     #[serde(flatten)]
     pub info: RunInfo,
     /// How far the run has got.
-    pub state: RunState,
+    pub state: Stage,
     /// The chain ID of the first network; null until its nodes have started.
     pub chain_id: Option<String>,
     /// The nodes and then the services of each network, in the order of the scenario.

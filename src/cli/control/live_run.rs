@@ -19,8 +19,8 @@ use trialnet_scenario::script::{Draft, Script};
 use trialnet_scenario::{LoadedScenario, Options, RenderStyle, Severity};
 
 use super::api::{
-    ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, RunState, Status,
-    StepRequest, StepResult, StepSource, StepState,
+    ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, Stage, Status, StepRequest,
+    StepResult, StepSource, StepState,
 };
 use super::progress::Progress;
 use super::status::{Networks, qualify};
@@ -73,12 +73,12 @@ impl LiveRun {
             info,
             report: SetOnce::new(),
             leftovers: SetOnce::new(),
+            progress: Mutex::new(Progress::new(&loaded.plan)),
             loaded,
             validation,
             networks,
             started: Instant::now(),
             tail: OnceLock::new(),
-            progress: Mutex::new(Progress::new()),
             script: OnceLock::new(),
             admission: tokio::sync::Mutex::new(()),
             change: tokio::sync::Mutex::new(()),
@@ -87,11 +87,11 @@ impl LiveRun {
 
     /// Processes an event of the network at this position in [`trialnet_model::ScenarioPlan::networks`].
     pub(crate) fn apply(&self, network: usize, event: &Event) {
-        let was_running = self.state() == RunState::Running;
-        lock(&self.progress).apply(&self.loaded.plan.networks()[network], event);
-        if was_running && self.state() != RunState::Running && self.networks[network].1.is_open_ended() {
+        let was_running = self.stage() == Stage::Running;
+        lock(&self.progress).apply(network, event);
+        if was_running && self.stage() != Stage::Running && self.networks[network].1.is_open_ended() {
             let progress = lock(&self.progress);
-            let margin = if progress.findings.is_empty() {
+            let margin = if progress.findings().is_empty() {
                 Ms(0)
             } else {
                 FAILURE_MARGIN
@@ -102,13 +102,13 @@ impl LiveRun {
         }
     }
 
-    pub(crate) fn state(&self) -> RunState {
-        lock(&self.progress).state
+    pub(crate) fn stage(&self) -> Stage {
+        lock(&self.progress).stage()
     }
 
     /// Makes the run end. Only a session can still pass, and only without `interrupt`.
     pub(crate) fn request_finish(&self, interrupt: bool) {
-        let is_past_steps = self.state() == RunState::Finishing;
+        let is_past_steps = self.stage() == Stage::Finishing;
         for (_, control) in &self.networks {
             if !interrupt && (control.is_open_ended() || is_past_steps) {
                 control.finish();
@@ -148,13 +148,13 @@ impl LiveRun {
     pub(super) async fn status(&self) -> Status {
         let networks = self.started_networks();
         let nodes = networks.read_nodes().await;
-        let state = self.state();
+        let state = self.stage();
         Status {
             info: self.info.clone(),
             state,
             chain_id: networks.chain_id(),
             nodes,
-            faults: networks.faults(state == RunState::Held),
+            faults: networks.faults(state == Stage::Held),
             findings: self.findings(),
             accounts: networks.accounts(),
             env: networks.env(),
@@ -186,7 +186,7 @@ impl LiveRun {
             drop(admission);
             change = Some(self.change.lock().await);
         };
-        let known_findings = lock(&self.progress).findings.len();
+        let known_findings = lock(&self.progress).findings();
         let accepted = self.networks[draft.network].1.send(draft.step.clone()).await?;
         let number = self.script().commit(draft.clone(), sender == Sender::External);
         self.write_replay();
@@ -204,7 +204,8 @@ impl LiveRun {
             .map_or(undecided, |result| to_step_state(result.state, undecided));
         let has_begun = result.as_ref().is_some_and(|result| result.began_ms.is_some());
         let mut observed = result.map(|result| result.observed).unwrap_or_default();
-        let mut findings = lock(&self.progress).findings[known_findings..].to_vec();
+        let mut findings = lock(&self.progress).findings();
+        findings.retain(|finding| !known_findings.contains(finding));
         // An action can complete although the judge has a finding about it.
         if let Some(own) = self
             .find_worst_finding(draft.network, accepted.index)
@@ -344,9 +345,7 @@ impl LiveRun {
             | Action::Load(_)
             | Action::Join { .. } => true,
             // The other step may be the injection of one of these faults.
-            Action::Heal { faults } => faults
-                .iter()
-                .all(|id| lock(&self.progress).verified_faults.contains(id)),
+            Action::Heal { faults } => faults.iter().all(|id| lock(&self.progress).is_verified(id)),
             _ => false,
         }
     }
@@ -430,16 +429,14 @@ impl LiveRun {
     fn findings(&self) -> Vec<Finding> {
         match self.report.get() {
             Some(report) => report.findings.clone(),
-            None => lock(&self.progress).findings.clone(),
+            None => lock(&self.progress).findings(),
         }
     }
 
     fn require_open(&self) -> Result<(), ControlError> {
-        match self.state() {
-            RunState::Starting | RunState::Running => Ok(()),
-            RunState::Finishing | RunState::Held => {
-                Err(self.explain(InfraCode::RunEnded, "the run accepts no more steps"))
-            }
+        match self.stage() {
+            Stage::Starting | Stage::Running => Ok(()),
+            Stage::Finishing | Stage::Held => Err(self.explain(InfraCode::RunEnded, "the run accepts no more steps")),
         }
     }
 

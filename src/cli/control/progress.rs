@@ -1,93 +1,61 @@
-//! Follows the events of a run for the control API.
+//! Follows the events of a run's networks, and passes them to the clients of the control API.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anstream::adapter::strip_str;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
-use trialnet_model::Plan;
-use trialnet_model::record::{Event, FaultState, Phase, Record, StepState};
+use trialnet_model::ScenarioPlan;
+use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::verdict::Finding;
-use trialnet_report::terminal::ProgressLines;
+use trialnet_report::state::RunState;
+use trialnet_report::terminal::describe_event;
 use trialnet_scenario::script::Position;
 
-use super::api::{RunEvent, RunState};
+use super::api::{RunEvent, Stage};
 
 /// The number of events by which a client may fall behind before it misses some.
 const EVENT_BUFFER: usize = 8192;
 
-/// The state of a run after its events so far.
+/// The state of all networks of a run, and the stream of their events.
 pub(super) struct Progress {
-    pub(super) state: RunState,
-    pub(super) findings: Vec<Finding>,
+    /// The state of each network, in the order of [`ScenarioPlan::networks`].
+    networks: Vec<RunState>,
     /// The sequence number of the last event.
     pub(super) last_event: u64,
     pub(super) events: broadcast::Sender<Arc<RunEvent>>,
-    /// The state of the progress lines, by network name.
-    lines: BTreeMap<Option<String>, ProgressLines>,
-    /// The number of the file's steps that have begun.
-    planned_steps: usize,
     /// When a step last began or ended, or else when the network became ready.
     last_activity: Option<Instant>,
-    ended_faults: BTreeSet<String>,
-    /// The IDs of the faults whose injection is complete, even if they have ended since.
-    pub(super) verified_faults: BTreeSet<String>,
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(plan: &ScenarioPlan) -> Self {
         Self {
-            state: RunState::Starting,
-            findings: Vec::new(),
+            networks: plan.networks().iter().cloned().map(RunState::new).collect(),
             last_event: 0,
             events: broadcast::Sender::new(EVENT_BUFFER),
-            lines: BTreeMap::new(),
-            planned_steps: 0,
             last_activity: None,
-            ended_faults: BTreeSet::new(),
-            verified_faults: BTreeSet::new(),
         }
     }
 
-    /// Returns where a step that is sent now belongs in the scenario.
-    pub(super) fn position(&self) -> Position {
-        Position {
-            planned_steps: self.planned_steps,
-            ended_faults: self.ended_faults.clone(),
-            idle: self.last_activity.map(|at| at.elapsed().into()).unwrap_or_default(),
-        }
-    }
-
-    /// Processes an event of the network that has started with `plan`, and passes it to the subscribers.
-    pub(super) fn apply(&mut self, plan: &Plan, event: &Event) {
-        let network = plan.network_name().map(str::to_owned);
-        let lines = self
-            .lines
-            .entry(network.clone())
-            .or_insert_with(|| ProgressLines::new(plan));
-        let message = lines.describe(event);
-        let mut record = None;
-        let mut finding = None;
-        match event {
-            Event::Record(timed) => {
-                self.apply_record(plan, &timed.record);
-                record = Some(timed);
-            }
-            Event::Finding(found) => {
-                self.findings.push(Finding {
-                    network: network.clone(),
-                    ..found.clone()
-                });
-                finding = self.findings.last();
-            }
+    /// Processes an event of the network at this position, and passes it to the subscribers.
+    pub(super) fn apply(&mut self, network: usize, event: &Event) {
+        let state = &mut self.networks[network];
+        let message = describe_event(state, event);
+        state.apply(event);
+        let (record, finding) = match event {
+            Event::Record(timed) => (Some(timed), None),
+            Event::Finding(_) => (None, state.findings.last()),
             Event::Step(_) | Event::Done(_) => return,
+        };
+        if record.is_some_and(|timed| matches!(timed.record, Record::Ready | Record::Step { .. })) {
+            self.last_activity = Some(Instant::now());
         }
         self.last_event += 1;
         if self.events.receiver_count() > 0 {
             drop(self.events.send(Arc::new(RunEvent {
                 sequence: self.last_event,
-                network,
+                network: state.plan.network_name.clone(),
                 message: message.map(|text| strip_str(&text).to_string()),
                 record: record.cloned(),
                 finding: finding.cloned(),
@@ -95,37 +63,38 @@ impl Progress {
         }
     }
 
-    fn apply_record(&mut self, plan: &Plan, record: &Record) {
-        match record {
-            Record::Ready => {
-                self.state = RunState::Running;
-                self.last_activity = Some(Instant::now());
-            }
-            Record::Phase(Phase::Settling | Phase::TearingDown) => self.state = RunState::Finishing,
-            Record::Fault {
-                id,
-                state: FaultState::RevertVerified | FaultState::Skipped,
-                ..
-            } => {
-                self.ended_faults.insert(id.clone());
-            }
-            Record::Fault {
-                id,
-                state: FaultState::Verified,
-                ..
-            } => {
-                self.verified_faults.insert(id.clone());
-            }
-            Record::Held => self.state = RunState::Held,
-            Record::Step { step, state } => {
-                self.last_activity = Some(Instant::now());
-                let is_own = plan.steps.get(*step).is_some_and(|step| step.remote().is_none());
-                let is_load = plan.whole_run_load().is_some_and(|load| load.index == *step);
-                if *state == StepState::Began && is_own && !is_load {
-                    self.planned_steps = self.planned_steps.max(step + 1);
-                }
-            }
-            _ => {}
+    /// Returns the stage of the network that has got furthest.
+    pub(super) fn stage(&self) -> Stage {
+        let stage_of = |network: &RunState| match network.phase() {
+            _ if network.is_held => Stage::Held,
+            Some(Phase::Settling | Phase::Auditing | Phase::TearingDown) => Stage::Finishing,
+            _ if network.ready.is_some() => Stage::Running,
+            _ => Stage::Starting,
+        };
+        self.networks.iter().map(stage_of).max().unwrap_or(Stage::Starting)
+    }
+
+    /// Returns the findings of all networks.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        self.networks
+            .iter()
+            .flat_map(|network| network.findings.clone())
+            .collect()
+    }
+
+    /// Returns whether the injection of the fault `id` was verified. The fault may have ended since.
+    pub(super) fn is_verified(&self, id: &str) -> bool {
+        self.networks.iter().any(|network| network.verified_faults.contains(id))
+    }
+
+    /// Returns where a step that is sent now belongs in the scenario.
+    pub(super) fn position(&self) -> Position {
+        let networks = || self.networks.iter();
+        let last_step = networks().filter_map(|network| network.last_begun_step).max();
+        Position {
+            planned_steps: last_step.map_or(0, |step| step + 1),
+            ended_faults: networks().flat_map(|network| network.ended_faults.clone()).collect(),
+            idle: self.last_activity.map(|at| at.elapsed().into()).unwrap_or_default(),
         }
     }
 }

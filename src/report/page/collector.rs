@@ -17,8 +17,9 @@ use super::track::{NodeData, Track};
 use crate::describe;
 use crate::logs::{self, Excerpt};
 use crate::run_dir::RunDirError;
+use crate::state::RunState;
+use crate::status::phase_name;
 use crate::stored_run::{RunProgress, StoredRun};
-use crate::view::phase_name;
 
 /// Maximum number of points across the height curves of all nodes; a chart cannot show more detail.
 const MAX_POINTS: usize = 60_000;
@@ -113,7 +114,7 @@ struct LoadPoint {
 
 /// Collects the report data. Times here are in milliseconds from the start of the run.
 pub(crate) struct Collector {
-    pub(crate) plan: Plan,
+    pub(crate) state: RunState,
     pub(crate) judge: Judge,
     pub(crate) timeline: Timeline,
     tracks: BTreeMap<NodeName, Track>,
@@ -122,13 +123,6 @@ pub(crate) struct Collector {
 /// The HTML report's data about the whole network rather than one node. Times are in milliseconds from the run's start.
 #[derive(Default)]
 pub(crate) struct Timeline {
-    /// The version of trialnet, the run ID and the Unix time of the start.
-    begin: (String, String, u64),
-    now: i64,
-    phase: Option<Phase>,
-    pub(crate) ready: Option<i64>,
-    settling: Option<i64>,
-    pub(crate) teardown: Option<i64>,
     /// Each new height that a quorum of validators reached, as (time, height).
     quorum: Vec<(i64, u64)>,
     /// The latest time at which enough nodes were observed to know the height that a quorum had reached.
@@ -160,23 +154,6 @@ impl Timeline {
             HeightIncrease { at, interval, blocks }
         })
     }
-
-    /// Records that the height reached by a quorum of validators was known at time `until`. If it was last known more
-    /// than [`GAP`] earlier, the time in between is added to `unobserved`.
-    fn mark_observed(&mut self, until: i64) {
-        if self.teardown.is_some() {
-            return;
-        }
-        if until - self.observed_until > GAP && !self.quorum.is_empty() {
-            self.unobserved.push((self.observed_until, until));
-        }
-        self.observed_until = self.observed_until.max(until);
-    }
-
-    /// Returns when teardown began or, if it has not, the time of the latest record.
-    fn end(&self) -> i64 {
-        self.teardown.unwrap_or(self.now)
-    }
 }
 
 impl Collector {
@@ -186,7 +163,7 @@ impl Collector {
             judge: Judge::new(&plan),
             timeline: Timeline::default(),
             tracks: nodes.map(|node| (node.name.clone(), Track::default())).collect(),
-            plan,
+            state: RunState::new(plan),
         }
     }
 
@@ -204,26 +181,13 @@ impl Collector {
         let after_gap = matches!(record, Record::Sample(_)) && at - self.timeline.observed_until > GAP;
         if ends || after_gap || at - self.timeline.last_check >= STALL_CHECK_INTERVAL {
             self.timeline.last_check = at;
-            self.timeline.mark_observed(self.unchanged_until());
+            self.mark_observed(self.unchanged_until());
         }
         self.judge.feed(timed);
-        self.timeline.now = at;
+        self.state.apply_record(timed);
         let (width, max_len) = (self.bucket_width(), self.max_segments());
         let timeline = &mut self.timeline;
         match record {
-            Record::Begin {
-                trialnet, run, wall, ..
-            } => timeline.begin = (trialnet.clone(), run.clone(), *wall),
-            Record::StepSent(sent) => _ = self.plan.add_step(sent),
-            Record::Ready => timeline.ready = timeline.ready.or(Some(at)),
-            Record::Phase(phase) => {
-                timeline.phase = Some(*phase);
-                match phase {
-                    Phase::Settling => timeline.settling = Some(at),
-                    Phase::TearingDown => timeline.teardown = Some(at),
-                    Phase::Preparing | Phase::Starting | Phase::Running | Phase::Auditing => {}
-                }
-            }
             Record::Load { id, counts } => timeline.load.push(LoadPoint {
                 id: id.clone(),
                 at,
@@ -254,9 +218,37 @@ impl Collector {
         }
         let height = self.judge.view().quorum_height();
         if height > self.timeline.quorum.last().map_or(0, |(_, last)| *last) {
-            self.timeline.mark_observed(at);
+            self.mark_observed(at);
             self.timeline.quorum.push((at, height));
         }
+    }
+
+    /// Records that the height reached by a quorum of validators was known at time `until`. If it was last known more
+    /// than [`GAP`] earlier, the time in between counts as unobserved.
+    fn mark_observed(&mut self, until: i64) {
+        if self.teardown().is_some() {
+            return;
+        }
+        let timeline = &mut self.timeline;
+        if until - timeline.observed_until > GAP && !timeline.quorum.is_empty() {
+            timeline.unobserved.push((timeline.observed_until, until));
+        }
+        timeline.observed_until = timeline.observed_until.max(until);
+    }
+
+    /// Returns when the network became ready.
+    pub(crate) fn ready(&self) -> Option<i64> {
+        self.state.ready.map(ms)
+    }
+
+    /// Returns when the teardown began.
+    pub(crate) fn teardown(&self) -> Option<i64> {
+        self.state.start_of(Phase::TearingDown).map(ms)
+    }
+
+    /// Returns when the teardown began or, if it has not, the time of the latest record.
+    fn end(&self) -> i64 {
+        self.teardown().unwrap_or(ms(self.state.now))
     }
 
     fn update(&mut self, node: &str, change: impl FnOnce(&mut Track)) {
@@ -288,21 +280,21 @@ impl Collector {
             .judge
             .view()
             .stall_confirmed_until()
-            .filter(|_| self.timeline.teardown.is_none());
+            .filter(|_| self.teardown().is_none());
         confirmed.map_or(0, ms).max(self.timeline.observed_until)
     }
 
     /// Returns the (from, to) intervals in which too few nodes were observed to know the height that a quorum had
     /// reached, including an interval that is still open.
     fn gaps(&self) -> Vec<(i64, i64)> {
-        let last = Some((self.unchanged_until(), self.timeline.end())).filter(|(from, to)| to - from > GAP);
+        let last = Some((self.unchanged_until(), self.end())).filter(|(from, to)| to - from > GAP);
         self.timeline.unobserved.iter().copied().chain(last).collect()
     }
 
     /// Returns the longest time without a block between network readiness and teardown (or now), as (start, duration).
     /// Time in which too few nodes were observed does not count.
     pub(crate) fn longest_stall(&self) -> Option<(i64, i64)> {
-        let (from, to, gaps) = (self.timeline.ready?, self.timeline.end(), self.gaps());
+        let (from, to, gaps) = (self.ready()?, self.end(), self.gaps());
         let increases = self.timeline.quorum.iter().map(|(at, _)| *at).filter(|at| *at < to);
         let ends: Vec<i64> = increases.chain([to]).collect();
         let stalls = ends.windows(2).map(|pair| {
@@ -319,7 +311,7 @@ impl Collector {
     /// of two, so that points already drawn in the live report rarely move.
     pub(super) fn bucket_width(&self) -> i64 {
         let buckets = (MAX_POINTS / self.tracks.len().max(1)).clamp(100, 2000);
-        let width = self.timeline.now / i64::try_from(buckets).unwrap_or(1);
+        let width = ms(self.state.now) / i64::try_from(buckets).unwrap_or(1);
         width.max(1).unsigned_abs().next_power_of_two().cast_signed()
     }
 
@@ -335,7 +327,7 @@ impl Collector {
         if let Some(node) = node {
             return logs::around(run_dir, node, wall, NODE_LOG_LINES);
         }
-        let mut nodes: Vec<&Node> = self.plan.network.nodes.iter().collect();
+        let mut nodes: Vec<&Node> = self.state.plan.network.nodes.iter().collect();
         nodes.sort_by_key(|node| (node.role != Role::Validator, self.judge.view().height(&node.name)));
         let nodes = nodes.into_iter().take(NETWORK_LOG_NODES);
         nodes
@@ -353,7 +345,7 @@ impl Collector {
         }
         // Prefer a step's name to its ID.
         for step in &mut report.steps {
-            if let Some(planned) = self.plan.steps.get(step.index) {
+            if let Some(planned) = self.state.plan.steps.get(step.index) {
                 step.title = describe::title(planned);
             }
         }
@@ -362,16 +354,16 @@ impl Collector {
 
     /// Returns the data for the HTML report. Once the run has ended, the data includes log excerpts from `run_dir`.
     pub(crate) fn data(&self, run_dir: &Path, progress: RunProgress) -> PageData {
-        let (plan, timeline, report) = (&self.plan, &self.timeline, self.report(progress));
-        let (zero, width) = (timeline.ready.unwrap_or(0), self.bucket_width());
+        let (plan, timeline, report) = (&self.state.plan, &self.timeline, self.report(progress));
+        let (zero, width) = (self.ready().unwrap_or(0), self.bucket_width());
         let has_started = |id: &str| report.faults.iter().any(|one| one.id == id && one.planned_ms.is_some());
         // The targets of a fault on the proposer are only in the report.
         let fault_descriptions = (plan.every_fault())
             .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && has_started(&fault.id))
             .map(|fault| (fault.id.clone(), describe::describe_fault(fault)));
         let restarts = plan.every_fault().filter(|fault| fault.impact().restarts);
-        let (trialnet, run, wall) = timeline.begin.clone();
-        let wall = ms(Ms(wall)) + zero;
+        let origin = &self.state.origin;
+        let wall = ms(Ms(origin.wall)) + zero;
         let excerpted = if progress == RunProgress::Live { 0 } else { MAX_EXCERPTS };
         let excerpts = report.findings.iter().take(excerpted).map(|finding| {
             let moment = wall + finding.since_ms.clamp(-MAX_TIME, MAX_TIME);
@@ -386,8 +378,8 @@ impl Collector {
         load.sort_by(|one, other| one.id.cmp(&other.id));
         load.iter_mut().for_each(|point| point.at -= zero);
         PageData {
-            trialnet,
-            run,
+            trialnet: origin.trialnet.clone(),
+            run: origin.run.clone(),
             scenario: plan.title(),
             network_name: plan.network_name.clone(),
             description: plan.description.clone(),
@@ -395,12 +387,12 @@ impl Collector {
             seed: plan.seed.to_string(),
             wall,
             progress,
-            phase: timeline.phase.map(phase_name),
-            ready: timeline.ready.is_some(),
+            phase: self.state.phase().map(phase_name),
+            ready: self.ready().is_some(),
             start: -zero,
-            end: timeline.now - zero,
-            settling: timeline.settling.map(|at| at - zero),
-            teardown: timeline.teardown.map(|at| at - zero),
+            end: ms(self.state.now) - zero,
+            settling: self.state.start_of(Phase::Settling).map(|at| ms(at) - zero),
+            teardown: self.teardown().map(|at| at - zero),
             poll: plan.poll_interval().0,
             clusters: crate::describe::describe_clusters(plan),
             fault_descriptions: fault_descriptions.collect(),

@@ -235,14 +235,16 @@ function refresh() {
   draw();
 }
 
-// Applies a diff from the server: a replacement value, nested diffs by key or index, or a new array suffix.
-function apply(old, change) {
-  if ("value" in change) return change.value;
-  if ("parts" in change) {
-    for (const [key, part] of Object.entries(change.parts)) old[key] = apply(old[key], part);
-    return old;
+// Applies a JSON patch (RFC 6902) in place. The server sends only the operations add, remove and replace.
+function applyPatch(root, patch) {
+  for (const { op, path, value } of patch) {
+    const keys = path.split("/").slice(1).map((key) => key.replaceAll("~1", "/").replaceAll("~0", "~"));
+    const last = keys.pop(), parent = keys.reduce((object, key) => object[key], root);
+    if (Array.isArray(parent)) parent.splice(last, op === "add" ? 0 : 1, ...(op === "remove" ? [] : [value]));
+    else if (op === "remove") delete parent[last];
+    else parent[last] = value;
   }
-  return old.slice(0, change.keep).concat(change.add);
+  return root;
 }
 function follow() {
   const events = new EventSource("events");
@@ -256,7 +258,7 @@ function follow() {
   };
   // Each connection starts with a full snapshot, so nothing is lost after a reconnect.
   events.addEventListener("snapshot", (event) => { disconnected = false; renew(JSON.parse(event.data)); });
-  events.addEventListener("change", (event) => renew(apply(page, JSON.parse(event.data))));
+  events.addEventListener("change", (event) => renew(applyPatch(page, JSON.parse(event.data))));
   events.addEventListener("error", () => {
     disconnected = true;
     updatePart("active-faults", perNetwork(activeFaults));

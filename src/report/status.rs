@@ -1,16 +1,14 @@
-//! The state of a run as the terminal's status lines show it, updated with each event of the run.
+//! The texts in which the terminal shows a [`RunState`]: the status lines, and the names of steps and faults.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 use itertools::Itertools;
-use trialnet_model::record::{
-    FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
-};
-use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
+use trialnet_model::Ms;
+use trialnet_model::record::{FaultState, Phase};
 
 use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
+use crate::state::{ActiveFault, NodeState, RunState};
 use crate::step_lines::label;
 
 /// The live status lists each node separately if the network has at most this many nodes.
@@ -20,169 +18,7 @@ const MAX_HEIGHTS: usize = 3;
 /// Maximum number of lines about what the nodes are waiting for.
 const MAX_WAITS: usize = 6;
 
-/// The state of a run as the terminal shows it: phase, node heights, running steps and active faults.
-pub(crate) struct View {
-    pub(crate) plan: Plan,
-    /// The run's current phase; `None` until the first phase begins.
-    pub(crate) phase: Option<Phase>,
-    /// The time of the latest record, measured from the start of the run.
-    pub(crate) now: Ms,
-    ready: Option<Ms>,
-    /// The type of the cluster; `None` until the backend has connected to one.
-    pub(crate) provider: Option<Provider>,
-    /// Whether the backend is building and loading the images.
-    is_loading_images: bool,
-    nodes: IndexMap<NodeName, NodeView>,
-    /// The faults that are active or whose revert is not verified, in the order of their injection.
-    faults: IndexMap<String, FaultView>,
-    /// The start time of each running step, by step index.
-    pub(crate) steps: BTreeMap<usize, Ms>,
-    /// The most severe finding class of each step that has findings, by step index.
-    pub(crate) failed: BTreeMap<usize, Class>,
-    /// The IDs of the transactions that at least one node reports as committed.
-    pub(crate) committed: BTreeSet<String>,
-    /// The validators against which a node has reported evidence.
-    pub(crate) double_signers: BTreeSet<String>,
-}
-
-#[derive(Default)]
-struct NodeView {
-    state: NodeState,
-    height: u64,
-    /// The version that the node was upgraded or rolled back to, if any.
-    version: Option<String>,
-    /// When the node's process last started or exited, or its data was wiped. Responses to earlier requests are stale.
-    changed: Ms,
-    /// What the node's first pod is waiting for.
-    pod_wait: Option<String>,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum NodeState {
-    /// The node responds.
-    Up,
-    /// The process is running and has not responded yet.
-    #[default]
-    Starting,
-    /// The process is running but has stopped responding.
-    Unreachable,
-    /// The process has exited.
-    Down,
-    NotStarted,
-}
-
-struct FaultView {
-    targets: Vec<NodeName>,
-    since: Ms,
-    /// A status suffix such as ", reverting", shown after the time since the fault's injection.
-    note: &'static str,
-}
-
-impl View {
-    /// Creates the state that the terminal shows before a run of `plan` has started.
-    pub(crate) fn new(plan: &Plan) -> Self {
-        let node_view = |node: &Node| {
-            let mut view = NodeView::default();
-            if node.start == Start::Manual {
-                view.state = NodeState::NotStarted;
-            }
-            (node.name.clone(), view)
-        };
-        Self {
-            plan: plan.clone(),
-            phase: None,
-            now: Ms(0),
-            ready: None,
-            provider: None,
-            is_loading_images: false,
-            nodes: plan.network.nodes.iter().map(node_view).collect(),
-            faults: IndexMap::new(),
-            steps: BTreeMap::new(),
-            failed: BTreeMap::new(),
-            committed: BTreeSet::new(),
-            double_signers: BTreeSet::new(),
-        }
-    }
-
-    pub(crate) fn apply_finding(&mut self, finding: &Finding) {
-        if let Some(step) = finding.step {
-            let worst = self.failed.entry(step).or_insert(finding.class);
-            *worst = finding.class.min(*worst);
-        }
-    }
-
-    /// Returns whether `record` is about a step that another network runs, and shows.
-    pub(crate) fn is_remote_step(&self, record: &Record) -> bool {
-        matches!(record, Record::Step { step, .. } if self.plan.steps.get(*step).and_then(Step::remote).is_some())
-    }
-
-    pub(crate) fn apply(&mut self, TimedRecord { at, record }: &TimedRecord) {
-        self.now = *at;
-        match record {
-            Record::Phase(phase) => self.phase = Some(*phase),
-            Record::Ready => self.ready = Some(*at),
-            Record::Cluster { provider } => {
-                self.provider.get_or_insert(*provider);
-                self.is_loading_images = *provider != Provider::Existing && self.plan.network.attach.is_none();
-                for node in self.nodes.values_mut().filter(|_| self.plan.network.attach.is_none()) {
-                    node.pod_wait
-                        .get_or_insert_with(|| "waiting for the pod to be created".to_owned());
-                }
-            }
-            Record::Milestone(Milestone::ImagesLoaded | Milestone::ObjectsApplied) => self.is_loading_images = false,
-            Record::StepSent(sent) => _ = self.plan.add_step(sent),
-            Record::DoubleSign { validator, .. } => _ = self.double_signers.insert(validator.clone()),
-            Record::Step {
-                step,
-                state: StepState::Began,
-            } => _ = self.steps.insert(*step, *at),
-            Record::Step { step, .. } => _ = self.steps.remove(step),
-            Record::Fault { id, state, targets, .. } => self.apply_fault(id, *state, targets),
-            Record::Tx {
-                id,
-                event: TxEvent::Committed { .. },
-            } => _ = self.committed.insert(id.clone()),
-            Record::Sample(Sample { node, .. })
-            | Record::Node { node, .. }
-            | Record::RpcFailure { node, .. }
-            | Record::PodWaiting { node, .. }
-            | Record::Upgrade { node, .. } => {
-                if let Some(view) = self.nodes.get_mut(node) {
-                    view.apply(*at, record);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Returns the ID of an active fault that keeps `node` from writing to its disk, and so may make it exit.
-    pub(crate) fn disk_fault_of(&self, node: &str) -> Option<&String> {
-        let on_node = self
-            .faults
-            .iter()
-            .filter(|(_, fault)| fault.targets.iter().any(|target| target == node));
-        on_node
-            .map(|(id, _)| id)
-            .find(|id| self.plan.fault(id).is_some_and(|fault| fault.impact().blocks_writes))
-    }
-
-    fn apply_fault(&mut self, id: &str, state: FaultState, targets: &[NodeName]) {
-        let note = match state {
-            _ if id == Network::LATENCY_ID => return,
-            FaultState::AlreadyEnded | FaultState::Skipped | FaultState::Dropped => return,
-            FaultState::Planned | FaultState::RevertVerified => return drop(self.faults.shift_remove(id)),
-            FaultState::Injected => ", not verified yet",
-            FaultState::Verified => "",
-            FaultState::ManualHeal | FaultState::Reverted => ", reverting",
-            FaultState::NoEffect => ", no effect",
-            FaultState::ExceededScope => ", EXCEEDED SCOPE",
-            FaultState::RevertFailed => ", NOT REVERTED",
-        };
-        let since = self.faults.get(id).map_or(self.now, |fault| fault.since);
-        let targets = targets.to_vec();
-        self.faults.insert(id.to_owned(), FaultView { targets, since, note });
-    }
-
+impl RunState {
     /// Formats the time since the network became ready, as `+4.0s`, or before that the time since the run started.
     pub(crate) fn clock(&self) -> String {
         match self.ready {
@@ -220,37 +56,25 @@ impl View {
         self.plan.fault(id).map_or("fault", |fault| &fault.keyword)
     }
 
-    /// Returns the number of nodes whose process runs. All of them have responded when the network becomes ready, even
-    /// if a later poll has failed, or the event of a process's start arrived after its response.
-    pub(crate) fn running_nodes(&self) -> usize {
-        let runs = |node: &&NodeView| !matches!(node.state, NodeState::Down | NodeState::NotStarted);
-        self.nodes.values().filter(runs).count()
-    }
-
-    /// Returns whether the network is still being started.
-    pub(crate) const fn is_starting(&self) -> bool {
-        matches!(self.phase, None | Some(Phase::Preparing | Phase::Starting))
-    }
-
     /// Returns the status lines that the terminal redraws: the run's phase, and then either what the nodes are waiting
     /// for, or their heights and the active faults.
     pub(crate) fn frame(&self) -> Vec<String> {
-        let phase = phase_name(self.phase.unwrap_or(Phase::Preparing));
+        let phase = phase_name(self.phase().unwrap_or(Phase::Preparing));
         let describe = |(index, began): (&usize, &Ms)| {
             let label = self.plan.steps.get(*index).map(|step| label(&self.plan, step));
             let (number, age) = (self.step_number(*index), self.format_age(*began));
             format!("  {number}: {} ({age})", label.unwrap_or_default())
         };
-        let (clock, steps) = (self.clock(), self.steps.iter().map(describe).join(""));
+        let (clock, steps) = (self.clock(), self.running_steps.iter().map(describe).join(""));
         let mut lines = vec![format!("{}  {phase}  {clock}{steps}", self.plan.title())];
         if self.is_starting() {
             lines.extend(self.waits().iter().map(|wait| format!("  {wait}")));
             return lines;
         }
-        let faults = if self.faults.is_empty() {
+        let faults = if self.active_faults.is_empty() {
             "none".to_owned()
         } else {
-            self.active_faults().join("; ")
+            self.describe_faults().join("; ")
         };
         lines.extend([format!("  nodes   {}", self.heights()), format!("  faults  {faults}")]);
         lines
@@ -262,7 +86,7 @@ impl View {
             return vec!["building the images and loading them into the cluster".to_owned()];
         }
         let mut by_reason: IndexMap<&str, Vec<&str>> = IndexMap::new();
-        for (name, node) in self.nodes.iter().filter(|_| self.phase == Some(Phase::Starting)) {
+        for (name, node) in self.nodes.iter().filter(|_| self.phase() == Some(Phase::Starting)) {
             let reason = match (node.state, &node.pod_wait) {
                 (NodeState::NotStarted, _) => continue,
                 (NodeState::Up, _) => "waiting for the first block",
@@ -306,37 +130,28 @@ impl View {
         highest.chain(lower).chain(others).join("; ")
     }
 
-    fn active_faults(&self) -> Vec<String> {
-        let describe = |(id, fault): (&String, &FaultView)| {
+    fn describe_faults(&self) -> Vec<String> {
+        let describe = |(id, fault): (&String, &ActiveFault)| {
             let (targets, age) = (format_node_names(&fault.targets), self.format_age(fault.since));
-            format!("{id} ({} on {targets}, {age}{})", self.fault_kind(id), fault.note)
+            format!(
+                "{id} ({} on {targets}, {age}{})",
+                self.fault_kind(id),
+                fault_note(fault.state)
+            )
         };
-        self.faults.iter().map(describe).collect()
+        self.active_faults.iter().map(describe).collect()
     }
 }
 
-impl NodeView {
-    /// Updates the node's displayed state, height or version from a record about the node.
-    fn apply(&mut self, at: Ms, record: &Record) {
-        match record {
-            Record::Sample(sample) if sample.sent >= self.changed => {
-                (self.state, self.height) = (NodeState::Up, sample.height);
-            }
-            Record::RpcFailure { sent, .. } if self.state == NodeState::Up && *sent >= self.changed => {
-                self.state = NodeState::Unreachable;
-            }
-            Record::PodWaiting { reason, .. } => self.pod_wait.clone_from(reason),
-            Record::Upgrade { to, state, .. } if *state == UpgradeState::Replaced => self.version = Some(to.clone()),
-            Record::Node { event, .. } => match event {
-                NodeEvent::Started { .. } => {
-                    (self.state, self.changed, self.pod_wait) = (NodeState::Starting, at, None)
-                }
-                NodeEvent::Exited { .. } => (self.state, self.changed) = (NodeState::Down, at),
-                NodeEvent::Wiped => (self.height, self.changed) = (0, at),
-                NodeEvent::Damaged { .. } => {}
-            },
-            _ => {}
-        }
+/// Returns the text that follows the age of an active fault in this state.
+const fn fault_note(state: FaultState) -> &'static str {
+    match state {
+        FaultState::Injected => ", not verified yet",
+        FaultState::ManualHeal | FaultState::Reverted => ", reverting",
+        FaultState::NoEffect => ", no effect",
+        FaultState::ExceededScope => ", EXCEEDED SCOPE",
+        FaultState::RevertFailed => ", NOT REVERTED",
+        _ => "",
     }
 }
 
@@ -359,17 +174,18 @@ pub(crate) fn phase_name(phase: Phase) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::record::RpcFailure;
+    use trialnet_model::Plan;
+    use trialnet_model::record::{Record, RpcFailure, StepState, TimedRecord};
 
     use super::super::sample;
     use super::*;
 
-    fn view(plan: &Plan, records: impl IntoIterator<Item = TimedRecord>) -> View {
-        let mut view = View::new(plan);
+    fn state_after(plan: &Plan, records: impl IntoIterator<Item = TimedRecord>) -> RunState {
+        let mut state = RunState::new(plan.clone());
         for record in records {
-            view.apply(&record);
+            state.apply_record(&record);
         }
-        view
+        state
     }
 
     #[test]
@@ -381,14 +197,14 @@ mod tests {
             detail: String::new(),
         };
         let responses = (0..4).map(|index| sample::at(100, sample::status(&format!("validator-{index}"), 100, 1)));
-        let shown = view(&sample::plan(), responses.chain([sample::at(2_200, slow)]));
+        let shown = state_after(&sample::plan(), responses.chain([sample::at(2_200, slow)]));
         assert_eq!(shown.running_nodes(), 4);
     }
 
     #[test]
     fn a_small_network_is_shown_node_by_node() {
         let plan = sample::plan();
-        let shown = view(
+        let shown = state_after(
             &plan,
             [
                 sample::at(0, Record::Phase(Phase::Running)),
@@ -427,7 +243,7 @@ mod tests {
             sample::at(20, sample::status("validator-3", 20, 0)),
         ];
         assert_eq!(
-            view(&sample::plan(), records).frame()[1..],
+            state_after(&sample::plan(), records).frame()[1..],
             [
                 "  validator-0,1: waiting for a cluster node",
                 "  validator-2: waiting for an RPC response",
@@ -459,7 +275,7 @@ mod tests {
                 detail: String::new(),
             },
         ));
-        let line = view(&plan, records).heights();
+        let line = state_after(&plan, records).heights();
         insta::assert_snapshot!(line);
     }
 
@@ -474,10 +290,10 @@ mod tests {
             (FaultState::RevertFailed, Some("NOT REVERTED")),
             (FaultState::RevertVerified, None),
         ];
-        let mut shown = View::new(&plan);
+        let mut shown = RunState::new(plan);
         for (state, expected) in states {
-            shown.apply(&sample::at(5, sample::fault("victim", state, &["validator-2"])));
-            let on = shown.active_faults();
+            shown.apply_record(&sample::at(5, sample::fault("victim", state, &["validator-2"])));
+            let on = shown.describe_faults();
             match expected {
                 Some(text) => assert!(on.len() == 1 && on[0].contains(text), "{state:?}: {on:?}"),
                 None => assert!(on.is_empty(), "{state:?}: {on:?}"),
