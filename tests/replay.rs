@@ -1,8 +1,8 @@
 //! Judges a recorded run of each real-chain scenario again, so that the unit tier covers the judge with real data.
 //!
 //! `scenarios/NAME.toml` has two files in `fixtures/recordings`: `NAME.jsonl.gz` has the plan of one run in its first
-//! line, followed by its `records.jsonl`, and `NAME.snap` is a snapshot of the report. A recording therefore stays valid
-//! when its scenario is edited.
+//! line, followed by its `records.jsonl`, and `NAME.snap` is a snapshot of the report. A recording therefore stays
+//! valid when its scenario is edited.
 //!
 //! `cargo xtask record` sets `TRIALNET_TEST_RECORD`, which makes each test run its scenario and replace the recording.
 

@@ -39,7 +39,8 @@ pub const SUPERVISE: [&str; 2] = ["supervise", "--spec"];
 /// The subcommand that copies trialnet's binary for the pod's other containers. Its argument is the destination.
 pub const INSTALL: &str = "supervise-install";
 
-/// The arguments that start an in-cluster observer, followed by the path of its [`trialnet_model::definition::spec::ObserverFile`].
+/// The arguments that start an in-cluster observer, followed by the path of its
+/// [`trialnet_model::definition::spec::ObserverFile`].
 pub const OBSERVE: [&str; 2] = ["observe-pod", "--config"];
 
 /// Runs `server` as the main process of a container, until SIGTERM or until it fails. Logs its error.

@@ -198,7 +198,8 @@ impl Logs {
         reader.catch_up().await;
     }
 
-    /// Waits until one of `nodes` has logged a matching line since the last action began. Returns the node and the line.
+    /// Waits until one of `nodes` has logged a matching line since the last action began. Returns the node and the
+    /// line.
     pub(super) async fn wait_for_line(&self, nodes: &[NodeName], pattern: &LogPattern) -> (NodeName, String) {
         let Search {
             mut sources,

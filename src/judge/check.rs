@@ -34,7 +34,8 @@ impl CheckId {
 
 /// A property of a run that must be proven from its records.
 ///
-/// A check cannot say that it held. An obligation holds only if [`Self::observe`] has recorded a fine evaluation for it.
+/// A check cannot say that it held. An obligation holds only if [`Self::observe`] has recorded a fine evaluation for
+/// it.
 pub(crate) trait Check: std::fmt::Debug + dyn_clone::DynClone + Send + Sync {
     /// Evaluates a record that `view` has already applied, and writes the result to the `ledger`.
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger);

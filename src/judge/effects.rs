@@ -79,7 +79,13 @@ pub(crate) fn grant_quorum(net: &NetworkModel, sides: &mut [Side]) -> Vec<Vec<us
     let mut granted = Vec::new();
     for side in sides.iter_mut().filter(|side| net.power_of(&side.nodes) == most) {
         side.has_quorum = true;
-        granted.push(side.nodes.iter().copied().filter(|i| net.key_power(*i) > 0).collect());
+        granted.push(
+            side.nodes
+                .iter()
+                .copied()
+                .filter(|node| net.key_power(*node) > 0)
+                .collect(),
+        );
     }
     granted
 }

@@ -134,7 +134,7 @@ impl Excuse {
                 is_recovery
                     && draft
                         .node
-                        .is_some_and(|i| view.recovery().awaited_signature(i).is_some())
+                        .is_some_and(|node| view.recovery().awaited_signature(node).is_some())
             }
         }
     }
@@ -191,14 +191,14 @@ impl Excuses {
             }
             _ => {}
         }
-        if let Some(Change::UnexpectedExit(i)) = view.change
-            && view.nodes.is_service(i)
-            && view.nodes.has_crashed(&view.run, i)
+        if let Some(Change::UnexpectedExit(node)) = view.change
+            && view.nodes.is_service(node)
+            && view.nodes.has_crashed(&view.run, node)
         {
             self.listed.push(Excuse {
                 cause: Cause::ServiceExit,
-                description: format!("the service {} has exited", view.nodes[i].name()),
-                nodes: vec![i],
+                description: format!("the service {} has exited", view.nodes[node].name()),
+                nodes: vec![node],
                 from: view.run.now(),
                 until: None,
             });
@@ -221,11 +221,11 @@ impl Excuses {
                 from: draft.since,
                 until: None,
             });
-        let undecided_branch = draft.node.and_then(|i| {
+        let undecided_branch = draft.node.and_then(|node| {
             Some(Excuse {
                 cause: Cause::UndecidedBranch,
-                description: view.recovery().explain_undecided_branch(i)?,
-                nodes: vec![i],
+                description: view.recovery().explain_undecided_branch(node)?,
+                nodes: vec![node],
                 from: draft.since,
                 until: None,
             })
@@ -251,13 +251,13 @@ fn find_held_sync(view: &View, draft: &DraftFinding) -> Option<Excuse> {
     let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
         return None;
     };
-    let is_involved = |i: NodeId| {
+    let is_involved = |node_id: NodeId| {
         draft
             .node
-            .map_or(view.chain.power(&view.nodes, i) > 0, |node| node == i)
+            .map_or(view.chain.power(&view.nodes, node_id) > 0, |node| node == node_id)
     };
-    view.nodes.ids_where(is_involved).into_iter().find_map(|i| {
-        let node = &view.nodes[i];
+    view.nodes.ids_where(is_involved).into_iter().find_map(|node_id| {
+        let node = &view.nodes[node_id];
         let (from, until) = (
             node.process().held_sync().start.max(since),
             node.process().held_sync().end.min(view.run.now()),
@@ -266,7 +266,7 @@ fn find_held_sync(view: &View, draft: &DraftFinding) -> Option<Excuse> {
         (held > tolerable_delay(timeout)).then(|| Excuse {
             cause: Cause::HeldSync,
             description: format!("trialnet held a sync of {} for {}", node.name(), format_duration(held)),
-            nodes: vec![i],
+            nodes: vec![node_id],
             from,
             until: Some(until),
         })

@@ -22,6 +22,7 @@ use trialnet_model::{Action, Condition, Expect, Ms, Window};
 
 use crate::check::{Check, CheckId};
 use crate::checks::steps::unfinished_step_draft;
+use crate::declared_quorum::expects_no_quorum;
 use crate::excuses::Excuse;
 use crate::expect::attempts::Attempts;
 use crate::expect::conditions::NodeCondition;
@@ -32,7 +33,6 @@ use crate::expect::window::Evaluator;
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, whole_network};
-use crate::overrules::expects_no_quorum;
 use crate::view::View;
 
 /// The current outcome of a step.
@@ -233,7 +233,11 @@ fn is_unexplained_halt(view: &View, step: usize) -> bool {
         None => liveness.finalizing_since,
     };
     let is_connected = match view.run.expectation(step).and_then(|expect| expect.nodes.as_ref()) {
-        Some(names) => view.nodes.ids_of(names).iter().any(|i| view.quorum.is_connected(*i)),
+        Some(names) => view
+            .nodes
+            .ids_of(names)
+            .iter()
+            .any(|node| view.quorum.is_connected(*node)),
         None => true,
     };
     is_connected && quorum_since.is_some_and(|since| since <= view.steps.began(&view.run, step))
@@ -268,7 +272,7 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
             return decided(StepOutcome::Met(observed), subjects);
         }
         Decision::Failed { node, when, symptom } => {
-            let height = node.map_or(Some(view.chain.quorum_height()), |i| view.nodes[i].height());
+            let height = node.map_or(Some(view.chain.quorum_height()), |node_id| view.nodes[node_id].height());
             let draft = DraftFinding::new(code, began, format!("{condition} {when}").trim_end(), &observed);
             draft
                 .on_node(node)

@@ -29,7 +29,7 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
         observed = format!("{observed}; repeated {times}");
         observed.extend(entry.last_height.map(|height| format!(", last at height {height}")));
     }
-    let name = |i: NodeId| view.nodes[i].name().clone();
+    let name = |node_id: NodeId| view.nodes[node_id].name().clone();
     Finding {
         code: match entry.excuse.as_ref().map(|excuse| excuse.cause) {
             Some(Cause::Starvation) => FindingCode::EvidenceStarved,
@@ -116,10 +116,10 @@ fn find_fatal_error(view: &View, effect: &FindingEntry) -> Option<FindingEntry> 
 /// Returns a finding for the first fatal log line after which its node made no progress. It considers the log of
 /// `node`, or else those of all nodes that should be running.
 pub(crate) fn fatal_error_draft(view: &View, node: Option<NodeId>) -> Option<DraftFinding> {
-    let (at, i, line) = view.logs.fatal_lines().iter().find(|(at, i, _)| {
-        let track = &view.nodes[*i];
-        let should_run = track.started() && !view.faults.is_taken_out(&view.quorum, *i);
-        let is_concerned = node.map_or(should_run, |named| named == *i);
+    let (at, node_id, line) = view.logs.fatal_lines().iter().find(|(at, node_id, _)| {
+        let track = &view.nodes[*node_id];
+        let should_run = track.started() && !view.faults.is_taken_out(&view.quorum, *node_id);
+        let is_concerned = node.map_or(should_run, |named| named == *node_id);
         is_concerned && *at >= track.process().started_at() && track.polls().grew() <= *at + MAX_GAP
     })?;
     let observed = format!("the node has made no progress since{FATAL_LINE_LABEL}{line}");
@@ -129,7 +129,11 @@ pub(crate) fn fatal_error_draft(view: &View, node: Option<NodeId>) -> Option<Dra
         "no fatal error in the node's log",
         observed,
     );
-    Some(draft.on_node(*i).at_height(view.nodes[*i].polls().max_height()))
+    Some(
+        draft
+            .on_node(*node_id)
+            .at_height(view.nodes[*node_id].polls().max_height()),
+    )
 }
 
 /// Describes the fault that ended last, and the last known state of each node. Nodes in one state share a line.
@@ -141,7 +145,12 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
     let last = ended.filter(|(at, _)| *at <= draft.detected).max_by_key(|(at, _)| *at);
     let mut lines: Vec<_> = last
         .map(|(at, tracked)| {
-            let targets = join_list(tracked.targets().iter().map(|i| view.nodes[*i].name().clone()));
+            let targets = join_list(
+                tracked
+                    .targets()
+                    .iter()
+                    .map(|node_id| view.nodes[*node_id].name().clone()),
+            );
             let ago = format_duration(draft.detected.since(at));
             format!(
                 "last fault: {} `{}` on {targets}, ended {ago} earlier",
@@ -151,10 +160,10 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
         })
         .into_iter()
         .collect();
-    let mut nodes = view.nodes.ids_where(|i| view.nodes[i].started());
-    nodes.sort_by_key(|i| draft.node != Some(*i));
+    let mut nodes = view.nodes.ids_where(|node_id| view.nodes[node_id].started());
+    nodes.sort_by_key(|node_id| draft.node != Some(*node_id));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for node in nodes.into_iter().map(|i| &view.nodes[i]) {
+    for node in nodes.into_iter().map(|node_id| &view.nodes[node_id]) {
         let state = describe_state(node);
         match groups.iter_mut().find(|(known, _)| *known == state) {
             Some((_, names)) => names.push(node.name().clone()),
@@ -199,10 +208,14 @@ fn describe_state(node: &NodeTrack) -> String {
 /// about the whole network quotes the error of any node; a start timeout quotes the first of the run.
 fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     let observed = draft.observed.as_str();
-    let mut matching = view.logs.fatal_lines().iter().filter(|(at, i, _)| match draft.node {
-        Some(node) => node == *i,
-        None => *at + FATAL_LINE_LEAD >= draft.since,
-    });
+    let mut matching = view
+        .logs
+        .fatal_lines()
+        .iter()
+        .filter(|(at, node_id, _)| match draft.node {
+            Some(node) => node == *node_id,
+            None => *at + FATAL_LINE_LEAD >= draft.since,
+        });
     let line = if draft.code.family() == "upgrade" {
         matching.find(|(at, _, _)| *at >= draft.since)
     } else if draft.code.family() == "liveness" && draft.code != FindingCode::LivenessFatalError {
@@ -212,7 +225,7 @@ fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     } else {
         None
     };
-    let Some((_, i, line)) = line else {
+    let Some((_, node_id, line)) = line else {
         return observed.to_owned();
     };
     let head = observed.split_once(TAIL_LABEL).map_or(observed, |(head, _)| head);
@@ -221,6 +234,6 @@ fn with_fatal_line(view: &View, draft: &DraftFinding) -> String {
     }
     match draft.node {
         Some(_) => format!("{head}{FATAL_LINE_LABEL}{line}"),
-        None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", view.nodes[*i].name()),
+        None => format!("{head}{FATAL_LINE_LABEL}{}: {line}", view.nodes[*node_id].name()),
     }
 }

@@ -130,14 +130,14 @@ impl Ledger {
         record: &Record,
         evaluate: impl FnOnce(NodeId, &Sample, &Self) -> Evaluation,
     ) {
-        if let Some((i, sample)) = view.new_sample() {
-            let evaluation = evaluate(i, sample, self);
-            self.record(view, check, Some(i), evaluation);
+        if let Some((node_id, sample)) = view.new_sample() {
+            let evaluation = evaluate(node_id, sample, self);
+            self.record(view, check, Some(node_id), evaluation);
         } else if let Record::RpcFailure { node, .. } = record
-            && let Some(i) = view.nodes.id_of(node)
-            && let Some(exemption) = view.exemptions().of_rpc(i)
+            && let Some(node_id) = view.nodes.id_of(node)
+            && let Some(exemption) = view.exemptions().of_rpc(node_id)
         {
-            self.record(view, check, Some(i), Evaluation::Exempt(exemption));
+            self.record(view, check, Some(node_id), Evaluation::Exempt(exemption));
         }
     }
 
@@ -187,13 +187,13 @@ impl Ledger {
         }
     }
 
-    /// Whether a finding reports that node `i` does not respond or has exited.
-    pub(crate) fn reports_down(&self, view: &View, i: NodeId) -> bool {
+    /// Whether a finding reports that `node` does not respond or has exited.
+    pub(crate) fn reports_down(&self, view: &View, node: NodeId) -> bool {
         let is_down = |entry: &FindingEntry| {
-            entry.draft.node == Some(i) && matches!(entry.draft.symptom, Symptom::MissedDeadline { .. })
+            entry.draft.node == Some(node) && matches!(entry.draft.symptom, Symptom::MissedDeadline { .. })
         };
-        view.nodes.has_crashed(&view.run, i)
-            || view.nodes[i].polls().rpc_failure().is_some() && self.findings_of(CheckId::RPC).any(is_down)
+        view.nodes.has_crashed(&view.run, node)
+            || view.nodes[node].polls().rpc_failure().is_some() && self.findings_of(CheckId::RPC).any(is_down)
     }
 
     pub(crate) fn tally(&self, check: CheckId, subject: Subject) -> Option<&Tally> {

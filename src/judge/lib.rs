@@ -11,6 +11,8 @@
 
 mod check;
 mod checks;
+mod condition_state;
+mod declared_quorum;
 mod effects;
 mod excuses;
 mod expect;
@@ -18,10 +20,8 @@ mod explain;
 mod findings;
 mod ledger;
 mod obligations;
-mod overrules;
 mod report;
 mod text;
-mod truth;
 mod view;
 
 #[cfg(test)]
@@ -179,7 +179,7 @@ impl Judge {
     #[must_use]
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
         let mut requests = self.checks.agreement.audit_requests(&self.view);
-        let is_down = |i: NodeId| self.ledger.reports_down(&self.view, i);
+        let is_down = |node: NodeId| self.ledger.reports_down(&self.view, node);
         requests.retain(|request| !self.view.nodes.id_of(&request.node).is_some_and(is_down));
         requests
     }
@@ -206,10 +206,9 @@ impl Judge {
     /// or a finding reports that the node is down. The engine waits for this.
     #[must_use]
     pub fn is_failure_resolved(&self, node: &str, since: Ms) -> bool {
-        self.view
-            .nodes
-            .id_of(node)
-            .is_none_or(|i| self.ledger.reports_down(&self.view, i) || self.view.nodes[i].sample_since(since).is_some())
+        self.view.nodes.id_of(node).is_none_or(|node_id| {
+            self.ledger.reports_down(&self.view, node_id) || self.view.nodes[node_id].sample_since(since).is_some()
+        })
     }
 
     /// Returns the current outcome of the step with this index. A step without an expectation is `Met` once it has

@@ -7,9 +7,9 @@ use trialnet_model::verdict::{CheckReport, Class, ExemptionReport, ObligationRep
 use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
+use crate::declared_quorum::describe_waiver;
 use crate::findings::{DraftFinding, FindingEntry};
 use crate::ledger::{Ledger, Subject, Tally};
-use crate::overrules::describe_waiver;
 use crate::view::View;
 use crate::view::exemptions::Exemption;
 use crate::view::nodes::NodeId;
@@ -58,8 +58,8 @@ pub(crate) struct Obligations {
 
 /// Returns one obligation for each node other than a twin, which exists only as a part of a fault.
 pub(crate) fn each_node(view: &View, obligation: impl Fn(NodeId) -> Obligation) -> Vec<(Subject, Obligation)> {
-    let nodes = view.nodes.ids_where(|i| !view.nodes[i].is_twin());
-    nodes.into_iter().map(|i| (Some(i), obligation(i))).collect()
+    let nodes = view.nodes.ids_where(|node| !view.nodes[node].is_twin());
+    nodes.into_iter().map(|node| (Some(node), obligation(node))).collect()
 }
 
 /// Returns the obligations of a check of the whole network, whose evaluations decide unless evidence is `missing`.
@@ -260,7 +260,7 @@ impl Conclusion {
 
 /// Returns the waiver for a subject that had this exemption instead of evaluations.
 fn waive(view: &View, subject: Subject, exemption: Exemption) -> Obligation {
-    let left_down = subject.and_then(|i| view.faults.why_left_down(&view.nodes, i));
+    let left_down = subject.and_then(|node| view.faults.why_left_down(&view.nodes, node));
     Obligation::Waived(match exemption {
         Exemption::Overruled(step) => describe_waiver(&view.run.plan().steps[step]),
         _ if let Some(reason) = left_down => reason,

@@ -116,7 +116,7 @@ fn overlap_report(view: &View, step: &Step) -> Option<OverlapReport> {
         _ => u64::MAX,
     };
     Some(OverlapReport {
-        nodes: targets.iter().map(|i| view.nodes[*i].name().clone()).collect(),
+        nodes: targets.iter().map(|node| view.nodes[*node].name().clone()).collect(),
         blocks: overlap.blocks().min(most),
     })
 }
@@ -168,7 +168,7 @@ fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
         targets: tracked
             .targets()
             .iter()
-            .map(|i| view.nodes[*i].name().clone())
+            .map(|node| view.nodes[*node].name().clone())
             .collect(),
         planned_ms: ms(tracked.planned()),
         injected_ms: ms(tracked.injected()),
@@ -182,7 +182,7 @@ fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
             .zip(tracked.revert_verified())
             .map(|(end, start)| end.since(start).0),
         dropped: (tracked.dropped_targets().iter())
-            .map(|(i, at)| (view.nodes[*i].name().clone(), view.run.since_ready(*at)))
+            .map(|(node, at)| (view.nodes[*node].name().clone(), view.run.since_ready(*at)))
             .collect(),
         skipped: tracked.skipped().map(str::to_owned),
     }

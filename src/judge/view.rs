@@ -13,7 +13,6 @@
 
 pub(crate) mod assumptions;
 mod branches;
-mod calculator;
 mod catch_up;
 mod chain;
 pub(crate) mod change;
@@ -28,6 +27,7 @@ pub(crate) mod nodes;
 mod processes;
 mod queries;
 pub(crate) mod quorum;
+mod quorum_calculator;
 mod records;
 pub(crate) mod recovery;
 mod run;
@@ -42,7 +42,6 @@ use trialnet_model::record::Sample;
 use trialnet_model::{Ms, Plan};
 
 use crate::view::branches::Branches;
-use crate::view::calculator::Calculator;
 use crate::view::chain::Chain;
 use crate::view::change::Change;
 use crate::view::double_signs::DoubleSigns;
@@ -54,6 +53,7 @@ use crate::view::membership::Memberships;
 use crate::view::nodes::{NodeId, Nodes};
 use crate::view::quorum::Quorum;
 use crate::view::quorum::inputs::QuorumInputs;
+use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::recovery::RecoveryStatus;
 use crate::view::run::Run;
 use crate::view::settle::Settle;
@@ -122,21 +122,26 @@ impl View {
                 tracked.certain_until(),
             ]
         });
-        let joining = self.quorum.liveness().absent.iter().map(|i| self.nodes[*i].join_by());
+        let joining = self
+            .quorum
+            .liveness()
+            .absent
+            .iter()
+            .map(|node| self.nodes[*node].join_by());
         faults.chain(joining).flatten()
     }
 
     /// Returns the sample that the latest record has added, with its node.
     pub(crate) fn new_sample(&self) -> Option<(NodeId, &Sample)> {
         match self.change {
-            Some(Change::Sampled(i)) => Some((i, self.nodes[i].polls().last()?)),
+            Some(Change::Sampled(node)) => Some((node, self.nodes[node].polls().last()?)),
             _ => None,
         }
     }
 
     /// Returns the quorum calculation for any set of faults.
-    pub(crate) const fn calculator(&self) -> Calculator<'_> {
-        Calculator {
+    pub(crate) const fn calculator(&self) -> QuorumCalculator<'_> {
+        QuorumCalculator {
             run: &self.run,
             nodes: &self.nodes,
             chain: &self.chain,

@@ -39,8 +39,8 @@ fn is_forbidden_in_xml(character: char) -> bool {
     !matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..)
 }
 
-/// Returns the test suites of a run: one for each network, and one for its `outcome` if it has one. The findings of a run
-/// that has failed as expected are not test failures.
+/// Returns the test suites of a run: one for each network, and one for its `outcome` if it has one. The findings of a
+/// run that has failed as expected are not test failures.
 pub(crate) fn suites(plan: &ScenarioPlan, report: &Report) -> Vec<TestSuite> {
     let mut suites = match report.networks.is_empty() {
         true => vec![suite(report)],

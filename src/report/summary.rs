@@ -164,7 +164,8 @@ pub(crate) fn duration_ms(report: &Report) -> u64 {
     of_networks.fold(report.timings.values().sum(), u64::max)
 }
 
-/// Renders the details of one network. `logs` are excerpts from the logs of the node that the most severe finding names.
+/// Renders the details of one network. `logs` are excerpts from the logs of the node that the most severe finding
+/// names.
 fn render(
     report: &Report,
     plan: &Plan,
@@ -213,8 +214,8 @@ fn render(
     summary.lines
 }
 
-/// Formats the resources that teardown could not remove; `None` if there are none. Printed to stderr before the summary;
-/// does not affect the verdict.
+/// Formats the resources that teardown could not remove; `None` if there are none. Printed to stderr before the
+/// summary; does not affect the verdict.
 #[must_use]
 pub fn format_leftovers(leftovers: &[String]) -> Option<String> {
     let (label, number) = (paint::warn("LEFT BEHIND"), count(leftovers.len(), "resource"));

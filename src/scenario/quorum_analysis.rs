@@ -1,10 +1,11 @@
 //! Static quorum analysis of a plan. A scenario that contradicts the analysis is rejected before it starts, and a risky
 //! one gets a warning. Each message shows the quorum calculation that led to it.
 //!
-//! The [fault timeline](trialnet_model::fault::timeline) says which faults are active at each step. Each step is evaluated
-//! twice: the best case has only the certainly active faults, and the worst case adds the possibly active ones. More
-//! faults never improve liveness, so the chain must halt if it halts in the best case, and must make progress if it
-//! does so in the worst case. Only those two results lead to errors; the judge decides the rest during the run.
+//! The [fault timeline](trialnet_model::fault::timeline) says which faults are active at each step. Each step is
+//! evaluated twice: the best case has only the certainly active faults, and the worst case adds the possibly active
+//! ones. More faults never improve liveness, so the chain must halt if it halts in the best case, and must make
+//! progress if it does so in the worst case. Only those two results lead to errors; the judge decides the rest during
+//! the run.
 
 mod allow;
 mod expect;

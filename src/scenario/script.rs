@@ -270,8 +270,8 @@ impl Script {
         steps
     }
 
-    /// Returns a `heal` step for each fault that has ended without one. Validation has only a lower bound on the elapsed
-    /// time, so it would still avoid the fault's targets.
+    /// Returns a `heal` step for each fault that has ended without one. Validation has only a lower bound on the
+    /// elapsed time, so it would still avoid the fault's targets.
     fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
         let begun = self.merge_steps(position.planned_steps, |entry| {
             (!entry.was_skipped).then(|| entry.text.clone())

@@ -149,8 +149,8 @@ struct DelayTracker {
     bounds: BTreeMap<LinkId, Ms>,
     /// The links that have met their entry in `bounds` at least once, and the lossy ones, which need not.
     accepted: BTreeSet<LinkId>,
-    /// For each link that has always been slower than its entry in `bounds`: its score (see [`CONCLUSIVE_SCORE`]), and a
-    /// description of the latest attempt.
+    /// For each link that has always been slower than its entry in `bounds`: its score (see [`CONCLUSIVE_SCORE`]), and
+    /// a description of the latest attempt.
     late: BTreeMap<LinkId, (i32, String)>,
     /// The number of attempts that confirmed the delay: a link was slow while a connection that bypassed it was fast.
     slow: usize,

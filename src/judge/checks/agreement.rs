@@ -47,30 +47,30 @@ impl Check for Agreement {
             (&view.change, record)
         {
             // An unknown key may belong to any node.
-            let suspects = view.nodes.ids_where(|i| node.is_none_or(|node| node == i));
+            let suspects = view.nodes.ids_where(|node_id| node.is_none_or(|node| node == node_id));
             let exempt = suspects
                 .iter()
-                .find_map(|i| Some((*i, view.exemptions().of_double_sign(*i)?)));
+                .find_map(|node_id| Some((*node_id, view.exemptions().of_double_sign(*node_id)?)));
             let check = CheckId::Invariant(Invariant::DoubleSign);
-            if let Some((i, exemption)) = exempt {
-                ledger.record(view, check, Some(i), Evaluation::Exempt(exemption));
+            if let Some((node_id, exemption)) = exempt {
+                ledger.record(view, check, Some(node_id), Evaluation::Exempt(exemption));
             } else {
                 let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
                 let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now(), expected, evidence);
                 ledger.report(view, check, draft.on_node(*node).at_height(*signed_height));
             }
         }
-        let Some(i) = view.nodes.observed_node(record) else {
+        let Some(node_id) = view.nodes.observed_node(record) else {
             return;
         };
         // A node that syncs from a snapshot may report heights whose blocks it never stores.
-        let divergence = view.exemptions().of_divergence(i);
+        let divergence = view.exemptions().of_divergence(node_id);
         if divergence.is_none()
             && view
                 .new_sample()
                 .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan().invariants.max_lag)
         {
-            self.audit.mark_tip(view, i);
+            self.audit.mark_tip(view, node_id);
         }
         match record {
             // Without instant finality, the tip's hash may still change.
@@ -81,48 +81,51 @@ impl Check for Agreement {
                     && !sample.hash.is_empty() =>
             {
                 self.conflicts
-                    .compare_hash(view, i, (sample.height, &sample.hash), None, ledger);
+                    .compare_hash(view, node_id, (sample.height, &sample.hash), None, ledger);
             }
             Record::Headers { headers, .. } => {
                 let headers = headers.iter().filter(|header| header.height > 0);
                 self.pending_headers
-                    .entry(i)
+                    .entry(node_id)
                     .or_default()
                     .extend(headers.map(|header| (header.height, header.clone())));
             }
             Record::AppState { height, hash, .. } => {
-                self.pending_states.entry(i).or_default().insert(*height, hash.clone());
+                self.pending_states
+                    .entry(node_id)
+                    .or_default()
+                    .insert(*height, hash.clone());
             }
-            Record::Pruned { query, below, .. } => self.audit.mark_pruned(i, *query, *below),
+            Record::Pruned { query, below, .. } => self.audit.mark_pruned(node_id, *query, *below),
             Record::Reorg { height, .. } => {
-                self.pending_headers.entry(i).or_default().split_off(height);
-                self.pending_states.entry(i).or_default().split_off(height);
+                self.pending_headers.entry(node_id).or_default().split_off(height);
+                self.pending_states.entry(node_id).or_default().split_off(height);
             }
             _ => {}
         }
         // The nodes have had their time to converge when the audit begins.
-        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, i).is_none();
+        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, node_id).is_none();
         if let Some(exemption) = divergence.filter(|_| !is_audited()) {
             // The other invariants only wait, but a block that is replaced meanwhile is never compared.
             ledger.record(
                 view,
                 CheckId::Invariant(Invariant::HashChange),
-                Some(i),
+                Some(node_id),
                 Evaluation::Exempt(exemption),
             );
             return;
         }
-        while let Some((height, header)) = pop_final(view, i, &mut self.pending_headers) {
+        while let Some((height, header)) = pop_final(view, node_id, &mut self.pending_headers) {
             self.conflicts
-                .compare_hash(view, i, (height, &header.hash), Some(&header), ledger);
-            self.audit.mark_header_read(view, i, &header);
-            self.audit.skipped.add(i, &header, &self.conflicts.blocks);
-            saved::compare(view, i, Query::Headers, (height, &header.hash), ledger);
+                .compare_hash(view, node_id, (height, &header.hash), Some(&header), ledger);
+            self.audit.mark_header_read(view, node_id, &header);
+            self.audit.skipped.add(node_id, &header, &self.conflicts.blocks);
+            saved::compare(view, node_id, Query::Headers, (height, &header.hash), ledger);
         }
-        while let Some((height, hash)) = pop_final(view, i, &mut self.pending_states) {
-            self.conflicts.compare_state(view, i, height, &hash, ledger);
-            self.audit.mark_read(i, Query::AppState, height);
-            saved::compare(view, i, Query::AppState, (height, &hash), ledger);
+        while let Some((height, hash)) = pop_final(view, node_id, &mut self.pending_states) {
+            self.conflicts.compare_state(view, node_id, height, &hash, ledger);
+            self.audit.mark_read(node_id, Query::AppState, height);
+            saved::compare(view, node_id, Query::AppState, (height, &hash), ledger);
         }
     }
 
@@ -196,10 +199,10 @@ impl Agreement {
     }
 }
 
-/// Removes and returns the lowest of the pending reports of node `i`, if its block is final on that node.
-fn pop_final<T>(view: &View, i: NodeId, pending: &mut BTreeMap<NodeId, BTreeMap<u64, T>>) -> Option<(u64, T)> {
-    let reports = pending.get_mut(&i)?;
-    if view.chain.is_final(&view.nodes, i, *reports.first_key_value()?.0) {
+/// Removes and returns the lowest of the pending reports of `node`, if its block is final on that node.
+fn pop_final<T>(view: &View, node: NodeId, pending: &mut BTreeMap<NodeId, BTreeMap<u64, T>>) -> Option<(u64, T)> {
+    let reports = pending.get_mut(&node)?;
+    if view.chain.is_final(&view.nodes, node, *reports.first_key_value()?.0) {
         return reports.pop_first();
     }
     while reports.len() > MAX_PENDING {

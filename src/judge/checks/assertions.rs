@@ -31,10 +31,10 @@ impl Check for Assertions {
         else {
             return;
         };
-        let Some(i) = view.nodes.id_of(node).filter(|_| PATTERNS.contains(&pattern.as_str())) else {
+        let Some(node_id) = view.nodes.id_of(node).filter(|_| PATTERNS.contains(&pattern.as_str())) else {
             return;
         };
-        self.reporters.insert(i);
+        self.reporters.insert(node_id);
         let text = line.split_once(pattern).map_or(line.as_str(), |(_, text)| text);
         if pattern == FAILED {
             let draft = DraftFinding::new(
@@ -43,14 +43,15 @@ impl Check for Assertions {
                 "every assertion holds",
                 text,
             );
-            ledger.report(view, ASSERTIONS, draft.on_node(i));
+            ledger.report(view, ASSERTIONS, draft.on_node(node_id));
         } else if pattern == INVALID {
-            self.invalid.insert(i, format!("the assertions cannot be read: {text}"));
+            self.invalid
+                .insert(node_id, format!("the assertions cannot be read: {text}"));
         } else if pattern == OUTDATED_SDK {
             let reason = "the Antithesis SDK for Go cannot write to a pipe; upgrade it to 0.8 or later";
-            self.invalid.insert(i, reason.to_owned());
+            self.invalid.insert(node_id, reason.to_owned());
         } else {
-            ledger.record(view, ASSERTIONS, Some(i), Evaluation::Fine);
+            ledger.record(view, ASSERTIONS, Some(node_id), Evaluation::Fine);
         }
     }
 
@@ -80,11 +81,12 @@ impl Check for Assertions {
                 )]
             }
             Some(gaps) => {
-                let obligation = |i: NodeId| match gaps.get(view.nodes[i].name()).or(self.invalid.get(&i)) {
-                    Some(reason) => unchecked(Some(i), reason),
-                    None if self.reporters.contains(&i) => Obligation::Evaluated,
-                    None => Obligation::waived("none were reported"),
-                };
+                let obligation =
+                    |node_id: NodeId| match gaps.get(view.nodes[node_id].name()).or(self.invalid.get(&node_id)) {
+                        Some(reason) => unchecked(Some(node_id), reason),
+                        None if self.reporters.contains(&node_id) => Obligation::Evaluated,
+                        None => Obligation::waived("none were reported"),
+                    };
                 view.nodes
                     .iter()
                     .map(|node| (Some(node.id()), obligation(node.id())))

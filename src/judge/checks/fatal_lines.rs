@@ -41,8 +41,8 @@ impl Check for FatalLines {
             None => view.run.auditing().is_some() && !matches!(record, Record::Log { .. }),
             Some(_) => matches!(record, Record::Phase(_) | Record::End),
         };
-        self.pending.retain(|i, lines| {
-            let is_due = |(at, _): &mut (Ms, String)| is_over || view.nodes[*i].polls().grew() > *at + MAX_GAP;
+        self.pending.retain(|node, lines| {
+            let is_due = |(at, _): &mut (Ms, String)| is_over || view.nodes[*node].polls().grew() > *at + MAX_GAP;
             let due: Vec<_> = lines.extract_if(.., is_due).collect();
             // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
             let halts = due
@@ -50,7 +50,7 @@ impl Check for FatalLines {
                 .filter(|(_, line)| view.upgrade_halts().is_planned_halt(line));
             let halts: BTreeSet<_> = halts.map(|(at, _)| at).collect();
             for (at, line) in due.iter().filter(|(at, _)| !halts.contains(at)) {
-                judge_line(view, *i, *at, line, ledger);
+                judge_line(view, *node, *at, line, ledger);
             }
             !lines.is_empty()
         });
@@ -71,8 +71,8 @@ impl FatalLines {
         let (Record::Node { node, .. } | Record::Log { node, .. }) = record else {
             return;
         };
-        let is_of_chain = |i: &NodeId| !view.nodes.is_service(*i) && !view.nodes[*i].is_twin();
-        let Some(i) = view.nodes.id_of(node).filter(is_of_chain) else {
+        let is_of_chain = |node_id: &NodeId| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_twin();
+        let Some(node_id) = view.nodes.id_of(node).filter(is_of_chain) else {
             return;
         };
         match record {
@@ -80,18 +80,18 @@ impl FatalLines {
                 event: NodeEvent::Started { component, .. },
                 ..
             } => {
-                self.components.entry(i).or_default().insert(component.clone());
+                self.components.entry(node_id).or_default().insert(component.clone());
             }
             Record::Log {
                 pattern, line, written, ..
             } if !assertions::PATTERNS.contains(&pattern.as_str()) => {
                 let at = written.unwrap_or(view.run.now());
-                let is_search = log_expectations(view, i).any(|(_, own, _)| own.to_string() == *pattern);
+                let is_search = log_expectations(view, node_id).any(|(_, own, _)| own.to_string() == *pattern);
                 let is_accounted_for = is_search
-                    || self.is_caused_by_trialnet(view, i, at)
-                    || view.upgrade_halts().may_halt_unrecognized(i);
-                let lines = self.pending.entry(i).or_default();
-                if is_expected(view, i, at, pattern, line) {
+                    || self.is_caused_by_trialnet(view, node_id, at)
+                    || view.upgrade_halts().may_halt_unrecognized(node_id);
+                let lines = self.pending.entry(node_id).or_default();
+                if is_expected(view, node_id, at, pattern, line) {
                     // A line has one record for each pattern that it matches.
                     lines.retain(|(_, other)| other != line);
                 } else if !is_accounted_for && lines.len() < MAX_PENDING {
@@ -102,10 +102,13 @@ impl FatalLines {
         }
     }
 
-    /// Whether a fault or the teardown had, at the time `at`, taken away something that a process of node `i` needs:
+    /// Whether a fault or the teardown had, at the time `at`, taken away something that a process of `node` needs:
     /// its disk, its pod, a service or another component. Stopping the process itself accounts for nothing.
-    fn is_caused_by_trialnet(&self, view: &View, i: NodeId, at: Ms) -> bool {
-        let has_several = self.components.get(&i).is_some_and(|components| components.len() > 1);
+    fn is_caused_by_trialnet(&self, view: &View, node: NodeId, at: Ms) -> bool {
+        let has_several = self
+            .components
+            .get(&node)
+            .is_some_and(|components| components.len() > 1);
         if view.run.closed().is_some_and(|closed| closed <= at) {
             // An aborted run removes its network in no particular order, and with faults in place.
             return has_several || view.run.auditing().is_none() || view.run.is_disabled(Invariant::CleanShutdown);
@@ -114,21 +117,21 @@ impl FatalLines {
             let impact = tracked.impact();
             // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
             let may_hold_lock =
-                impact.removes_pods && (!impact.one_shot || view.run.plan().is_attached(view.nodes[i].name()));
+                impact.removes_pods && (!impact.one_shot || view.run.plan().is_attached(view.nodes[node].name()));
             let is_dependency =
                 has_several || may_hold_lock || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
             // A fault that explains a node which it does not target acts on a service that the node requires.
-            let is_cause = !tracked.targets().contains(&i) || impact.explains_exit && is_dependency;
+            let is_cause = !tracked.targets().contains(&node) || impact.explains_exit && is_dependency;
             let has_just_ended = tracked.revert_verified().is_some_and(|ended| at <= ended + MAX_GAP);
-            is_cause && tracked.explains(i, at) && (tracked.is_declared() || has_just_ended)
+            is_cause && tracked.explains(node, at) && (tracked.is_declared() || has_just_ended)
         };
         view.faults.iter().any(applies)
     }
 }
 
-/// Returns the index, the pattern and the window of each `expect.log` step that searches the log of node `i`.
-fn log_expectations(view: &View, i: NodeId) -> impl Iterator<Item = (usize, &LogPattern, Window)> {
-    let name = view.nodes[i].name();
+/// Returns the index, the pattern and the window of each `expect.log` step that searches the log of `node`.
+fn log_expectations(view: &View, node: NodeId) -> impl Iterator<Item = (usize, &LogPattern, Window)> {
+    let name = view.nodes[node].name();
     (0..view.run.plan().steps.len()).filter_map(move |step| {
         let expect = view.run.expectation(step)?;
         let is_searched = expect.nodes.as_ref().is_none_or(|nodes| nodes.contains(name));
@@ -139,15 +142,15 @@ fn log_expectations(view: &View, i: NodeId) -> impl Iterator<Item = (usize, &Log
     })
 }
 
-/// Whether an `expect.log` step asks for a `line` of node `i` that matched `pattern` at the time `at`: the line can
+/// Whether an `expect.log` step asks for a `line` of `node` that matched `pattern` at the time `at`: the line can
 /// meet that step, or the step names this very fatal error.
-fn is_expected(view: &View, i: NodeId, at: Ms, pattern: &str, line: &str) -> bool {
+fn is_expected(view: &View, node: NodeId, at: Ms, pattern: &str, line: &str) -> bool {
     let can_meet = |step: usize| {
         let has_begun = |earlier: usize| view.steps[earlier].began().is_some_and(|began| began <= at);
         let last_action = (0..step).rfind(|earlier| !view.run.is_expect(*earlier));
         last_action.is_none_or(has_begun) && view.steps[step].ended().is_none_or(|ended| at <= ended)
     };
-    let mut expectations = log_expectations(view, i).filter(|(.., window)| *window != Window::Never);
+    let mut expectations = log_expectations(view, node).filter(|(.., window)| *window != Window::Never);
     expectations.any(|(step, own, _)| match own {
         _ if own.to_string() == pattern => can_meet(step),
         LogPattern::Contains(text) => line.contains(text) && (can_meet(step) || text.contains(pattern)),
@@ -155,13 +158,15 @@ fn is_expected(view: &View, i: NodeId, at: Ms, pattern: &str, line: &str) -> boo
     })
 }
 
-/// Reports a fatal line of node `i`, unless another finding covers it.
-fn judge_line(view: &View, i: NodeId, at: Ms, line: &str, ledger: &mut Ledger) {
-    let covers =
-        |entry: &FindingEntry| entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == i);
+/// Reports a fatal line of `node_id`, unless another finding covers it.
+fn judge_line(view: &View, node_id: NodeId, at: Ms, line: &str, ledger: &mut Ledger) {
+    let covers = |entry: &FindingEntry| {
+        entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == node_id)
+    };
     // The finding of a network that never became ready quotes the line.
-    let is_covered =
-        view.run.ready().is_none() || view.nodes[i].has_infra_error() || ledger.findings().entries().iter().any(covers);
+    let is_covered = view.run.ready().is_none()
+        || view.nodes[node_id].has_infra_error()
+        || ledger.findings().entries().iter().any(covers);
     if is_covered {
         return;
     }
@@ -174,6 +179,6 @@ fn judge_line(view: &View, i: NodeId, at: Ms, line: &str, ledger: &mut Ledger) {
     ledger.report(
         view,
         CheckId::Invariant(Invariant::Restarts),
-        draft.on_node(i).with_symptom(Symptom::Error),
+        draft.on_node(node_id).with_symptom(Symptom::Error),
     );
 }

@@ -56,23 +56,21 @@ impl Check for Faults {
                 )
             }
             FaultState::RevertFailed => {
-                if let Some(i) = view
+                if let Some(node_id) = view
                     .nodes
                     .find_hung_at_start(tracked.targets(), tracked.planned().unwrap_or(view.run.now()))
                 {
                     ledger.report(
                         view,
                         CheckId::RECOVERY,
-                        hung_at_start_draft(view, i, tracked.restart_wait_began()),
+                        hung_at_start_draft(view, node_id, tracked.restart_wait_began()),
                     );
                     return;
                 }
                 // A target that was restarted and then exited already has a finding.
-                if tracked
-                    .targets()
-                    .iter()
-                    .any(|i| view.nodes.has_crashed(&view.run, *i) && view.nodes[*i].process().exit().is_some())
-                {
+                if tracked.targets().iter().any(|node_id| {
+                    view.nodes.has_crashed(&view.run, *node_id) && view.nodes[*node_id].process().exit().is_some()
+                }) {
                     return;
                 }
                 (
@@ -88,7 +86,9 @@ impl Check for Faults {
         {
             return;
         }
-        let height = node.map_or(view.chain.quorum_height(), |i| view.nodes[i].polls().max_height());
+        let height = node.map_or(view.chain.quorum_height(), |node_id| {
+            view.nodes[node_id].polls().max_height()
+        });
         let draft = DraftFinding::new(code, view.run.now(), expected, detail).in_step(tracked.step());
         ledger.report(
             view,
@@ -126,7 +126,10 @@ fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> 
         if !is_timed || !keeps_down {
             return None;
         }
-        let node = *tracked.targets().iter().find(|i| other.targets().contains(i))?;
+        let node = *tracked
+            .targets()
+            .iter()
+            .find(|node_id| other.targets().contains(node_id))?;
         let expected = format!("\"{}\" acts on a running node", tracked.fault().id);
         let observed = format!("the node was still down because of \"{}\"", other.fault().id);
         let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now(), expected, observed);

@@ -33,13 +33,13 @@ impl Check for FinalityStall {
             None => limit + view.quorum.liveness().delay_allowance,
         };
         if let Record::RpcFailure { node, sent, .. } = record
-            && let Some(i) = view.nodes.id_of(node)
-            && view.exemptions().of_rpc(i).is_some()
+            && let Some(node_id) = view.nodes.id_of(node)
+            && view.exemptions().of_rpc(node_id).is_some()
         {
-            self.exempt_until.insert(i, *sent);
+            self.exempt_until.insert(node_id, *sent);
         }
-        ledger.evaluate_poll(view, MAX_FINALITY_STALL, record, |i, sample, ledger| {
-            self.evaluate(view, i, sample, limit, ledger)
+        ledger.evaluate_poll(view, MAX_FINALITY_STALL, record, |node_id, sample, ledger| {
+            self.evaluate(view, node_id, sample, limit, ledger)
         });
     }
 
@@ -57,26 +57,26 @@ impl Check for FinalityStall {
 }
 
 impl FinalityStall {
-    fn evaluate(&mut self, view: &View, i: NodeId, sample: &Sample, limit: Ms, ledger: &Ledger) -> Evaluation {
+    fn evaluate(&mut self, view: &View, node: NodeId, sample: &Sample, limit: Ms, ledger: &Ledger) -> Evaluation {
         let Some(finalizing_since) = view.quorum.liveness().finalizing_since else {
             return Evaluation::Exempt(view.exemptions().explain_halt());
         };
-        if let Some(exemption) = view.exemptions().of_lag(i) {
-            self.exempt_until.insert(i, sample.sent);
+        if let Some(exemption) = view.exemptions().of_lag(node) {
+            self.exempt_until.insert(node, sample.sent);
             return Evaluation::Exempt(exemption);
         }
         let due_since = finalizing_since
             .max(view.run.ready().unwrap_or(sample.sent))
             .max(view.chain.synced());
-        let polls = view.nodes[i].polls();
+        let polls = view.nodes[node].polls();
         // If no node finalizes, the finding names none.
         let (subject, height, began) = match due_since.max(view.chain.finalized_grew()) {
             began if sample.sent.since(began) > limit => (None, view.chain.finalized_height(), began),
             _ if polls.finalized() >= view.chain.finalized_height() => return Evaluation::Fine,
             _ => {
-                let exempt_until = self.exempt_until.get(&i).copied().unwrap_or_default();
+                let exempt_until = self.exempt_until.get(&node).copied().unwrap_or_default();
                 let began = due_since.max(polls.finalized_grew()).max(exempt_until);
-                (Some(i), polls.finalized(), began)
+                (Some(node), polls.finalized(), began)
             }
         };
         let Some(from) = ledger.timeout_start(MAX_FINALITY_STALL, subject, began) else {

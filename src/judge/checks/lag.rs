@@ -39,8 +39,8 @@ struct NodeLag {
 
 impl Check for Lag {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
-        ledger.evaluate_poll(view, MAX_LAG, record, |i, sample, ledger| {
-            self.0.entry(i).or_default().evaluate(view, i, sample, ledger)
+        ledger.evaluate_poll(view, MAX_LAG, record, |node, sample, ledger| {
+            self.0.entry(node).or_default().evaluate(view, node, sample, ledger)
         });
     }
 
@@ -51,26 +51,26 @@ impl Check for Lag {
 }
 
 impl NodeLag {
-    fn evaluate(&mut self, view: &View, i: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
+    fn evaluate(&mut self, view: &View, node: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
         let max = view.run.plan().invariants.max_lag;
         let behind = self.measure(view, sample);
         let streak = self.streak.take();
         let is_starting = behind > max && view.run.ready().is_none_or(|ready| sample.sent < ready);
         let exemption = view
             .exemptions()
-            .of_lag(i)
+            .of_lag(node)
             .or(is_starting.then_some(Exemption::LateStart));
         if behind <= max || exemption.is_some() {
             self.last_in_range = (sample.sent, sample.height);
             return exemption.map_or(Evaluation::Fine, Evaluation::Exempt);
         }
-        if let Some((exemption, delay)) = view.exemptions().find_delay(i)
+        if let Some((exemption, delay)) = view.exemptions().find_delay(node)
             && self.may_follow_from_delay(view, sample, behind - max, delay)
         {
             return Evaluation::Exempt(exemption);
         }
 
-        let streak = streak.filter(|(_, since)| view.nodes[i].polls().gap() <= Some(*since));
+        let streak = streak.filter(|(_, since)| view.nodes[node].polls().gap() <= Some(*since));
         let (polls, since) = streak.map_or((1, sample.sent), |(polls, since)| (polls + 1, since));
         self.streak = Some((polls, since));
         if polls < LAG_SAMPLES {
@@ -78,7 +78,7 @@ impl NodeLag {
         }
         if polls > LAG_SAMPLES {
             // The lag may outlast an excuse.
-            if ledger.timeout_start(MAX_LAG, Some(i), since).is_some() {
+            if ledger.timeout_start(MAX_LAG, Some(node), since).is_some() {
                 self.streak = Some((1, sample.sent));
             }
             return Evaluation::StillViolated;
@@ -95,7 +95,7 @@ impl NodeLag {
             timeout,
         };
         let draft = DraftFinding::new(FindingCode::LivenessLag, since, expected, observed).with_symptom(symptom);
-        draft.on_node(i).at_height(sample.height).into()
+        draft.on_node(node).at_height(sample.height).into()
     }
 
     /// Returns how many blocks the node is behind. Blocks that were committed after the request do not count, so that a
@@ -111,8 +111,8 @@ impl NodeLag {
         view.chain.lag(&view.run, sample).max(behind_assumed)
     }
 
-    /// Whether a `delay` on its links can make a node exceed `max_lag` by `excess` blocks. A delay holds each block back
-    /// for a limited time, and may limit the node's pace. It cannot stop the node.
+    /// Whether a `delay` on its links can make a node exceed `max_lag` by `excess` blocks. A delay holds each block
+    /// back for a limited time, and may limit the node's pace. It cannot stop the node.
     fn may_follow_from_delay(&self, view: &View, sample: &Sample, excess: u64, delay: Ms) -> bool {
         let time_per_block = block_time_under_delay(delay).0;
         let held_back = time_per_block.div_ceil(view.run.plan().network.block_time.0.max(1));

@@ -139,7 +139,7 @@ fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<D
     #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
     let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
     let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.id_of(name));
-    let blocked = nodes.any(|i| view.faults.was_rpc_blocked(i, began));
+    let blocked = nodes.any(|node| view.faults.was_rpc_blocked(node, began));
     if blocked || sent >= requested / 2.0 {
         return None;
     }

@@ -18,14 +18,14 @@ const MINORITY: CheckId = CheckId::Invariant(Invariant::Minority);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Minority {
-    /// The start of the last cut under which the chain grew, and the node that grew first.
+    /// The start of the last baseline above which the chain grew, and the node that grew first.
     first: Option<(Ms, NodeId)>,
 }
 
 impl Check for Minority {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
-        ledger.evaluate_poll(view, MINORITY, record, |i, sample, ledger| {
-            self.evaluate(view, i, sample, ledger)
+        ledger.evaluate_poll(view, MINORITY, record, |node, sample, ledger| {
+            self.evaluate(view, node, sample, ledger)
         });
     }
 
@@ -35,24 +35,29 @@ impl Check for Minority {
 }
 
 impl Minority {
-    fn evaluate(&mut self, view: &View, i: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
+    fn evaluate(&mut self, view: &View, node: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
         let safety = view.quorum.safety();
-        let Some(cut) = safety.cut.as_ref().filter(|_| safety.minority.contains(&i)) else {
+        let Some(baseline) = safety
+            .halt_baseline
+            .as_ref()
+            .filter(|_| safety.minority.contains(&node))
+        else {
             let overruled_by = safety.overruled_by.filter(|_| !safety.declared_quorums.is_empty());
             return overruled_by.map_or(Evaluation::Fine, |step| Evaluation::Exempt(Exemption::Overruled(step)));
         };
-        // The votes that were cast before the cut can finalize the blocks up to its base, but no later one.
+        // The votes that were cast before the quorum was lost can finalize the blocks up to the baseline, but no later
+        // one.
         let height = match view.chain.net().consensus.builds_without_quorum() {
             true => sample.finalized.unwrap_or(0),
             false => sample.height,
         };
-        if height <= cut.base.saturating_add(in_flight_blocks(view.chain.net())) {
+        if height <= baseline.base.saturating_add(in_flight_blocks(view.chain.net())) {
             return Evaluation::Fine;
         }
-        // Further growth under the same cut has the same cause, and counts as a repetition.
-        self.first.take_if(|(from, _)| *from != cut.from);
-        let (_, first) = *self.first.get_or_insert((cut.from, i));
-        let draft = growth_draft(view, first, height, cut.base, sample.sent);
+        // Further growth above the same baseline has the same cause, and counts as a repetition.
+        self.first.take_if(|(from, _)| *from != baseline.from);
+        let (_, first) = *self.first.get_or_insert((baseline.from, node));
+        let draft = growth_draft(view, first, height, baseline.base, sample.sent);
         let mut earlier = ledger.findings().drafts();
         let earlier = earlier.find(|other| other.code == draft.code && other.node == draft.node);
         draft.in_step(earlier.and_then(|earlier| earlier.step)).into()
@@ -60,7 +65,7 @@ impl Minority {
 }
 
 /// Builds the finding for a node that committed blocks although it was cut off from a quorum.
-pub(crate) fn growth_draft(view: &View, i: NodeId, height: u64, base: u64, sent: Ms) -> DraftFinding {
+pub(crate) fn growth_draft(view: &View, node: NodeId, height: u64, base: u64, sent: Ms) -> DraftFinding {
     let limit = base.saturating_add(in_flight_blocks(view.chain.net()));
     let (code, reason) = if view.quorum.safety().halted {
         (
@@ -78,5 +83,5 @@ pub(crate) fn growth_draft(view: &View, i: NodeId, height: u64, base: u64, sent:
     let observed = format!("{what} {height}; {}", view.nodes.describe_heights());
     let mut draft = DraftFinding::new(code, sent, expected, observed);
     draft.depends_on.clone_from(&view.quorum.safety().set);
-    draft.on_node(i).at_height(height)
+    draft.on_node(node).at_height(height)
 }

@@ -24,52 +24,54 @@ impl Check for Restarts {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         // Process events arrive as long as the node is polled, so each poll shows that there was no unreported exit.
         if let Record::Sample(Sample { node, .. }) | Record::RpcFailure { node, .. } = record
-            && let Some(i) = view.nodes.id_of(node)
+            && let Some(node_id) = view.nodes.id_of(node)
         {
-            let is_absent = !view.nodes[i].started();
+            let is_absent = !view.nodes[node_id].started();
             let exemption = view
                 .exemptions()
-                .of_exit(i, None)
+                .of_exit(node_id, None)
                 .or(is_absent.then_some(Exemption::LateStart));
             ledger.record(
                 view,
                 RESTARTS,
-                Some(i),
+                Some(node_id),
                 exemption.map_or(Evaluation::Fine, Evaluation::Exempt),
             );
         }
-        let (check, i, draft) = match view.change {
+        let (check, node_id, draft) = match view.change {
             _ if view.run.infra_lost() => return,
             Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
-            Some(Change::UnexpectedExit(i)) if view.nodes[i].is_twin() => {
-                (CheckId::FAULTS, i, twin_exit_draft(view, i))
+            Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_twin() => {
+                (CheckId::FAULTS, node_id, twin_exit_draft(view, node_id))
             }
-            Some(Change::UnexpectedExit(i)) => (RESTARTS, i, exit_draft(view, i)),
-            Some(Change::UnexpectedRestart(i, generation)) => (RESTARTS, i, restart_draft(view, i, generation)),
-            Some(Change::UntargetedStop(i)) => {
+            Some(Change::UnexpectedExit(node_id)) => (RESTARTS, node_id, exit_draft(view, node_id)),
+            Some(Change::UnexpectedRestart(node_id, generation)) => {
+                (RESTARTS, node_id, restart_draft(view, node_id, generation))
+            }
+            Some(Change::UntargetedStop(node_id)) => {
                 let code = FindingCode::Infra(InfraCode::FaultExceededScope);
                 let expected = "faults affect only their targets";
                 let observed = "the process was terminated, but no step targets this node";
                 (
                     CheckId::FAULTS,
-                    i,
+                    node_id,
                     DraftFinding::new(code, view.run.now(), expected, observed),
                 )
             }
             _ => return,
         };
-        let height = (!view.nodes.is_service(i)).then_some(view.nodes[i].polls().max_height());
+        let height = (!view.nodes.is_service(node_id)).then_some(view.nodes[node_id].polls().max_height());
         ledger.report(
             view,
             check,
-            draft.on_node(i).at_height(height).with_symptom(Symptom::Error),
+            draft.on_node(node_id).at_height(height).with_symptom(Symptom::Error),
         );
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let mut obligations = each_polled_node(view);
         for (subject, obligation) in &mut obligations {
-            let gap = subject.and_then(|i| view.logs.reads().get(&None)?.get(view.nodes[i].name()));
+            let gap = subject.and_then(|node| view.logs.reads().get(&None)?.get(view.nodes[node].name()));
             if let (Some(reason), Obligation::Evaluated) = (gap, &obligation) {
                 *obligation = Obligation::Waived(format!("no exit, but the log may hide a fatal error: {reason}"));
             }
@@ -78,8 +80,8 @@ impl Check for Restarts {
     }
 }
 
-fn restart_draft(view: &View, i: NodeId, generation: u32) -> DraftFinding {
-    let code = if view.nodes.is_service(i) {
+fn restart_draft(view: &View, node: NodeId, generation: u32) -> DraftFinding {
+    let code = if view.nodes.is_service(node) {
         FindingCode::Infra(InfraCode::ServiceExited)
     } else {
         FindingCode::LivenessRestart
@@ -111,8 +113,8 @@ fn is_expected_refusal(view: &View, record: &Record) -> bool {
         .is_some_and(|(error, text)| error.contains(text))
 }
 
-fn twin_exit_draft(view: &View, i: NodeId) -> DraftFinding {
-    let (code, expected) = match find_twin_refusal(view, view.nodes[i].name()) {
+fn twin_exit_draft(view: &View, node: NodeId) -> DraftFinding {
+    let (code, expected) = match find_twin_refusal(view, view.nodes[node].name()) {
         Some(text) => (FindingCode::ExpectTwinExit, format!("the twin exits with \"{text}\"")),
         None => (
             FindingCode::Infra(InfraCode::FaultNoEffect),
@@ -123,20 +125,20 @@ fn twin_exit_draft(view: &View, i: NodeId) -> DraftFinding {
         code,
         view.run.now(),
         expected,
-        view.nodes[i].process().exit().unwrap_or_default(),
+        view.nodes[node].process().exit().unwrap_or_default(),
     )
 }
 
-fn exit_draft(view: &View, i: NodeId) -> DraftFinding {
-    let exit = view.nodes[i].process().exit().unwrap_or_default();
+fn exit_draft(view: &View, node: NodeId) -> DraftFinding {
+    let exit = view.nodes[node].process().exit().unwrap_or_default();
     let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
-        _ if view.nodes.is_service(i) => FindingCode::Infra(InfraCode::ServiceExited),
+        _ if view.nodes.is_service(node) => FindingCode::Infra(InfraCode::ServiceExited),
         true => FindingCode::LivenessExit,
-        false if has_failed_on_saved_state(view, i, exit) => FindingCode::LivenessExit,
+        false if has_failed_on_saved_state(view, node, exit) => FindingCode::LivenessExit,
         false => FindingCode::Infra(InfraCode::ExitAtStart),
     };
     // The dynamic loader exits with 127 if it cannot find a library.
-    let expected = match view.nodes[i].process().exit_code() {
+    let expected = match view.nodes[node].process().exit_code() {
         Some(127) if !view.chain.is_past_startup(&view.run, &view.nodes) => {
             "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
         }
@@ -153,23 +155,28 @@ fn exit_draft(view: &View, i: NodeId) -> DraftFinding {
     DraftFinding::new(code, view.run.now(), expected, exit)
 }
 
-/// Whether node `i`, which has exited during startup, was given a saved state, and the host was able to run it.
-fn has_failed_on_saved_state(view: &View, i: NodeId, exit: &str) -> bool {
+/// Whether `node`, which has exited during startup, was given a saved state, and the host was able to run it.
+fn has_failed_on_saved_state(view: &View, node: NodeId, exit: &str) -> bool {
     // A shell or the dynamic loader exits with these codes before the node's program runs.
-    let has_run = !matches!(view.nodes[i].process().exit_code(), Some(126 | 127));
-    starts_from_saved_state(view, i) && has_run && !exit.to_lowercase().contains("address already in use")
+    let has_run = !matches!(view.nodes[node].process().exit_code(), Some(126 | 127));
+    starts_from_saved_state(view, node) && has_run && !exit.to_lowercase().contains("address already in use")
 }
 
-/// Whether node `i` starts with data that an earlier run of the chain has written.
-pub(super) fn starts_from_saved_state(view: &View, i: NodeId) -> bool {
-    view.run.plan().network.data.heights.contains_key(view.nodes[i].name())
+/// Whether `node` starts with data that an earlier run of the chain has written.
+pub(super) fn starts_from_saved_state(view: &View, node: NodeId) -> bool {
+    view.run
+        .plan()
+        .network
+        .data
+        .heights
+        .contains_key(view.nodes[node].name())
 }
 
 /// Whether a halt of the chain may have caused the `exit` of a service. The run then continues until the chain has
 /// either committed a block or missed a deadline.
 pub(crate) fn may_follow_from_halt(view: &View, exit: &DraftFinding) -> bool {
     let must_progress = view.run.ready().is_some() && view.quorum.liveness().live_since.is_some();
-    let service = exit.node.and_then(|i| view.run.plan().service_at(i.index()));
+    let service = exit.node.and_then(|node| view.run.plan().service_at(node.index()));
     let last_block = view.chain.quorum_grew();
     // The exit of a signer causes a halt, unless the halt came first.
     let is_cause = service.is_some_and(|service| !service.required_by.is_empty())

@@ -43,9 +43,9 @@ impl Check for Recovery {
         let Some(since) = view.settle.catch_up().map(|catch_up| catch_up.since()) else {
             return;
         };
-        if let Some((i, _)) = view.new_sample() {
-            let height = view.chain.final_height_of(&view.nodes, i);
-            let last = self.finalized.entry(i).or_insert((height, since));
+        if let Some((node, _)) = view.new_sample() {
+            let height = view.chain.final_height_of(&view.nodes, node);
+            let last = self.finalized.entry(node).or_insert((height, since));
             if height > last.0 {
                 *last = (height, view.run.now());
             }
@@ -55,13 +55,13 @@ impl Check for Recovery {
         }
         if matches!(record, Record::Phase(Phase::Auditing | Phase::TearingDown)) {
             self.result = view.recovery().settling();
-            for (i, _) in self
+            for (node, _) in self
                 .result
                 .iter()
                 .flatten()
                 .filter(|(_, state)| **state == Settling::Done)
             {
-                ledger.record(view, CheckId::RECOVERY, Some(*i), Evaluation::Fine);
+                ledger.record(view, CheckId::RECOVERY, Some(*node), Evaluation::Fine);
             }
         }
     }
@@ -79,22 +79,22 @@ impl Check for Recovery {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        let obligation = |i: NodeId| match self.result.as_ref().map(|nodes| nodes[&i]) {
+        let obligation = |node: NodeId| match self.result.as_ref().map(|nodes| nodes[&node]) {
             None => Obligation::Unchecked(None),
             Some(Settling::Done) => Obligation::Evaluated,
-            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, i) || view.nodes[i].has_infra_error() => {
+            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, node) || view.nodes[node].has_infra_error() => {
                 Obligation::Unchecked(None)
             }
             Some(Settling::Exempt) => Obligation::Waived(
                 view.faults
-                    .why_left_down(&view.nodes, i)
+                    .why_left_down(&view.nodes, node)
                     .unwrap_or("the scenario leaves it without a quorum".to_owned()),
             ),
             Some(pending) => {
                 let expected = "the run waits until recovery after the last step completes or times out";
                 let observed = format!(
                     "still waiting for {}",
-                    view.recovery().describe_settling(i, pending).unwrap_or_default()
+                    view.recovery().describe_settling(node, pending).unwrap_or_default()
                 );
                 Obligation::unchecked(DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
@@ -131,13 +131,13 @@ impl Recovery {
     fn check_final_recovery(&mut self, view: &View, since: Ms, ledger: &mut Ledger) {
         let timeout = view.run.plan().timeouts.settle;
         let mut is_finalizing = false;
-        for (i, state) in view.recovery().settling().into_iter().flatten() {
-            let node = &view.nodes[i];
-            let Some(awaited) = view.recovery().describe_settling(i, state) else {
+        for (node_id, state) in view.recovery().settling().into_iter().flatten() {
+            let node = &view.nodes[node_id];
+            let Some(awaited) = view.recovery().describe_settling(node_id, state) else {
                 continue;
             };
             let progressed = match node.polls().finalized() {
-                Some(_) => self.finalized.get(&i).map_or(since, |(_, at)| *at),
+                Some(_) => self.finalized.get(&node_id).map_or(since, |(_, at)| *at),
                 None => node.polls().grew(),
             };
             if matches!(state, Settling::Finalizing(_)) && view.run.now() <= progressed + timeout {
@@ -153,7 +153,7 @@ impl Recovery {
             let expected = format!("recovery within {timeout} after the last step");
             let observed = format!("waiting for {awaited}; quorum height is {}", view.chain.quorum_height());
             let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
-            ledger.report(view, CheckId::RECOVERY, draft.on_node(i).at_height(node.height()));
+            ledger.report(view, CheckId::RECOVERY, draft.on_node(node_id).at_height(node.height()));
         }
         self.expired |= !is_finalizing;
     }
@@ -164,9 +164,9 @@ impl Recovery {
 fn report_chaos_targets(view: &View, fault: FaultId, ledger: &mut Ledger) {
     let tracked = &view.faults[fault];
     let timeout = tracked.recovery_timeout();
-    for i in view.recovery().unrecovered_nodes(fault) {
-        let node = &view.nodes[i];
-        if !node.started() || node.has_infra_error() || view.nodes.has_crashed(&view.run, i) {
+    for node_id in view.recovery().unrecovered_nodes(fault) {
+        let node = &view.nodes[node_id];
+        if !node.started() || node.has_infra_error() || view.nodes.has_crashed(&view.run, node_id) {
             continue;
         }
         let expected = format!(
@@ -189,17 +189,17 @@ fn report_chaos_targets(view: &View, fault: FaultId, ledger: &mut Ledger) {
         ledger.report(
             view,
             CheckId::RECOVERY,
-            draft.on_node(i).at_height(node.height()).after_timeout(timeout),
+            draft.on_node(node_id).at_height(node.height()).after_timeout(timeout),
         );
     }
 }
 
-/// Returns the finding for node `i`, which trialnet has started and which does not respond.
+/// Returns the finding for `node_id`, which trialnet has started and which does not respond.
 ///
 /// If the node had to wait for Kubernetes, the timeout began at `restart_wait_began`, and excuses are measured from
 /// then.
-pub(super) fn hung_at_start_draft(view: &View, i: NodeId, restart_wait_began: Option<Ms>) -> DraftFinding {
-    let node = &view.nodes[i];
+pub(super) fn hung_at_start_draft(view: &View, node_id: NodeId, restart_wait_began: Option<Ms>) -> DraftFinding {
+    let node = &view.nodes[node_id];
     let waited = view.run.now().since(node.process().started_at());
     let observed = format!(
         "the process has been running for {} without a response; {}",
@@ -215,5 +215,5 @@ pub(super) fn hung_at_start_draft(view: &View, i: NodeId, restart_wait_began: Op
     let since = restart_wait_began.unwrap_or(node.process().started_at());
     let timeout = view.run.now().since(since);
     let symptom = Symptom::MissedDeadline { since, timeout };
-    draft.on_node(i).at_height(node.height()).with_symptom(symptom)
+    draft.on_node(node_id).at_height(node.height()).with_symptom(symptom)
 }

@@ -34,12 +34,12 @@ impl Check for HeightRegression {
             Record::RpcFailure { cause, .. } => *cause != RpcFailure::InvalidResponse,
             _ => false,
         };
-        if may_have_restarted && let Some(i) = view.nodes.observed_node(record) {
-            self.finalized.remove(&i);
+        if may_have_restarted && let Some(node) = view.nodes.observed_node(record) {
+            self.finalized.remove(&node);
         }
-        ledger.evaluate_poll(view, HEIGHT_REGRESSION, record, |i, sample, _| {
-            match find_regression(view, i, sample).or_else(|| self.find_finality_regression(view, i, sample)) {
-                Some(draft) => draft.on_node(i).into(),
+        ledger.evaluate_poll(view, HEIGHT_REGRESSION, record, |node, sample, _| {
+            match find_regression(view, node, sample).or_else(|| self.find_finality_regression(view, node, sample)) {
+                Some(draft) => draft.on_node(node).into(),
                 // The node may drop the blocks that it has gained since the separation.
                 None => (view.exemptions().of_separation()).map_or(Evaluation::Fine, Evaluation::Exempt),
             }
@@ -57,11 +57,11 @@ impl Check for HeightRegression {
 }
 
 impl HeightRegression {
-    fn find_finality_regression(&mut self, view: &View, i: NodeId, sample: &Sample) -> Option<DraftFinding> {
+    fn find_finality_regression(&mut self, view: &View, node: NodeId, sample: &Sample) -> Option<DraftFinding> {
         // The client also reports 0 if the response has no finalized block.
         let finalized = sample.finalized.filter(|finalized| *finalized > 0)?;
-        let highest = self.finalized.entry(i).or_default();
-        if finalized >= *highest || view.exemptions().of_restart(i).is_some() {
+        let highest = self.finalized.entry(node).or_default();
+        if finalized >= *highest || view.exemptions().of_restart(node).is_some() {
             *highest = finalized;
             return None;
         }
@@ -74,8 +74,8 @@ impl HeightRegression {
     }
 }
 
-fn find_regression(view: &View, i: NodeId, sample: &Sample) -> Option<DraftFinding> {
-    let node = &view.nodes[i];
+fn find_regression(view: &View, node_id: NodeId, sample: &Sample) -> Option<DraftFinding> {
+    let node = &view.nodes[node_id];
     let floor = node.data().floor();
     let least = floor.saturating_sub(
         view.chain

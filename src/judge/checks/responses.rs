@@ -43,21 +43,21 @@ impl Check for Responses {
             | Record::Validators { node, sent, .. } => (node, *sent),
             _ => return,
         };
-        let Some(i) = view.nodes.id_of(node) else { return };
+        let Some(node_id) = view.nodes.id_of(node) else { return };
         let evaluation = match record {
-            Record::Sample(sample) => self.evaluate_response(view, i, sample, ledger),
-            Record::RpcFailure { .. } => evaluate_failure(view, i, ledger),
-            _ => return self.track_zero_power(view, i, sent),
+            Record::Sample(sample) => self.evaluate_response(view, node_id, sample, ledger),
+            Record::RpcFailure { .. } => evaluate_failure(view, node_id, ledger),
+            _ => return self.track_zero_power(view, node_id, sent),
         };
-        if let Some((from, to)) = view.nodes[i].polls().long_gap().filter(|(_, to)| *to == sent) {
-            let mut draft = gap_draft(view, i, from, to);
+        if let Some((from, to)) = view.nodes[node_id].polls().long_gap().filter(|(_, to)| *to == sent) {
+            let mut draft = gap_draft(view, node_id, from, to);
             let late = ledger.findings().starvation().longest_poll_delay(from);
             draft
                 .observed
                 .extend(late.map(|by| format!("; polls were up to {} late", format_duration(by))));
             ledger.report_on_run(view, draft);
         }
-        ledger.record(view, CheckId::RPC, Some(i), evaluation);
+        ledger.record(view, CheckId::RPC, Some(node_id), evaluation);
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -66,28 +66,28 @@ impl Check for Responses {
 }
 
 impl Responses {
-    fn track_zero_power(&mut self, view: &View, i: NodeId, sent: Ms) {
-        if view.nodes[i].answers().zero_power() {
-            self.zero_power_since.entry(i).or_insert(sent);
+    fn track_zero_power(&mut self, view: &View, node: NodeId, sent: Ms) {
+        if view.nodes[node].answers().zero_power() {
+            self.zero_power_since.entry(node).or_insert(sent);
         } else {
-            self.zero_power_since.remove(&i);
+            self.zero_power_since.remove(&node);
         }
     }
 
-    fn evaluate_response(&mut self, view: &View, i: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
+    fn evaluate_response(&mut self, view: &View, node: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
         if let Some(draft) = self.find_other_chain(view, &sample.chain) {
-            return draft.on_node(i).into();
+            return draft.on_node(node).into();
         }
-        let exemption = view.exemptions().of_rpc(i);
-        if let Some(since) = self.zero_power_since.get_mut(&i) {
+        let exemption = view.exemptions().of_rpc(node);
+        if let Some(since) = self.zero_power_since.get_mut(&node) {
             if exemption.is_some() || view.run.ready().is_none() {
                 *since = sample.sent;
             }
-            let Some(since) = ledger.timeout_start(CheckId::RPC, Some(i), *since) else {
+            let Some(since) = ledger.timeout_start(CheckId::RPC, Some(node), *since) else {
                 return Evaluation::StillViolated;
             };
             if sample.sent.since(since) > RPC_FAILURE_TIMEOUT {
-                return zero_power_draft(view, i, since, sample.sent).into();
+                return zero_power_draft(view, node, since, sample.sent).into();
             }
         }
         exemption.map_or(Evaluation::Fine, Evaluation::Exempt)
@@ -109,22 +109,22 @@ impl Responses {
     }
 }
 
-fn zero_power_draft(view: &View, i: NodeId, since: Ms, until: Ms) -> DraftFinding {
+fn zero_power_draft(view: &View, node: NodeId, since: Ms, until: Ms) -> DraftFinding {
     let expected = "a validator set with voting power, as no active fault prevents it";
     let observed = format!(
         "the node reported a validator set without any voting power for {}",
         format_duration(until.since(since))
     );
     let draft = DraftFinding::new(FindingCode::LivenessInvalidResponse, since, expected, observed);
-    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
+    draft.on_node(node).at_height(view.nodes[node].polls().max_height())
 }
 
-/// Evaluates a failed status poll of node `i`. Polls may fail for a short time.
-fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
-    if let Some(exemption) = view.exemptions().of_rpc(i) {
+/// Evaluates a failed status poll of `node_id`. Polls may fail for a short time.
+fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation {
+    if let Some(exemption) = view.exemptions().of_rpc(node_id) {
         return Evaluation::Exempt(exemption);
     }
-    let node = &view.nodes[i];
+    let node = &view.nodes[node_id];
     let (Some(streak), Some(ready)) = (node.polls().rpc_failure(), view.run.ready()) else {
         return Evaluation::Fine;
     };
@@ -148,7 +148,7 @@ fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
             .max(node.process().held_sync().end),
         _ => streak.since,
     };
-    let Some(since) = ledger.timeout_start(CheckId::RPC, Some(i), began.max(ready)) else {
+    let Some(since) = ledger.timeout_start(CheckId::RPC, Some(node_id), began.max(ready)) else {
         return Evaluation::StillViolated;
     };
     let duration = streak.last.since(since);
@@ -176,7 +176,7 @@ fn evaluate_failure(view: &View, i: NodeId, ledger: &Ledger) -> Evaluation {
     };
     let expected = format!("{expected} at least every {timeout}, as no active fault prevents it");
     let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
-    draft.on_node(i).at_height(node.polls().max_height()).into()
+    draft.on_node(node_id).at_height(node.polls().max_height()).into()
 }
 
 /// Returns the obligations of a check that reads the status polls. The evaluations decide on a node that has responded,
@@ -195,9 +195,9 @@ pub(crate) fn each_polled_node(view: &View) -> Vec<(Subject, Obligation)> {
         return vec![(None, Obligation::unchecked(draft))];
     }
     let end = view.run.closed().unwrap_or(view.run.now());
-    each_node(view, |i| {
-        let node = &view.nodes[i];
-        let left_down = view.faults.why_left_down(&view.nodes, i);
+    each_node(view, |node_id| {
+        let node = &view.nodes[node_id];
+        let left_down = view.faults.why_left_down(&view.nodes, node_id);
         let last_polled = node.polls().last_polled().unwrap_or(ready);
         let is_abandoned =
             left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan().invariants.max_stall);
@@ -212,19 +212,19 @@ pub(crate) fn each_polled_node(view: &View) -> Vec<(Subject, Obligation)> {
                         expected,
                         "the node never responded",
                     )
-                    .on_node(i),
+                    .on_node(node_id),
                 )
             }
-            (_, _, Some((from, to))) => Obligation::unchecked(gap_draft(view, i, from, to)),
-            _ if is_abandoned => Obligation::unchecked(gap_draft(view, i, last_polled, end)),
+            (_, _, Some((from, to))) => Obligation::unchecked(gap_draft(view, node_id, from, to)),
+            _ if is_abandoned => Obligation::unchecked(gap_draft(view, node_id, last_polled, end)),
             _ => Obligation::Evaluated,
         }
     })
 }
 
-fn gap_draft(view: &View, i: NodeId, from: Ms, to: Ms) -> DraftFinding {
+fn gap_draft(view: &View, node: NodeId, from: Ms, to: Ms) -> DraftFinding {
     let expected = format!("an observation at least every {MAX_GAP}");
     let observed = format!("no observation for {}", format_duration(to.since(from)));
     let draft = DraftFinding::new(FindingCode::EvidenceGap, from, expected, observed);
-    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
+    draft.on_node(node).at_height(view.nodes[node].polls().max_height())
 }

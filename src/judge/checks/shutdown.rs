@@ -36,10 +36,10 @@ pub(crate) struct Shutdown {
 impl Check for Shutdown {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Node { node, event } = record else { return };
-        let Some(i) = view
+        let Some(node_id) = view
             .nodes
             .id_of(node)
-            .filter(|i| !view.nodes.is_service(*i) && !view.nodes[*i].is_twin())
+            .filter(|node_id| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_twin())
         else {
             return;
         };
@@ -50,7 +50,7 @@ impl Check for Shutdown {
         }
         match event {
             NodeEvent::Started { component, .. } if !is_teardown => {
-                self.running.insert((i, component.clone()));
+                self.running.insert((node_id, component.clone()));
             }
             NodeEvent::Exited {
                 component,
@@ -61,17 +61,17 @@ impl Check for Shutdown {
                 cause,
                 ..
             } => {
-                let was_running = self.running.remove(&(i, component.clone()));
+                let was_running = self.running.remove(&(node_id, component.clone()));
                 if !was_running || !(*requested || is_teardown) {
                     return;
                 }
                 let evaluation = match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
-                    _ if let Some(fault) = find_hindrance(view, i) => Evaluation::Exempt(Exemption::Fault(fault)),
+                    _ if let Some(fault) = find_hindrance(view, node_id) => Evaluation::Exempt(Exemption::Fault(fault)),
                     Some(SIGKILL) if is_teardown => {
-                        self.killed.insert(i, view.run.now());
+                        self.killed.insert(node_id, view.run.now());
                         return;
                     }
-                    Some(SIGKILL) if let Some(evaluation) = evaluate_kill(view, i, component) => evaluation,
+                    Some(SIGKILL) if let Some(evaluation) = evaluate_kill(view, node_id, component) => evaluation,
                     // The process was killed without a SIGTERM, or its exit status is unknown.
                     Some(SIGKILL) | None => return,
                     Some(SIGTERM) => Evaluation::Fine,
@@ -79,11 +79,12 @@ impl Check for Shutdown {
                     _ => {
                         let observed =
                             describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                        let draft = shutdown_draft(view, i, view.run.now(), "a clean exit after SIGTERM", observed);
+                        let draft =
+                            shutdown_draft(view, node_id, view.run.now(), "a clean exit after SIGTERM", observed);
                         draft.with_symptom(Symptom::Error).into()
                     }
                 };
-                ledger.record(view, CLEAN_SHUTDOWN, Some(i), evaluation);
+                ledger.record(view, CLEAN_SHUTDOWN, Some(node_id), evaluation);
             }
             _ => {}
         }
@@ -96,14 +97,14 @@ impl Check for Shutdown {
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let running = self.running_nodes(view);
         let grace_ended = view.run.closed().unwrap_or(view.run.now()) + STOP_GRACE;
-        let obligation = |i: NodeId| {
-            if view.run.plan().is_attached(view.nodes[i].name()) {
+        let obligation = |node: NodeId| {
+            if view.run.plan().is_attached(view.nodes[node].name()) {
                 Obligation::waived("trialnet does not supervise these pods")
-            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
+            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, node) {
                 Obligation::Waived(reason)
             } else if view.run.auditing().is_none() {
                 Obligation::Unchecked(None)
-            } else if running.contains(&i) || self.killed.get(&i).is_some_and(|at| *at < grace_ended) {
+            } else if running.contains(&node) || self.killed.get(&node).is_some_and(|at| *at < grace_ended) {
                 let expected = "the node's exit code after SIGTERM";
                 let draft = DraftFinding::new(
                     FindingCode::EvidenceNotEvaluated,
@@ -111,8 +112,8 @@ impl Check for Shutdown {
                     expected,
                     "the node was removed before its exit was observed",
                 );
-                Obligation::unchecked(draft.on_node(i))
-            } else if self.killed.contains_key(&i) {
+                Obligation::unchecked(draft.on_node(node))
+            } else if self.killed.contains_key(&node) {
                 Obligation::waived("killed after the grace period, so there is no exit code")
             } else {
                 Obligation::Evaluated
@@ -125,9 +126,9 @@ impl Check for Shutdown {
 impl Shutdown {
     /// Returns the nodes with a supervised process that runs, unless the scenario leaves them down.
     pub(crate) fn running_nodes(&self, view: &View) -> BTreeSet<NodeId> {
-        let nodes = self.running.iter().map(|(i, _)| *i);
+        let nodes = self.running.iter().map(|(node, _)| *node);
         nodes
-            .filter(|i| view.faults.why_left_down(&view.nodes, *i).is_none())
+            .filter(|node| view.faults.why_left_down(&view.nodes, *node).is_none())
             .collect()
     }
 }
@@ -143,17 +144,17 @@ fn is_clean(view: &View, code: i32) -> bool {
     code == 0 || declared.any(|clean| i32::try_from(*clean) == Ok(code))
 }
 
-fn shutdown_draft(view: &View, i: NodeId, since: Ms, expected: &str, observed: String) -> DraftFinding {
+fn shutdown_draft(view: &View, node: NodeId, since: Ms, expected: &str, observed: String) -> DraftFinding {
     let draft = DraftFinding::new(FindingCode::LivenessShutdown, since, expected, observed);
-    draft.on_node(i).at_height(view.nodes[i].polls().max_height())
+    draft.on_node(node).at_height(view.nodes[node].polls().max_height())
 }
 
-/// Evaluates a SIGKILL that a component of node `i` got during the steps; `None` if it did not follow a SIGTERM.
-fn evaluate_kill(view: &View, i: NodeId, component: &str) -> Option<Evaluation> {
+/// Evaluates a SIGKILL that a component of `node` got during the steps; `None` if it did not follow a SIGTERM.
+fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluation> {
     let active = || {
         view.faults
             .iter()
-            .filter(|tracked| tracked.is_declared() && tracked.applies_to(i))
+            .filter(|tracked| tracked.is_declared() && tracked.applies_to(node))
     };
     let since = view.run.now().since(STOP_GRACE);
     let stop = active().rfind(|tracked| tracked.impact().stops_gracefully && tracked.planned() <= Some(since))?;
@@ -172,24 +173,24 @@ fn evaluate_kill(view: &View, i: NodeId, component: &str) -> Option<Evaluation> 
         stop.fault().id
     );
     Some(
-        shutdown_draft(view, i, since, &expected, observed)
+        shutdown_draft(view, node, since, &expected, observed)
             .after_timeout(STOP_GRACE)
             .into(),
     )
 }
 
-/// Returns a fault that has taken away something that node `i` needs to shut down: its disk, its pod or a service.
-fn find_hindrance(view: &View, i: NodeId) -> Option<FaultId> {
+/// Returns a fault that has taken away something that `node` needs to shut down: its disk, its pod or a service.
+fn find_hindrance(view: &View, node: NodeId) -> Option<FaultId> {
     let mut active = view
         .faults
         .iter()
-        .filter(|tracked| tracked.is_declared() && tracked.applies_to(i));
+        .filter(|tracked| tracked.is_declared() && tracked.applies_to(node));
     let found = active.find(|tracked| {
         let impact = tracked.impact();
         impact.blocks_writes
             || impact.on_kube_nodes && impact.offline
             || tracked.auto_restarts()
-            || !tracked.targets().contains(&i)
+            || !tracked.targets().contains(&node)
     });
     found.map(FaultTrack::id)
 }

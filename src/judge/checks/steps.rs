@@ -122,7 +122,7 @@ fn outage_draft(view: &View, outage: &ExcessOutage) -> DraftFinding {
     );
     let draft = DraftFinding::new(FindingCode::ExpectMaxUnavailable, *since, expected, observed).in_step(outage.step);
     // On an overloaded host, the polls of a healthy node time out too.
-    let streaks = nodes.iter().filter_map(|i| view.nodes[*i].polls().rpc_failure());
+    let streaks = nodes.iter().filter_map(|node| view.nodes[*node].polls().rpc_failure());
     if streaks.filter(|streak| streak.cause != RpcFailure::Timeout).count() <= *limit {
         return draft.after_timeout(MIN_OVERLAP);
     }
@@ -139,7 +139,7 @@ fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFinding {
             );
             if mismatch
                 .node()
-                .is_some_and(|i| view.exemptions().of_double_sign(i).is_some())
+                .is_some_and(|node| view.exemptions().of_double_sign(node).is_some())
             {
                 observed.push_str("; if it double-signed, declare that with `expect.evidence`");
             }
@@ -165,7 +165,7 @@ fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFinding {
 fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFinding> {
     let all_respond = view.list_unresponsive_initial_nodes().is_empty();
     let is_of_chain =
-        |draft: &DraftFinding| all_respond || draft.node.is_some_and(|i| starts_from_saved_state(view, i));
+        |draft: &DraftFinding| all_respond || draft.node.is_some_and(|node| starts_from_saved_state(view, node));
     let mut draft =
         fatal_error_draft(view, None).filter(|draft| code == InfraCode::StartTimeout && is_of_chain(draft))?;
     let timeout = view.run.plan().timeouts.start;
@@ -203,16 +203,19 @@ fn step_failure(view: &View, step: usize, state: &StepState, ledger: &Ledger) ->
     }
     match (&view.run.plan().steps[step].action, code) {
         (Action::Tx(tx), FindingCode::Infra(InfraCode::Rpc))
-            if view.nodes.id_of(&tx.node).is_some_and(|i| ledger.reports_down(view, i)) =>
+            if view
+                .nodes
+                .id_of(&tx.node)
+                .is_some_and(|node| ledger.reports_down(view, node)) =>
         {
             return None;
         }
         (Action::Start { nodes }, FindingCode::Infra(InfraCode::StartFailed)) => {
-            if let Some(i) = view
+            if let Some(node) = view
                 .nodes
                 .find_hung_at_start(&view.nodes.ids_of(nodes), view.steps.began(&view.run, step))
             {
-                return Some((CheckId::RECOVERY, hung_at_start_draft(view, i, None)));
+                return Some((CheckId::RECOVERY, hung_at_start_draft(view, node, None)));
             }
         }
         _ => {}
@@ -241,16 +244,16 @@ fn upgrade_failure(view: &View, id: &str, node: &str, rollback: bool, state: &Up
     else {
         return None;
     };
-    let i = view.nodes.id_of(node)?;
-    let (step, begun) = view.upgrades.begun(&view.run, id, i, rollback)?;
-    let node = &view.nodes[i];
+    let node_id = view.nodes.id_of(node)?;
+    let (step, begun) = view.upgrades.begun(&view.run, id, node_id, rollback)?;
+    let node = &view.nodes[node_id];
     let observed = match node.process().exit().filter(|_| node.process().alive() == Some(false)) {
         Some(exit) => format!("{observed}: {exit}"),
         None => observed.clone(),
     };
     let symptom = symptom_of(view, *code, *timeout);
     let draft = DraftFinding::new(*code, begun, expected, observed).with_symptom(symptom);
-    Some(draft.on_node(i).at_height(node.height()).in_step(step))
+    Some(draft.on_node(node_id).at_height(node.height()).in_step(step))
 }
 
 /// Returns how an action has failed, given its code and the timeout that has just expired, if any.

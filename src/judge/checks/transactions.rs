@@ -35,7 +35,7 @@ impl Check for Transactions {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         match record {
             Record::Tx { id, .. } => {
-                if let Some(Change::TxLost(i, height)) = view.change {
+                if let Some(Change::TxLost(node_id, height)) = view.change {
                     let expected = format!("transaction \"{id}\" stays committed at height {height}");
                     let draft = DraftFinding::new(
                         FindingCode::SafetyTxLost,
@@ -43,7 +43,7 @@ impl Check for Transactions {
                         expected,
                         "the node no longer has the transaction",
                     );
-                    ledger.report(view, TRANSACTIONS, draft.on_node(i).at_height(height));
+                    ledger.report(view, TRANSACTIONS, draft.on_node(node_id).at_height(height));
                 }
                 if let Some(draft) = find_wrong_result(view, id).filter(|draft| !ledger.findings().has_same(draft)) {
                     ledger.report_on_run(view, draft);
@@ -57,11 +57,11 @@ impl Check for Transactions {
                 pruned,
                 unanswered,
             } => {
-                let Some(i) = view.nodes.id_of(node) else { return };
-                self.audited.insert((id.clone(), i));
+                let Some(node_id) = view.nodes.id_of(node) else { return };
+                self.audited.insert((id.clone(), node_id));
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
                 self.pruned = self.pruned.saturating_add(*pruned);
-                let wiped_height = view.nodes[i].data().wiped_height();
+                let wiped_height = view.nodes[node_id].data().wiped_height();
                 let lost: Vec<_> = lost.iter().filter(|(_, height)| *height > wiped_height).collect();
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
@@ -70,12 +70,12 @@ impl Check for Transactions {
                         lost.len()
                     );
                     let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
-                    ledger.report(view, TRANSACTIONS, draft.on_node(i).at_height(*height));
+                    ledger.report(view, TRANSACTIONS, draft.on_node(node_id).at_height(*height));
                 } else if *unanswered > 0 && wiped_height == 0 {
-                    self.unanswered.push(unanswered_draft(view, id, i, *unanswered));
+                    self.unanswered.push(unanswered_draft(view, id, node_id, *unanswered));
                 } else if *confirmed > 0 {
-                    ledger.record(view, TRANSACTIONS, Some(i), Evaluation::Fine);
-                    self.confirming.insert(i);
+                    ledger.record(view, TRANSACTIONS, Some(node_id), Evaluation::Fine);
+                    self.confirming.insert(node_id);
                 }
             }
             _ => {}
@@ -86,21 +86,21 @@ impl Check for Transactions {
         if self.audited.is_empty() && view.txs.by_id().values().all(|tx| tx.committed().is_empty()) {
             return Vec::new();
         }
-        let obligation = |i: NodeId| {
+        let obligation = |node_id: NodeId| {
             let is_unaudited = |(id, tx): &(&String, &TxTrack)| {
-                tx.committed().contains_key(&i) && !self.audited.contains(&((*id).clone(), i))
+                tx.committed().contains_key(&node_id) && !self.audited.contains(&((*id).clone(), node_id))
             };
-            if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
+            if let Some(reason) = view.faults.why_left_down(&view.nodes, node_id) {
                 Obligation::Waived(reason)
             } else if view.run.auditing().is_none() {
                 Obligation::Unchecked(None)
-            } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(i)) {
+            } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(node_id)) {
                 Obligation::unchecked(draft.clone())
             } else if let Some((id, _)) = view.txs.by_id().iter().find(is_unaudited) {
-                Obligation::unchecked(unanswered_draft(view, id, i, 1))
-            } else if self.confirming.contains(&i) {
+                Obligation::unchecked(unanswered_draft(view, id, node_id, 1))
+            } else if self.confirming.contains(&node_id) {
                 Obligation::Evaluated
-            } else if view.nodes[i].data().wiped_height() > 0 {
+            } else if view.nodes[node_id].data().wiped_height() > 0 {
                 Obligation::waived("a step has removed its data")
             } else if self.pruned > 0 {
                 Obligation::waived("the node has pruned the transactions, or no longer indexes them")
@@ -113,9 +113,13 @@ impl Check for Transactions {
             extent = format!("{extent} ({} more pruned or no longer indexed)", self.pruned);
         }
         // The transactions of a load are looked up only on the nodes that they were sent to.
-        let has_commits = |i: NodeId| {
-            self.audited.iter().any(|(_, node)| *node == i)
-                || view.txs.by_id().values().any(|tx| tx.committed().contains_key(&i))
+        let has_commits = |node_id: NodeId| {
+            self.audited.iter().any(|(_, node)| *node == node_id)
+                || view
+                    .txs
+                    .by_id()
+                    .values()
+                    .any(|tx| tx.committed().contains_key(&node_id))
         };
         let mut obligations = each_node(view, obligation);
         obligations.retain(|(node, _)| node.is_some_and(has_commits));
@@ -123,10 +127,10 @@ impl Check for Transactions {
     }
 }
 
-fn unanswered_draft(view: &View, id: &str, i: NodeId, count: u64) -> DraftFinding {
+fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
     let observed = format!("the node did not answer {count} of the lookups");
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(i)
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node)
 }
 
 /// Returns the finding for the `tx` step `id` if its transaction failed in its block or has two results, unless an

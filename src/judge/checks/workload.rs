@@ -163,22 +163,23 @@ impl History {
     }
 
     fn obligations(&self, view: &View) -> Obligations {
-        let obligation = |i: NodeId| {
-            let node = view.nodes[i].name();
+        let obligation = |node_id: NodeId| {
+            let node = view.nodes[node_id].name();
             if self.audited.contains(node) && !self.acknowledged.is_empty() && !self.unread.contains_key(&None) {
                 Obligation::Evaluated
-            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
+            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, node_id) {
                 Obligation::Waived(reason)
             } else if view.run.auditing().is_none() {
                 Obligation::Unchecked(None)
-            } else if !self.audited.is_empty() && view.quorum.liveness().disconnected.contains(&i) {
+            } else if !self.audited.is_empty() && view.quorum.liveness().disconnected.contains(&node_id) {
                 Obligation::waived("the node cannot follow the chain")
             } else {
                 let reason = self.unread.get(&Some(node.clone())).or(self.unread.get(&None));
                 let observed = reason.map_or("the audit did not read this node", String::as_str);
                 let expected = "the node's state after the checked load";
                 Obligation::unchecked(
-                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(i),
+                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed)
+                        .on_node(node_id),
                 )
             }
         };

@@ -45,12 +45,15 @@ pub(super) fn find_late_restart(view: &View, draft: &DraftFinding) -> Option<Exc
 fn depends_on_target(view: &View, draft: &DraftFinding, tracked: &FaultTrack, target: NodeId, from: Ms) -> bool {
     let mut affected = tracked.dependents().iter().copied().chain([target]);
     let had_quorum = view.quorum.liveness().live_since.is_some_and(|live| live <= from);
-    let lost_quorum = !had_quorum && affected.clone().any(|i| view.chain.power(&view.nodes, i) > 0);
+    let lost_quorum = !had_quorum
+        && affected
+            .clone()
+            .any(|node_id| view.chain.power(&view.nodes, node_id) > 0);
     // A node needs no quorum to respond or to exit.
     let needs_quorum =
         |node: NodeId| draft.code.dependency() != Dependency::Node && view.nodes[node].polls().rpc_failure().is_none();
     match draft.node {
         None => lost_quorum,
-        Some(node) => affected.any(|i| i == node) || lost_quorum && needs_quorum(node),
+        Some(node) => affected.any(|node_id| node_id == node) || lost_quorum && needs_quorum(node),
     }
 }

@@ -58,34 +58,34 @@ impl Starvation {
     pub(super) fn observe(&mut self, view: &View, record: &Record) {
         match record {
             Record::PollDelay { by, .. } => push_bounded(&mut self.poll_delays, (view.run.now(), *by)),
-            Record::CpuWait { component, wait, .. } if let Some(i) = view.nodes.observed_node(record) => {
-                self.add_wait(view, i, component, *wait)
+            Record::CpuWait { component, wait, .. } if let Some(node_id) = view.nodes.observed_node(record) => {
+                self.add_wait(view, node_id, component, *wait)
             }
             Record::Node {
                 event: NodeEvent::Started { .. },
                 ..
-            } if let Some(i) = view.nodes.observed_node(record) => {
-                let node = self.nodes.entry(i).or_default();
-                node.start_height = view.chain.quorum_height().max(view.nodes[i].polls().max_height());
+            } if let Some(node_id) = view.nodes.observed_node(record) => {
+                let node = self.nodes.entry(node_id).or_default();
+                node.start_height = view.chain.quorum_height().max(view.nodes[node_id].polls().max_height());
                 node.block_costs.clear();
             }
             _ => {}
         }
     }
 
-    /// Notes that node `i` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
-    fn add_wait(&mut self, view: &View, i: NodeId, component: &str, wait: CpuWait) {
+    /// Notes that `node_id` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
+    fn add_wait(&mut self, view: &View, node_id: NodeId, component: &str, wait: CpuWait) {
         let from = view.run.now().since(wait.waited);
         let stresses = |tracked: &FaultTrack| {
             let was_active = tracked.is_declared() || tracked.revert_verified() > Some(from);
-            tracked.impact().consumes_cpu && was_active && tracked.targets().contains(&i)
+            tracked.impact().consumes_cpu && was_active && tracked.targets().contains(&node_id)
         };
-        if view.nodes.is_service(i) || view.faults.iter().any(stresses) {
+        if view.nodes.is_service(node_id) || view.faults.iter().any(stresses) {
             return;
         }
-        let node = self.nodes.entry(i).or_default();
-        let height = view.nodes[i].polls().max_height();
-        let blocks = node.blocks_since_start(view, i);
+        let node = self.nodes.entry(node_id).or_default();
+        let height = view.nodes[node_id].polls().max_height();
+        let blocks = node.blocks_since_start(view, node_id);
         // Before its first block, a node may have used almost no CPU time.
         if let Some(cost) = wait.used_before.0.checked_div(blocks) {
             let cost = Ms(cost).max(MIN_BLOCK_COST);
@@ -116,7 +116,7 @@ impl Starvation {
 
     /// Returns for how long between two times at least one of `nodes` waited.
     fn sum_waits(&self, nodes: &[NodeId], from: Ms, to: Ms) -> Ms {
-        let waits = nodes.iter().flat_map(|i| &self.nodes[i].waits);
+        let waits = nodes.iter().flat_map(|node| &self.nodes[node].waits);
         let periods = waits.map(|wait| wait.from.max(from).0..wait.to.min(to).0);
         let union: RangeSet<u64> = periods.filter(|period| !period.is_empty()).collect();
         Ms(union.iter().map(|period| period.end - period.start).sum())
@@ -132,20 +132,22 @@ impl Starvation {
         // A starved validator slows the chain down, but does not keep another node from responding or following.
         let is_local = match draft.code.dependency() {
             Dependency::Node => true,
-            Dependency::Upgrade => draft.node.is_some_and(|i| !view.recovery().follows_quorum(i)),
+            Dependency::Upgrade => draft.node.is_some_and(|node| !view.recovery().follows_quorum(node)),
             Dependency::Nothing
             | Dependency::Network
             | Dependency::Blocks
             | Dependency::Recovery
             | Dependency::Services => false,
         };
-        let is_involved = |i: NodeId| draft.node == Some(i) || !is_local && view.chain.power(&view.nodes, i) > 0;
-        let is_starved = |i: &NodeId| is_involved(*i) && self.nodes[i].is_starved(view, *i, since, draft.symptom);
+        let is_involved =
+            |node: NodeId| draft.node == Some(node) || !is_local && view.chain.power(&view.nodes, node) > 0;
+        let is_starved =
+            |node: &NodeId| is_involved(*node) && self.nodes[node].is_starved(view, *node, since, draft.symptom);
         let nodes: Vec<_> = self
             .nodes
             .keys()
             .copied()
-            .filter(|i| !view.nodes.is_service(*i))
+            .filter(|node| !view.nodes.is_service(*node))
             .filter(is_starved)
             .collect();
         let period = view.run.now().since(since);
@@ -179,18 +181,18 @@ impl Starvation {
 }
 
 impl NodeWaits {
-    fn blocks_since_start(&self, view: &View, i: NodeId) -> u64 {
-        view.nodes[i]
+    fn blocks_since_start(&self, view: &View, node: NodeId) -> u64 {
+        view.nodes[node]
             .polls()
             .max_height()
             .saturating_sub(self.start_height.max(view.chain.first_quorum_height()))
     }
 
-    /// Whether node `i` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
-    fn is_starved(&self, view: &View, i: NodeId, since: Ms, symptom: Symptom) -> bool {
+    /// Whether `node_id` has waited for a CPU after `since`, and has neither spun nor kept the chain's normal pace.
+    fn is_starved(&self, view: &View, node_id: NodeId, since: Ms, symptom: Symptom) -> bool {
         let waits: Vec<_> = self.waits.iter().filter(|wait| wait.to > since).collect();
         let Some(first) = waits.first() else { return false };
-        let node = &view.nodes[i];
+        let node = &view.nodes[node_id];
         let blocks = node.polls().max_height().saturating_sub(first.height);
         // Under load, a block takes more CPU time than before, and fewer transactions do not slow the blocks down.
         if matches!(symptom, Symptom::SlowLoad { .. }) && node.polls().grew() > since {
@@ -217,7 +219,7 @@ impl NodeWaits {
             .is_some_and(|epoch| view.run.now().since(view.chain.finalized_grew()) > epoch);
         let keeps_pace = is_caught_up && !misses_votes && period.since(productive) <= tolerable_delay(period);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
-        let is_early = self.blocks_since_start(view, i) < WARM_UP_BLOCKS;
+        let is_early = self.blocks_since_start(view, node_id) < WARM_UP_BLOCKS;
         let is_busy_without_blocks = is_early && blocks == 0 && Ms(used) > tolerable_delay(period);
         !spins && !is_busy_without_blocks && !keeps_pace
     }

@@ -10,11 +10,11 @@ use trialnet_model::record::Record;
 use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Expect, Window};
 
+use crate::condition_state::ConditionState;
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source};
 use crate::findings::Symptom;
 use crate::ledger::Subject;
-use crate::truth::Truth;
 use crate::view::View;
 use crate::view::nodes::polls::MAX_GAP;
 
@@ -103,7 +103,7 @@ impl Source for Attempts {
                 let observation = Observation {
                     sent: view.run.now().since(*took),
                     received: view.run.now(),
-                    truth: holds.map_or(Truth::NoValue, Truth::from),
+                    truth: holds.map_or(ConditionState::NoValue, ConditionState::from),
                 };
                 self.last = Some((observation, observed.clone()));
             }

@@ -9,6 +9,7 @@ use trialnet_model::record::reading::ValueSource;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure};
 use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
 
+use crate::condition_state::ConditionState;
 use crate::expect::metrics::{Comparison, in_bounds};
 use crate::expect::readings::Readings;
 use crate::expect::rule::Decision;
@@ -16,7 +17,6 @@ use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, m
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Subject;
 use crate::text::{format_duration, join_list};
-use crate::truth::Truth;
 use crate::view::View;
 use crate::view::fault_scope::FaultScope;
 use crate::view::faults::FaultId;
@@ -91,9 +91,9 @@ impl Source for NodeCondition {
                 reading,
                 took,
             } if *step == self.step => {
-                if let Some(i) = view.nodes.id_of(node) {
+                if let Some(node_id) = view.nodes.id_of(node) {
                     self.readings.add(
-                        i,
+                        node_id,
                         &self.expect.condition,
                         reading,
                         view.run.now().since(*took),
@@ -107,8 +107,11 @@ impl Source for NodeCondition {
                 height,
                 result,
             } if *step == self.step => {
-                self.balances
-                    .extend(view.nodes.id_of(node).map(|i| (i, (*height, result.clone()))));
+                self.balances.extend(
+                    view.nodes
+                        .id_of(node)
+                        .map(|node_id| (node_id, (*height, result.clone()))),
+                );
             }
             _ => {}
         }
@@ -117,7 +120,9 @@ impl Source for NodeCondition {
     fn subjects(&self, view: &View) -> Vec<Subject> {
         let nodes = match (self.expect.scope(), self.expect.window) {
             // A condition of the network holds over time only if every node that must respond was observed.
-            (ExpectScope::Network, Window::For(_)) => view.nodes.ids_where(|i| view.exemptions().of_rpc(i).is_none()),
+            (ExpectScope::Network, Window::For(_)) => {
+                view.nodes.ids_where(|node| view.exemptions().of_rpc(node).is_none())
+            }
             (ExpectScope::Network, _) => return vec![None],
             _ if self.expect.any_node => return vec![None],
             _ => checked_nodes(view, &self.expect),
@@ -128,16 +133,16 @@ impl Source for NodeCondition {
     fn read(&self, view: &View, subject: Subject) -> Option<Observation> {
         match subject {
             _ if self.expect.scope() == ExpectScope::Network => self.read_network(view, subject),
-            Some(i) => self.read_node(view, i),
+            Some(node) => self.read_node(view, node),
             None => {
                 let all: Vec<_> = checked_nodes(view, &self.expect)
                     .into_iter()
-                    .map(|i| self.read_node(view, i))
+                    .map(|node| self.read_node(view, node))
                     .collect();
                 let holding = all
                     .iter()
                     .flatten()
-                    .find(|observation| observation.truth == Truth::Holds);
+                    .find(|observation| observation.truth == ConditionState::Holds);
                 holding
                     .copied()
                     .or_else(|| all.into_iter().collect::<Option<Vec<_>>>()?.pop())
@@ -146,24 +151,33 @@ impl Source for NodeCondition {
     }
 
     fn explain_missing(&self, view: &View, subject: Subject) -> Missing {
-        let nodes = subject.map_or_else(|| view.nodes.ids_where(|i| view.nodes[i].started()), |i| vec![i]);
+        let nodes = subject.map_or_else(
+            || view.nodes.ids_where(|node_id| view.nodes[node_id].started()),
+            |node_id| vec![node_id],
+        );
         if self.is_history() {
-            let gap = self
-                .log_gaps(view)
-                .and_then(|gaps| nodes.iter().find_map(|i| gaps.get_key_value(view.nodes[*i].name())));
+            let gap = self.log_gaps(view).and_then(|gaps| {
+                nodes
+                    .iter()
+                    .find_map(|node_id| gaps.get_key_value(view.nodes[*node_id].name()))
+            });
             let reason = match gap {
                 Some((node, reason)) => format!("the log of {node} is incomplete: {reason}"),
                 None => "the logs were not read to their end".to_owned(),
             };
             return Missing::Explained(Decision::Unobserved(subject, reason));
         }
-        if let Some(i) = nodes.into_iter().find(|i| view.nodes[*i].is_disconnected()) {
-            return Missing::Explained(Decision::Disconnected(i));
+        if let Some(node_id) = nodes.into_iter().find(|node_id| view.nodes[*node_id].is_disconnected()) {
+            return Missing::Explained(Decision::Disconnected(node_id));
         }
-        let Some(i) = subject else { return Missing::Unexplained };
+        let Some(node_id) = subject else {
+            return Missing::Unexplained;
+        };
         let began = view.steps.began(&view.run, self.step);
-        match self.readings.failure(i) {
-            Some((RpcFailure::PortForward | RpcFailure::Opening, _)) => Missing::Explained(Decision::Disconnected(i)),
+        match self.readings.failure(node_id) {
+            Some((RpcFailure::PortForward | RpcFailure::Opening, _)) => {
+                Missing::Explained(Decision::Disconnected(node_id))
+            }
             // `InvalidResponse` marks one of trialnet's limits here; a wrong response is `Reading::Missing`.
             Some((RpcFailure::NotSent | RpcFailure::InvalidResponse, detail)) => {
                 let draft = DraftFinding::new(
@@ -172,11 +186,11 @@ impl Source for NodeCondition {
                     "trialnet reads the value",
                     detail,
                 );
-                Missing::Explained(Decision::Other(Box::new(draft.on_node(i))))
+                Missing::Explained(Decision::Other(Box::new(draft.on_node(node_id))))
             }
             // Missing reports do not show that funds were lost.
             _ if self.expect.condition == Condition::Balances => Missing::Unexplained,
-            _ if view.nodes[i].polls().rpc_failure().is_some() && view.nodes[i].was_polled_since(began) => {
+            _ if view.nodes[node_id].polls().rpc_failure().is_some() && view.nodes[node_id].was_polled_since(began) => {
                 Missing::OwnFailure
             }
             _ => Missing::Unexplained,
@@ -195,7 +209,7 @@ impl Source for NodeCondition {
             if nodes.is_empty() {
                 return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
             }
-            join_list(nodes.iter().map(|i| text(&view.nodes[*i], *i)))
+            join_list(nodes.iter().map(|node_id| text(&view.nodes[*node_id], *node_id)))
         };
         match &expect.condition {
             Condition::Height(_) if expect.nodes.is_none() => {
@@ -207,8 +221,10 @@ impl Source for NodeCondition {
             }
             Condition::Height(_) => each(&|node, _| node.describe()),
             Condition::Finality(_) => describe_finality(view, step, &nodes),
-            Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, i| {
-                let start = view.steps[step].start_height_of(i).unwrap_or(node.polls().max_height());
+            Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, node_id| {
+                let start = view.steps[step]
+                    .start_height_of(node_id)
+                    .unwrap_or(node.polls().max_height());
                 format!("{} (from {start})", node.describe())
             }),
             Condition::Progress { .. } => {
@@ -227,8 +243,8 @@ impl Source for NodeCondition {
                 .describe(&view.run, &view.nodes, &view.steps, pattern, step, &nodes),
             Condition::Value(..) if !nodes.is_empty() => self.readings.describe(view, &nodes),
             Condition::Tx { of } => view.txs.describe(&view.nodes, of, &nodes),
-            Condition::Balances => each(&|node, i| {
-                let balance = match self.balances.get(&i) {
+            Condition::Balances => each(&|node, node_id| {
+                let balance = match self.balances.get(&node_id) {
                     Some((height, BalancesResult::Known { sum, supply })) if sum == supply => {
                         format!("{sum} at height {height}")
                     }
@@ -242,7 +258,9 @@ impl Source for NodeCondition {
                 };
                 format!("{}: {balance}", node.name())
             }),
-            other => each(&|_, i| Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(view, i))),
+            other => each(&|_, node_id| {
+                Comparison::of(other).map_or_else(String::new, |of| of.metric.describe(view, node_id))
+            }),
         }
     }
 
@@ -255,10 +273,10 @@ impl Source for NodeCondition {
         let must_respond = self.is_history() || self.expect.nodes.is_some() && self.expect.window != Window::Never;
         let all_are_down = || {
             view.nodes
-                .ids_where(|i| view.exemptions().of_rpc(i).is_none())
+                .ids_where(|node| view.exemptions().of_rpc(node).is_none())
                 .is_empty()
         };
-        !must_respond && subject.map_or_else(all_are_down, |i| view.exemptions().of_rpc(i).is_some())
+        !must_respond && subject.map_or_else(all_are_down, |node| view.exemptions().of_rpc(node).is_some())
     }
 
     fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
@@ -290,9 +308,9 @@ impl Source for NodeCondition {
             Condition::Value(_, predicate) => predicate.same,
             other => *other == Condition::Balances,
         };
-        let is_wrong = |i: NodeId| {
-            self.read_node(view, i)
-                .is_some_and(|observation| observation.truth != Truth::Holds)
+        let is_wrong = |node_id: NodeId| {
+            self.read_node(view, node_id)
+                .is_some_and(|observation| observation.truth != ConditionState::Holds)
         };
         let is_shared = is_network || must_agree && checked_nodes(view, &self.expect).into_iter().all(is_wrong);
         Decision::Failed {
@@ -334,16 +352,18 @@ impl NodeCondition {
                 .all(|name| view.double_signs.has_evidence_against(&view.run, name)),
             _ => return None,
         };
-        let nodes = witness.map_or(view.nodes.chain_nodes(), |i| std::slice::from_ref(&view.nodes[i]));
+        let nodes = witness.map_or(view.nodes.chain_nodes(), |node_id| {
+            std::slice::from_ref(&view.nodes[node_id])
+        });
         let samples = nodes
             .iter()
             .filter_map(|node| node.sample_since(view.steps.began(&view.run, self.step)));
         Some(Observation::of_sample(samples.max_by_key(|sample| sample.sent)?, holds))
     }
 
-    fn read_node(&self, view: &View, i: NodeId) -> Option<Observation> {
+    fn read_node(&self, view: &View, node: NodeId) -> Option<Observation> {
         let began = view.steps.began(&view.run, self.step);
-        let sample = view.nodes[i].sample_since(began);
+        let sample = view.nodes[node].sample_since(began);
         // The engine records each change of a commit, and the balances of one fixed height.
         let current = |truth| Observation {
             sent: view.run.now(),
@@ -352,7 +372,7 @@ impl NodeCondition {
         };
         match &self.expect.condition {
             Condition::Progress { blocks } => {
-                let start = view.steps[self.step].start_height_of(i).unwrap_or(0);
+                let start = view.steps[self.step].start_height_of(node).unwrap_or(0);
                 sample.map(|last| Observation::of_sample(last, last.height.saturating_sub(start) >= *blocks))
             }
             Condition::Finality(finality) => sample.map(|last| {
@@ -364,23 +384,26 @@ impl NodeCondition {
             }),
             Condition::Value(_, predicate) if predicate.same => {
                 self.readings
-                    .read_same(view.run.now(), i, &checked_nodes(view, &self.expect))
+                    .read_same(view.run.now(), node, &checked_nodes(view, &self.expect))
             }
-            Condition::Value(..) => self.readings.read(i),
-            Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, i).is_some() => {
+            Condition::Value(..) => self.readings.read(node),
+            Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, node).is_some() => {
                 Some(Observation {
                     sent: began,
-                    ..current(Truth::Holds)
+                    ..current(ConditionState::Holds)
                 })
             }
             Condition::Log(_) => {
-                (!self.log_gaps(view)?.contains_key(view.nodes[i].name())).then(|| current(Truth::Fails))
+                (!self.log_gaps(view)?.contains_key(view.nodes[node].name())).then(|| current(ConditionState::Fails))
             }
-            Condition::Tx { of } => view.txs.check(of, i).map(|truth| self.backdate(view, current(truth))),
-            Condition::Balances => self
-                .check_balances(view, i)
+            Condition::Tx { of } => view
+                .txs
+                .check(of, node)
                 .map(|truth| self.backdate(view, current(truth))),
-            other => Comparison::of(other)?.read(view, &view.nodes[i], began),
+            Condition::Balances => self
+                .check_balances(view, node)
+                .map(|truth| self.backdate(view, current(truth))),
+            other => Comparison::of(other)?.read(view, &view.nodes[node], began),
         }
     }
 
@@ -401,8 +424,8 @@ impl NodeCondition {
 
     /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
     /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
-    fn check_balances(&self, view: &View, i: NodeId) -> Option<Truth> {
-        let known = |i: &NodeId| match self.balances.get(i)? {
+    fn check_balances(&self, view: &View, node: NodeId) -> Option<ConditionState> {
+        let known = |node: &NodeId| match self.balances.get(node)? {
             (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
             (_, BalancesResult::Unknown { .. }) => None,
         };
@@ -410,11 +433,11 @@ impl NodeCondition {
         let sums: Vec<&String> = checked.iter().filter_map(known).map(|(sum, _)| sum).collect();
         let alike = |sum: &String| sums.iter().filter(|other| **other == sum).count();
         let is_majority = |sum: &String| 2 * alike(sum) > checked.len();
-        match known(&i) {
-            Some((sum, supply)) if sum != supply => Some(Truth::Impossible),
-            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Some(Truth::Holds),
+        match known(&node) {
+            Some((sum, supply)) if sum != supply => Some(ConditionState::Impossible),
+            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Some(ConditionState::Holds),
             Some(_) if sums.len() == checked.len() || sums.iter().any(|sum| is_majority(sum)) => {
-                Some(Truth::Impossible)
+                Some(ConditionState::Impossible)
             }
             _ => None,
         }
@@ -428,15 +451,17 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
         ExpectScope::Nodes(names) => view.nodes.ids_of(names),
         ExpectScope::Unaffected => {
             // A node that state-synced does not have earlier transactions.
-            let knows = |i: &NodeId| match &expect.condition {
-                Condition::Tx { of } if view.run.plan().network.nodes[i.index()].sync == SyncMode::State => {
-                    view.txs.by_id().get(of).is_none_or(|tx| !tx.late_nodes().contains(i))
-                }
+            let knows = |node: &NodeId| match &expect.condition {
+                Condition::Tx { of } if view.run.plan().network.nodes[node.index()].sync == SyncMode::State => view
+                    .txs
+                    .by_id()
+                    .get(of)
+                    .is_none_or(|tx| !tx.late_nodes().contains(node)),
                 _ => true,
             };
             let started = || {
                 view.nodes
-                    .ids_where(|i| view.nodes[i].started())
+                    .ids_where(|node| view.nodes[node].started())
                     .into_iter()
                     .filter(knows)
             };
@@ -445,14 +470,14 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
                 return started().collect();
             }
             let free: Vec<NodeId> = started()
-                .filter(|i| !view.faults.is_under_fault(&view.quorum, *i))
+                .filter(|node| !view.faults.is_under_fault(&view.quorum, *node))
                 .collect();
             // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
             if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
                 return free;
             }
             started()
-                .filter(|i| !view.faults.is_taken_out(&view.quorum, *i))
+                .filter(|node| !view.faults.is_taken_out(&view.quorum, *node))
                 .collect()
         }
     }
@@ -466,8 +491,8 @@ pub(crate) fn describe_finality(view: &View, step: usize, nodes: &[NodeId]) -> S
     };
     let listed = view
         .nodes
-        .ids_where(|i| view.nodes[i].started() && (nodes.is_empty() || nodes.contains(&i)));
-    let heights = join_list(listed.into_iter().map(|i| describe(&view.nodes[i])));
+        .ids_where(|node_id| view.nodes[node_id].started() && (nodes.is_empty() || nodes.contains(&node_id)));
+    let heights = join_list(listed.into_iter().map(|node_id| describe(&view.nodes[node_id])));
     let (start, head) = (
         view.steps.start_head(&view.run, &view.nodes, step),
         view.chain.max_height(),

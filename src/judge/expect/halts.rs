@@ -14,7 +14,7 @@ use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::MAX_GAP;
-use crate::view::quorum::CutBaseline;
+use crate::view::quorum::HaltBaseline;
 
 /// No node may gain a block for the required time. The first block time after the fault was verified is a grace period.
 #[derive(Clone, Debug)]
@@ -37,11 +37,11 @@ impl HaltRule {
 impl Rule for HaltRule {
     fn evaluate(&mut self, view: &View, _: &Record, _: &Findings) -> Option<Decision> {
         let Self { of, began, time } = &*self;
-        let (cut, until) = view.memberships.cut_of(&view.run, &view.faults, of)?;
-        if let Some((node, height, sent)) = cut.growth {
+        let (baseline, until) = view.memberships.halt_baseline_of(&view.run, &view.faults, of)?;
+        if let Some((node, height, sent)) = baseline.growth {
             // Growth is a safety violation if no group of connected nodes had a quorum.
             return Some(match view.quorum.safety().halted {
-                true => Decision::Other(Box::new(growth_draft(view, node, height, cut.base, sent))),
+                true => Decision::Other(Box::new(growth_draft(view, node, height, baseline.base, sent))),
                 false => Decision::Failed {
                     node: Some(node),
                     when: format!("for {time}"),
@@ -49,7 +49,7 @@ impl Rule for HaltRule {
                 },
             });
         }
-        let halted_since = cut.from.max(*began).max(view.chain.max_grew());
+        let halted_since = baseline.from.max(*began).max(view.chain.max_grew());
         let end = halted_since + *time;
         if until.is_some_and(|until| until < end && view.run.now() >= until) {
             return Some(Decision::Unobserved(
@@ -61,13 +61,15 @@ impl Rule for HaltRule {
             return None;
         }
         // If no node responds, it suffices that every process is known to be down or paused.
-        let started = view.nodes.ids_where(|i| view.nodes[i].started());
+        let started = view.nodes.ids_where(|node_id| view.nodes[node_id].started());
         let all_are_stopped = started
             .iter()
-            .all(|i| view.faults.is_stopped_since(&view.quorum, *i, halted_since));
+            .all(|node_id| view.faults.is_stopped_since(&view.quorum, *node_id, halted_since));
         // Heights never decrease, so a node with no new block at the end had none in between.
-        let responsive = view.nodes.ids_where(|i| view.exemptions().of_rpc(i).is_none());
-        let is_observed = |i: &NodeId| view.nodes[*i].sample_since(end).is_some();
+        let responsive = view
+            .nodes
+            .ids_where(|node_id| view.exemptions().of_rpc(node_id).is_none());
+        let is_observed = |node_id: &NodeId| view.nodes[*node_id].sample_since(end).is_some();
         if all_are_stopped || !responsive.is_empty() && responsive.iter().all(is_observed) {
             return Some(Decision::Met);
         }
@@ -78,8 +80,8 @@ impl Rule for HaltRule {
     fn deadlines(&self, view: &View) -> Vec<Ms> {
         let (from, until) = view
             .memberships
-            .cut_of(&view.run, &view.faults, &self.of)
-            .map_or((self.began, None), |(cut, until)| (cut.from, until));
+            .halt_baseline_of(&view.run, &view.faults, &self.of)
+            .map_or((self.began, None), |(baseline, until)| (baseline.from, until));
         let end = self.began.max(from).max(view.chain.max_grew()) + self.time;
         [end, end + MAX_GAP].into_iter().chain(until).collect()
     }
@@ -90,7 +92,8 @@ impl Rule for HaltRule {
 
     fn describe(&self, view: &View) -> String {
         let of = &self.of;
-        let Some((CutBaseline { from, base, .. }, _)) = view.memberships.cut_of(&view.run, &view.faults, of) else {
+        let Some((HaltBaseline { from, base, .. }, _)) = view.memberships.halt_baseline_of(&view.run, &view.faults, of)
+        else {
             return format!("the effect of \"{of}\" is not verified yet");
         };
         let unchanged = format_duration(view.run.now().since(view.chain.max_grew().max(*from)));
@@ -144,10 +147,13 @@ impl Rule for RecoveryRule {
             .find(|fault| view.faults[*fault].recovered().is_none());
         let returning = view.recovery().unrecovered_nodes(late.unwrap_or(last));
         if late.is_some() {
-            if let Some(i) = returning.iter().find(|i| view.nodes[**i].is_disconnected()) {
-                return Some(Decision::Disconnected(*i));
+            if let Some(node_id) = returning.iter().find(|node_id| view.nodes[**node_id].is_disconnected()) {
+                return Some(Decision::Disconnected(*node_id));
             }
-            if !returning.iter().any(|i| view.nodes[*i].was_polled_since(since)) {
+            if !returning
+                .iter()
+                .any(|node_id| view.nodes[*node_id].was_polled_since(since))
+            {
                 return Some(Decision::Unobserved(
                     None,
                     "no recovering node was polled before the deadline".to_owned(),
@@ -196,7 +202,7 @@ impl Rule for RecoveryRule {
                     view.recovery()
                         .unrecovered_nodes(fault)
                         .into_iter()
-                        .map(|i| view.nodes[i].describe()),
+                        .map(|node| view.nodes[node].describe()),
                 );
                 let quorum = view.chain.quorum_height();
                 format!("waiting for {returning} to pass height {mark} and stay caught up; quorum height is {quorum}")

@@ -222,8 +222,8 @@ impl<'a> Comparison<'a> {
 
 impl Metric {
     /// Describes a node's latest value, for example `validator-0: 3 peers`.
-    pub(crate) fn describe(&self, view: &View, i: NodeId) -> String {
-        let node = &view.nodes[i];
+    pub(crate) fn describe(&self, view: &View, node_id: NodeId) -> String {
+        let node = &view.nodes[node_id];
         if let Origin::Query(query) = self.origin
             && let Some(detail) = node.answers().invalid_responses().get(&query)
         {

@@ -16,10 +16,10 @@ use trialnet_model::record::{Record, Sample};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Invariant, Ms, Window};
 
+use crate::condition_state::ConditionState;
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::ledger::Subject;
-use crate::truth::Truth;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::polls::MAX_GAP;
@@ -33,7 +33,7 @@ pub(crate) struct Observation {
     /// When the reading was requested.
     pub(crate) sent: Ms,
     pub(crate) received: Ms,
-    pub(crate) truth: Truth,
+    pub(crate) truth: ConditionState,
 }
 
 impl Observation {
@@ -138,7 +138,7 @@ impl<S: Source> Rule for Evaluator<S> {
                     .then(|| self.decide_by_coverage(view, &all, end))
             }
             Window::Never => {
-                if let Some(subject) = find_subject(&all, Some(Truth::Holds)) {
+                if let Some(subject) = find_subject(&all, Some(ConditionState::Holds)) {
                     return Some(
                         self.source
                             .fail(view, subject, "never occurs".to_owned(), Symptom::WrongValue),
@@ -224,14 +224,15 @@ impl<S: Source> Evaluator<S> {
     fn evaluate_within(&self, view: &View, all: &Observations, timeout: Ms, findings: &Findings) -> Option<Decision> {
         let deadline = self.began + timeout;
         let when = || format!("within {timeout}");
-        let is_in_time = |observation: &Observation| observation.truth == Truth::Holds && observation.sent <= deadline;
+        let is_in_time =
+            |observation: &Observation| observation.truth == ConditionState::Holds && observation.sent <= deadline;
         let late = all
             .iter()
             .find(|(_, observation)| !observation.as_ref().is_some_and(is_in_time));
         if !all.is_empty() && late.is_none() && view.scopes.is_in_scope(&view.run, &view.faults, self.step) {
             return Some(Decision::Met);
         }
-        if let Some(subject) = find_subject(all, Some(Truth::Impossible)) {
+        if let Some(subject) = find_subject(all, Some(ConditionState::Impossible)) {
             return Some(self.source.fail(view, subject, when(), Symptom::WrongValue));
         }
         // An infrastructure error ends the faults, and is then the cause to report.
@@ -246,7 +247,7 @@ impl<S: Source> Evaluator<S> {
             return None;
         }
         let is_own_failure = |(subject, observation): &&(Subject, Option<Observation>)| match observation {
-            Some(observation) => observation.truth != Truth::Holds,
+            Some(observation) => observation.truth != ConditionState::Holds,
             None => matches!(self.source.explain_missing(view, *subject), Missing::OwnFailure),
         };
         let symptom = Symptom::MissedDeadline {
@@ -305,7 +306,7 @@ impl<S: Source> Evaluator<S> {
             if self.source.is_history() || self.source.may_pause(view, *subject) {
                 covered = view.run.now();
             }
-            let testable = observation.filter(|observation| observation.truth != Truth::NoValue);
+            let testable = observation.filter(|observation| observation.truth != ConditionState::NoValue);
             let has_gap = match testable {
                 Some(observation) => observation.sent.since(covered) > MAX_GAP,
                 None => view.run.now().since(covered) > self.source.timeout(),
@@ -323,7 +324,8 @@ impl<S: Source> Evaluator<S> {
 
     /// Returns a subject that has no testable reading from the time `end` or later, although it must have one.
     fn find_unfinished(&self, view: &View, all: &Observations, end: Ms) -> Option<Subject> {
-        let is_final = |observation: &Observation| observation.truth != Truth::NoValue && observation.sent >= end;
+        let is_final =
+            |observation: &Observation| observation.truth != ConditionState::NoValue && observation.sent >= end;
         let is_paused = |subject: &Subject| self.tested.contains(subject) && self.source.may_pause(view, *subject);
         let unfinished = all
             .iter()
@@ -350,7 +352,7 @@ impl<S: Source> Evaluator<S> {
         if let Missing::Explained(decision) = self.source.explain_missing(view, subject) {
             return decision;
         }
-        let name = subject.map_or("the value", |i| view.nodes[i].name());
+        let name = subject.map_or("the value", |node| view.nodes[node].name());
         Decision::Unobserved(subject, format!("{name} was not observed {when}"))
     }
 }
@@ -363,7 +365,7 @@ pub(super) fn met_after_fault(when: &str) -> Decision {
     )
 }
 
-fn find_subject(all: &Observations, truth: Option<Truth>) -> Option<Subject> {
+fn find_subject(all: &Observations, truth: Option<ConditionState>) -> Option<Subject> {
     let found = all
         .iter()
         .find(|(_, observation)| observation.map(|observation| observation.truth) == truth);
@@ -372,9 +374,13 @@ fn find_subject(all: &Observations, truth: Option<Truth>) -> Option<Subject> {
 
 /// Returns a subject on which the condition was observed not to hold, preferring the clearest evidence.
 fn find_violator(all: &Observations) -> Option<Subject> {
-    [Truth::Impossible, Truth::Fails, Truth::NoValue]
-        .into_iter()
-        .find_map(|truth| find_subject(all, Some(truth)))
+    [
+        ConditionState::Impossible,
+        ConditionState::Fails,
+        ConditionState::NoValue,
+    ]
+    .into_iter()
+    .find_map(|truth| find_subject(all, Some(truth)))
 }
 
 /// Returns when the chain began to stall for longer than `max_stall` during a fault of the expectation of `step`,

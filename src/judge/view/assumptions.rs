@@ -56,7 +56,7 @@ pub(super) fn find_excess_outage(run: &Run, nodes: &Nodes, faults: &Faults) -> O
         let outages = list_outages(run, nodes, faults, rollout);
         outages.iter().find_map(|&(_, since, _)| {
             let covering = (outages.iter()).filter(|(_, from, to)| *from <= since && *to >= since + MIN_OVERLAP);
-            let (nodes, ends): (Vec<NodeId>, Vec<Ms>) = covering.map(|(i, _, to)| (*i, *to)).unzip();
+            let (nodes, ends): (Vec<NodeId>, Vec<Ms>) = covering.map(|(node, _, to)| (*node, *to)).unzip();
             let until = ends.into_iter().min()?;
             (nodes.len() > limit).then_some(ExcessOutage {
                 step: rollout.step(),
@@ -72,34 +72,34 @@ pub(super) fn find_excess_outage(run: &Run, nodes: &Nodes, faults: &Faults) -> O
 /// Returns the unavailable targets of a rollout, each with the start and the end of its outage so far. Nodes that
 /// another fault targets do not count.
 fn list_outages(run: &Run, nodes: &Nodes, faults: &Faults, rollout: &FaultTrack) -> Vec<(NodeId, Ms, Ms)> {
-    let has_other_fault = |i: NodeId| {
+    let has_other_fault = |node: NodeId| {
         let mut others = faults.iter().filter(|other| other.id() != rollout.id());
         others.any(|other| {
             // A node that has responded since a fault was reverted is no longer down because of that fault.
             let is_active = other.revert_verified().is_none() && other.may_be_in_effect(run.now());
-            other.impact().explains_rpc_failure && is_active && other.applies_to(i)
+            other.impact().explains_rpc_failure && is_active && other.applies_to(node)
         })
     };
-    let outage = |i: &NodeId| {
-        let streak = nodes[*i].polls().rpc_failure()?;
-        let counts = !streak.cause.is_infrastructure() && !has_other_fault(*i);
-        counts.then_some((*i, streak.first_seen.max(rollout.planned()?), streak.last))
+    let outage = |node: &NodeId| {
+        let streak = nodes[*node].polls().rpc_failure()?;
+        let counts = !streak.cause.is_infrastructure() && !has_other_fault(*node);
+        counts.then_some((*node, streak.first_seen.max(rollout.planned()?), streak.last))
     };
     rollout.targets().iter().filter_map(outage).collect()
 }
 
-/// Compares the chain's voting powers with the scenario's, after node `i` has `reported` its validator set.
+/// Compares the chain's voting powers with the scenario's, after `node` has `reported` its validator set.
 pub(super) fn find_power_mismatch(
     run: &Run,
     nodes: &Nodes,
     chain: &Chain,
-    i: NodeId,
+    node: NodeId,
     reported: &BTreeMap<String, u64>,
 ) -> Option<PowerMismatch> {
     if run.plan().network.knows_keys() {
         find_jailed(run, nodes, chain)
     } else {
-        compare_attached_powers(run, i, reported)
+        compare_attached_powers(run, node, reported)
     }
 }
 
@@ -119,9 +119,13 @@ fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch>
         let mut schedule = plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
         schedule.any(|entry| entry.fault.twins().contains(&Node::twin_name(name)))
     };
-    let jailed = nodes.ids_where(|i| {
-        let Node { name, power, .. } = &plan.network.nodes[i.index()];
-        *power > 0 && chain.power(nodes, i) == 0 && is_confirmed(name) && !is_removed(name) && !has_chaos_twin(name)
+    let jailed = nodes.ids_where(|node_id| {
+        let Node { name, power, .. } = &plan.network.nodes[node_id.index()];
+        *power > 0
+            && chain.power(nodes, node_id) == 0
+            && is_confirmed(name)
+            && !is_removed(name)
+            && !has_chaos_twin(name)
     });
     (!jailed.is_empty()).then_some(PowerMismatch::Jailed(jailed))
 }

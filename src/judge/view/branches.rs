@@ -74,22 +74,22 @@ impl Branch {
 }
 
 impl Branches {
-    /// Replaces the blocks of node `i` from `height` on.
-    pub(super) fn on_blocks(&mut self, run: &Run, nodes: &Nodes, i: NodeId, height: u64, hashes: &[String]) {
-        let branch = self.by_node.entry(i).or_default();
+    /// Replaces the blocks of `node` from `height` on.
+    pub(super) fn on_blocks(&mut self, run: &Run, nodes: &Nodes, node: NodeId, height: u64, hashes: &[String]) {
+        let branch = self.by_node.entry(node).or_default();
         branch.hashes.split_off(&height);
         let hashes = hashes.iter().map(|hash| hash.as_str().into());
         branch.hashes.extend((height..=u64::MAX).zip(hashes));
-        branch.match_tips(run.now(), nodes[i].height());
+        branch.match_tips(run.now(), nodes[node].height());
     }
 
-    /// Notes the tip in a status response of node `i`. Blocks from before the network was ready do not count.
-    pub(super) fn on_sample(&mut self, run: &Run, i: NodeId, sample: &Sample) {
+    /// Notes the tip in a status response of `node`. Blocks from before the network was ready do not count.
+    pub(super) fn on_sample(&mut self, run: &Run, node: NodeId, sample: &Sample) {
         if run.plan().network.records_branches() {
-            self.by_node.entry(i).or_default();
+            self.by_node.entry(node).or_default();
         }
         let is_followed = |branch: &&mut Branch| run.plan().network.records_branches() || !branch.hashes.is_empty();
-        let Some(branch) = self.by_node.get_mut(&i).filter(is_followed) else {
+        let Some(branch) = self.by_node.get_mut(&node).filter(is_followed) else {
             return;
         };
         if run.ready().is_none() {
@@ -109,9 +109,9 @@ impl Branches {
         }
     }
 
-    /// Records that node `i` has abandoned `depth` blocks.
-    pub(super) fn on_reorg(&mut self, i: NodeId, depth: u64) {
-        let branch = self.by_node.entry(i).or_default();
+    /// Records that `node` has abandoned `depth` blocks.
+    pub(super) fn on_reorg(&mut self, node: NodeId, depth: u64) {
+        let branch = self.by_node.entry(node).or_default();
         branch.deepest_reorg = branch.deepest_reorg.max(depth);
         self.reorgs += 1;
     }
@@ -120,14 +120,16 @@ impl Branches {
         self.reorgs
     }
 
-    /// Returns the most blocks that node `i` was seen to abandon in one reorganization.
-    pub(crate) fn deepest_reorg(&self, i: NodeId) -> u64 {
-        self.by_node.get(&i).map_or(0, |branch| branch.deepest_reorg)
+    /// Returns the most blocks that `node` was seen to abandon in one reorganization.
+    pub(crate) fn deepest_reorg(&self, node: NodeId) -> u64 {
+        self.by_node.get(&node).map_or(0, |branch| branch.deepest_reorg)
     }
 
-    /// Returns the most blocks that node `i` may have abandoned in a reorganization that the observer has missed.
-    pub(crate) fn unseen_depth(&self, run: &Run, i: NodeId) -> u64 {
-        let Some(branch) = self.by_node.get(&i) else { return 0 };
+    /// Returns the most blocks that `node` may have abandoned in a reorganization that the observer has missed.
+    pub(crate) fn unseen_depth(&self, run: &Run, node: NodeId) -> u64 {
+        let Some(branch) = self.by_node.get(&node) else {
+            return 0;
+        };
         let end = run.closed().unwrap_or(run.now());
         let overdue = branch
             .unread_tips
@@ -136,45 +138,45 @@ impl Branches {
         overdue.map(|tip| tip.depth).fold(branch.unseen_depth, u64::max)
     }
 
-    /// Returns the time up to which the branch of node `i` is known; `None` if it is known up to its latest response.
-    pub(crate) fn unread_since(&self, i: NodeId) -> Option<Ms> {
-        let branch = self.by_node.get(&i)?;
+    /// Returns the time up to which the branch of `node` is known; `None` if it is known up to its latest response.
+    pub(crate) fn unread_since(&self, node: NodeId) -> Option<Ms> {
+        let branch = self.by_node.get(&node)?;
         (!branch.unread_tips.is_empty()).then_some(branch.followed_until)
     }
 
-    /// Returns the height up to which the branch of node `i` is known.
-    pub(super) fn tip(&self, i: NodeId) -> u64 {
-        self.by_node.get(&i).map_or(0, Branch::tip)
+    /// Returns the height up to which the branch of `node` is known.
+    pub(super) fn tip(&self, node: NodeId) -> u64 {
+        self.by_node.get(&node).map_or(0, Branch::tip)
     }
 
     /// Returns the lowest height at which two nodes have different blocks; `None` if one branch extends the other.
-    fn fork_height(&self, i: NodeId, j: NodeId) -> Option<u64> {
+    fn fork_height(&self, node: NodeId, j: NodeId) -> Option<u64> {
         let other = &self.by_node.get(&j)?.hashes;
-        let common = self.by_node.get(&i)?.hashes.range(..=self.tip(j)).rev();
+        let common = self.by_node.get(&node)?.hashes.range(..=self.tip(j)).rev();
         let differing = common.take_while(|(height, hash)| other.get(height).is_some_and(|known| known != *hash));
         differing.last().map(|(height, _)| *height)
     }
 
-    /// Returns the responding nodes that agree with node `i` up to the height `limit`, including that node.
-    fn supporters(&self, nodes: &Nodes, i: NodeId, limit: u64) -> Vec<NodeId> {
-        nodes.ids_where(|j| nodes[j].is_responding() && self.fork_height(i, j).is_none_or(|height| height > limit))
+    /// Returns the responding nodes that agree with `node` up to the height `limit`, including that node.
+    fn supporters(&self, nodes: &Nodes, node: NodeId, limit: u64) -> Vec<NodeId> {
+        nodes.ids_where(|j| nodes[j].is_responding() && self.fork_height(node, j).is_none_or(|height| height > limit))
     }
 
-    /// Returns a node whose branch node `i` has yet to join, and the height at which the two differ, up to `limit`.
+    /// Returns a node whose branch `node_id` has yet to join, and the height at which the two differ, up to `limit`.
     /// The branch with more nodes prevails, and then the longer one. In a tie, both sides have yet to join.
-    pub(super) fn find_rival(&self, nodes: &Nodes, i: NodeId, limit: u64) -> Option<(NodeId, u64)> {
+    pub(super) fn find_rival(&self, nodes: &Nodes, node_id: NodeId, limit: u64) -> Option<(NodeId, u64)> {
         let rank = |node| (self.supporters(nodes, node, limit).len(), self.tip(node));
         let mut responding = nodes.ids_where(|j| nodes[j].is_responding()).into_iter();
         responding.find_map(|j| {
-            let height = self.fork_height(i, j).filter(|height| *height <= limit)?;
-            (rank(j) >= rank(i)).then_some((j, height))
+            let height = self.fork_height(node_id, j).filter(|height| *height <= limit)?;
+            (rank(j) >= rank(node_id)).then_some((j, height))
         })
     }
 
-    /// Whether no responding node is further along the branch of node `i`.
-    pub(super) fn is_at_tip(&self, nodes: &Nodes, i: NodeId) -> bool {
-        self.supporters(nodes, i, u64::MAX)
+    /// Whether no responding node is further along the branch of `node`.
+    pub(super) fn is_at_tip(&self, nodes: &Nodes, node: NodeId) -> bool {
+        self.supporters(nodes, node, u64::MAX)
             .iter()
-            .all(|j| nodes[*j].height() <= nodes[i].height())
+            .all(|j| nodes[*j].height() <= nodes[node].height())
     }
 }

@@ -37,12 +37,12 @@ impl CatchUp {
         self.since
     }
 
-    pub(super) fn count_poll(&mut self, i: NodeId, is_caught_up: bool) {
-        let polls = self.polls.entry(i).or_default();
+    pub(super) fn count_poll(&mut self, node: NodeId, is_caught_up: bool) {
+        let polls = self.polls.entry(node).or_default();
         *polls = if is_caught_up { *polls + 1 } else { 0 };
     }
 
-    pub(super) fn has_caught_up(&self, i: NodeId) -> bool {
-        self.polls.get(&i) >= Some(&REQUIRED_POLLS)
+    pub(super) fn has_caught_up(&self, node: NodeId) -> bool {
+        self.polls.get(&node) >= Some(&REQUIRED_POLLS)
     }
 }

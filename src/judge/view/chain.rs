@@ -61,7 +61,7 @@ impl Chain {
             branch_heights: vec![(0, Ms(0)); nodes.iter().len()],
             ..Self::default()
         };
-        chain.voters = nodes.ids_where(|i| chain.key_power(i) > 0);
+        chain.voters = nodes.ids_where(|node| chain.key_power(node) > 0);
         chain
     }
 
@@ -109,18 +109,18 @@ impl Chain {
         self.synced
     }
 
-    /// Returns the voting power of node `i`; 0 for a service.
-    pub(crate) fn power(&self, nodes: &Nodes, i: NodeId) -> u64 {
-        if nodes.is_service(i) {
+    /// Returns the voting power of `node`; 0 for a service.
+    pub(crate) fn power(&self, nodes: &Nodes, node: NodeId) -> u64 {
+        if nodes.is_service(node) {
             0
         } else {
-            self.net.powers[i.index()]
+            self.net.powers[node.index()]
         }
     }
 
-    /// Returns the voting power of the key that node `i` signs with.
-    fn key_power(&self, i: NodeId) -> u64 {
-        self.net.key_power(i.index())
+    /// Returns the voting power of the key that `node` signs with.
+    fn key_power(&self, node: NodeId) -> u64 {
+        self.net.key_power(node.index())
     }
 
     /// Returns when the chain last made progress: it committed a block, or a validator that it needs synced one.
@@ -142,14 +142,14 @@ impl Chain {
         self.lowest_header = heights.chain(self.lowest_header).min();
     }
 
-    /// Applies the latest sample of node `i`, which `nodes` already has.
-    pub(super) fn on_sample(&mut self, run: &Run, nodes: &Nodes, quorum: &Quorum, i: NodeId, sample: &Sample) {
+    /// Applies the latest sample of `node`, which `nodes` already has.
+    pub(super) fn on_sample(&mut self, run: &Run, nodes: &Nodes, quorum: &Quorum, node: NodeId, sample: &Sample) {
         if sample.finalized > self.finalized_height {
             self.finalized_height = sample.finalized;
             self.finalized_grew = sample.sent;
         }
-        self.track_branch(run, quorum, i, sample);
-        let polls = nodes[i].polls();
+        self.track_branch(run, quorum, node, sample);
+        let polls = nodes[node].polls();
         if polls.grew() != sample.sent || polls.max_height() != sample.height {
             return;
         }
@@ -157,7 +157,7 @@ impl Chain {
             self.max_height = sample.height;
             self.max_grew = sample.sent;
         }
-        if self.key_power(i) == 0 {
+        if self.key_power(node) == 0 {
             return;
         }
         if sample.height > self.quorum_height {
@@ -167,10 +167,10 @@ impl Chain {
         }
     }
 
-    /// Tracks progress of node `i` below the quorum height. After a reorganization, or if the nodes of the longest
+    /// Tracks progress of `node` below the quorum height. After a reorganization, or if the nodes of the longest
     /// branch are down, new blocks repeat earlier heights. After a fault, a validator may have to sync before it votes.
-    fn track_branch(&mut self, run: &Run, quorum: &Quorum, i: NodeId, sample: &Sample) {
-        let (height, changed) = &mut self.branch_heights[i.index()];
+    fn track_branch(&mut self, run: &Run, quorum: &Quorum, node: NodeId, sample: &Sample) {
+        let (height, changed) = &mut self.branch_heights[node.index()];
         // Heights may repeat only once per new block or fault, so that a head that alternates is not progress.
         let may_change_branch = *changed <= self.max_grew.max(quorum.liveness().since);
         if sample.height < *height && may_change_branch {
@@ -184,7 +184,7 @@ impl Chain {
         if self.net.consensus.builds_without_quorum() || self.net.consensus.can_diverge() {
             self.quorum_grew = self.quorum_grew.max(sample.sent);
         } else if quorum.liveness().needs_recovering_nodes
-            && self.key_power(i) > 0
+            && self.key_power(node) > 0
             && sample.height <= self.quorum_height
         {
             self.synced = sample.sent;
@@ -194,7 +194,7 @@ impl Chain {
     /// Recomputes the highest height that a quorum of nodes has reached. A node that is down counts with its last
     /// height.
     fn update_quorum_height(&mut self, nodes: &Nodes, quorum: &Quorum, at: Ms) {
-        let voters = self.voters.iter().map(|i| nodes[*i].polls().max_height());
+        let voters = self.voters.iter().map(|node| nodes[*node].polls().max_height());
         let Some(best) = self.find_higher_quorum_height(nodes, quorum, voters, |_| false) else {
             return;
         };
@@ -220,10 +220,12 @@ impl Chain {
     ) -> Option<u64> {
         let above: BTreeSet<u64> = heights.filter(|height| *height > self.quorum_height).collect();
         let has_quorum = |height: &u64| {
-            let has_reached = |i: &&NodeId| nodes[**i].polls().max_height() >= *height || has_every_block(&nodes[**i]);
+            let has_reached =
+                |node: &&NodeId| nodes[**node].polls().max_height() >= *height || has_every_block(&nodes[**node]);
             let reached: Vec<usize> = to_indices(self.voters.iter().filter(has_reached));
             let mut declared = quorum.safety().declared_quorums.iter();
-            can_build_blocks(&self.net, &reached) || declared.any(|quorum| quorum.iter().all(|i| reached.contains(i)))
+            can_build_blocks(&self.net, &reached)
+                || declared.any(|quorum| quorum.iter().all(|node| reached.contains(node)))
         };
         above.into_iter().take_while(has_quorum).last()
     }
@@ -255,7 +257,7 @@ impl Chain {
         powers.push(foreign);
         if powers != self.net.powers {
             self.net.powers = powers;
-            self.voters = nodes.ids_where(|i| self.key_power(i) > 0);
+            self.voters = nodes.ids_where(|node_id| self.key_power(node_id) > 0);
             self.update_quorum_height(nodes, quorum, run.now());
         }
     }
@@ -296,10 +298,15 @@ impl Chain {
         };
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
         let is_blocked = |until: &Ms| {
-            let is_unproven = |i: &&NodeId| unchanged_until(&nodes[**i]) < Some(*until) && !nodes[**i].is_twin();
+            let is_unproven =
+                |node_id: &&NodeId| unchanged_until(&nodes[**node_id]) < Some(*until) && !nodes[**node_id].is_twin();
             !can_build_blocks(&self.net, &to_indices::<Vec<_>>(self.voters.iter().filter(is_unproven)))
         };
-        let mut times: Vec<Ms> = self.voters.iter().filter_map(|i| unchanged_until(&nodes[*i])).collect();
+        let mut times: Vec<Ms> = self
+            .voters
+            .iter()
+            .filter_map(|node_id| unchanged_until(&nodes[*node_id]))
+            .collect();
         times.sort_unstable();
         times[..times.partition_point(is_blocked)].last().copied()
     }
@@ -342,13 +349,14 @@ impl Chain {
         height.saturating_sub(self.finality_depth)
     }
 
-    /// Returns the highest final height on node `i`.
-    pub(crate) fn final_height_of(&self, nodes: &Nodes, i: NodeId) -> u64 {
-        let node = &nodes[i];
+    /// Returns the highest final height on `node_id`.
+    pub(crate) fn final_height_of(&self, nodes: &Nodes, node_id: NodeId) -> u64 {
+        let node = &nodes[node_id];
         (self.final_height(node.polls().max_height())).min(node.polls().finalized().unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn is_final(&self, nodes: &Nodes, i: NodeId, height: u64) -> bool {
-        (self.finality_depth == 0 && nodes[i].polls().finalized().is_none()) || height <= self.final_height_of(nodes, i)
+    pub(crate) fn is_final(&self, nodes: &Nodes, node: NodeId, height: u64) -> bool {
+        (self.finality_depth == 0 && nodes[node].polls().finalized().is_none())
+            || height <= self.final_height_of(nodes, node)
     }
 }

@@ -42,8 +42,8 @@ impl DoubleSigns {
         if network.attach.is_some() && is_history || network.has_external_validators() {
             return None;
         }
-        let node = nodes.id_of(validator).map(|i| nodes[i].key_holder());
-        let name = node.map_or(validator, |i| nodes[i].name()).to_owned();
+        let node = nodes.id_of(validator).map(|node_id| nodes[node_id].key_holder());
+        let name = node.map_or(validator, |node_id| nodes[node_id].name()).to_owned();
         let observed = format!("block {height} proves that {name} signed conflicting votes at height {signed_height}");
         let known = &mut self.by_validator.entry(name).or_default().evidence;
         if known.is_some() {

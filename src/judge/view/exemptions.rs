@@ -43,86 +43,94 @@ pub(crate) struct Exemptions<'a> {
 }
 
 impl Exemptions<'_> {
-    /// Returns the exemption from an exit that trialnet did not request, of one component of node `i` or of any. A
+    /// Returns the exemption from an exit that trialnet did not request, of one component of `node` or of any. A
     /// fault that terminates a component once accounts only for exits before its restart.
-    pub(crate) fn of_exit(&self, i: NodeId, component: Option<&str>) -> Option<Exemption> {
+    pub(crate) fn of_exit(&self, node: NodeId, component: Option<&str>) -> Option<Exemption> {
         // A corrupted node that fails to start counts against the chain, even while the fault that held it down is
         // being reverted.
-        if self.nodes[i].data().is_starting_corrupted() {
+        if self.nodes[node].data().is_starting_corrupted() {
             return None;
         }
-        let restarted = component.filter(|component| self.nodes[i].process().restarted().contains(*component));
+        let restarted = component.filter(|component| self.nodes[node].process().restarted().contains(*component));
         let is_over = |tracked: &FaultTrack| restarted.is_some_and(|component| tracked.terminates_once(component));
-        self.find_declared(i, |tracked| tracked.impact().explains_exit && !is_over(tracked))
-            .or_else(|| self.of_kubernetes_restart(i))
+        self.find_declared(node, |tracked| tracked.impact().explains_exit && !is_over(tracked))
+            .or_else(|| self.of_kubernetes_restart(node))
     }
 
-    /// Returns the exemption from a stop or a restart of a process of node `i`.
-    pub(crate) fn of_restart(&self, i: NodeId) -> Option<Exemption> {
-        if self.nodes[i].is_twin() {
+    /// Returns the exemption from a stop or a restart of a process of `node`.
+    pub(crate) fn of_restart(&self, node: NodeId) -> Option<Exemption> {
+        if self.nodes[node].is_twin() {
             return Some(Exemption::LateStart);
         }
-        self.find_declared(i, FaultTrack::restarts_processes)
-            .or_else(|| self.of_kubernetes_restart(i))
+        self.find_declared(node, FaultTrack::restarts_processes)
+            .or_else(|| self.of_kubernetes_restart(node))
     }
 
     /// Kubernetes may carry out an eviction that a step expects it to refuse, and may kill an attached pod whose
     /// liveness probe fails under a pause.
-    fn of_kubernetes_restart(&self, i: NodeId) -> Option<Exemption> {
-        let is_attached = || self.run.plan().is_attached(self.nodes[i].name());
+    fn of_kubernetes_restart(&self, node: NodeId) -> Option<Exemption> {
+        let is_attached = || self.run.plan().is_attached(self.nodes[node].name());
         let pauses = |tracked: &FaultTrack| {
-            tracked.impact().pauses && tracked.may_be_in_effect(self.run.now()) && tracked.explains(i, self.run.now())
+            tracked.impact().pauses
+                && tracked.may_be_in_effect(self.run.now())
+                && tracked.explains(node, self.run.now())
         };
-        self.of_eviction(i)
+        self.of_eviction(node)
             .or_else(|| self.find(|tracked| pauses(tracked) && is_attached()))
     }
 
-    fn of_eviction(&self, i: NodeId) -> Option<Exemption> {
-        self.steps.find_eviction(self.run, self.nodes, i).map(Exemption::Step)
+    fn of_eviction(&self, node: NodeId) -> Option<Exemption> {
+        self.steps
+            .find_eviction(self.run, self.nodes, node)
+            .map(Exemption::Step)
     }
 
-    /// Returns the exemption from failed requests to node `i`.
-    pub(crate) fn of_rpc(&self, i: NodeId) -> Option<Exemption> {
-        let node = &self.nodes[i];
-        let is_starting = !node.started() && !self.nodes.is_service(i) || node.join_by().is_some();
-        self.find_in_effect(|tracked| tracked.impact().explains_rpc_failure && tracked.explains(i, self.run.now()))
-            .or_else(|| self.of_eviction(i))
-            .or(is_starting.then_some(Exemption::LateStart))
-            .or(node.process().crashed().then_some(Exemption::Crash))
-            .or(node.has_infra_error().then_some(Exemption::InfraError))
+    /// Returns the exemption from failed requests to `node_id`.
+    pub(crate) fn of_rpc(&self, node_id: NodeId) -> Option<Exemption> {
+        let node = &self.nodes[node_id];
+        let is_starting = !node.started() && !self.nodes.is_service(node_id) || node.join_by().is_some();
+        self.find_in_effect(|tracked| {
+            tracked.impact().explains_rpc_failure && tracked.explains(node_id, self.run.now())
+        })
+        .or_else(|| self.of_eviction(node_id))
+        .or(is_starting.then_some(Exemption::LateStart))
+        .or(node.process().crashed().then_some(Exemption::Crash))
+        .or(node.has_infra_error().then_some(Exemption::InfraError))
     }
 
-    /// Returns the exemption from a lag of any size on node `i`. A delay causes only [a bounded one](Self::find_delay).
-    pub(crate) fn of_lag(&self, i: NodeId) -> Option<Exemption> {
-        let node = &self.nodes[i];
+    /// Returns the exemption from a lag of any size on `node_id`. A delay causes only [a bounded
+    /// one](Self::find_delay).
+    pub(crate) fn of_lag(&self, node_id: NodeId) -> Option<Exemption> {
+        let node = &self.nodes[node_id];
         // Under a partition, the node's side decides.
         let stops = |tracked: &FaultTrack| {
             let impact = tracked.impact();
-            impact.may_stop_following() && !impact.partitions && tracked.explains(i, self.run.now())
-                || tracked.dependents().contains(&i)
+            impact.may_stop_following() && !impact.partitions && tracked.explains(node_id, self.run.now())
+                || tracked.dependents().contains(&node_id)
         };
         self.find_in_effect(stops)
             .or_else(|| self.of_separation())
             .or((node.is_twin()).then_some(Exemption::LateStart))
-            .or_else(|| self.of_missing_quorum(i))
+            .or_else(|| self.of_missing_quorum(node_id))
             .or(node.has_infra_error().then_some(Exemption::InfraError))
     }
 
-    fn of_missing_quorum(&self, i: NodeId) -> Option<Exemption> {
-        if self.quorum.is_connected(i) {
+    fn of_missing_quorum(&self, node: NodeId) -> Option<Exemption> {
+        if self.quorum.is_connected(node) {
             return None;
         }
-        let is_seed = self.run.plan().network.discovery.seed_nodes().contains(&i.index());
+        let is_seed = self.run.plan().network.discovery.seed_nodes().contains(&node.index());
         Some(match self.find_in_effect(|tracked| !tracked.impact().only_degrades()) {
             _ if is_seed => Exemption::Topology,
-            Some(fault) if !self.nodes[i].is_absent() => fault,
+            Some(fault) if !self.nodes[node].is_absent() => fault,
             _ => Exemption::LateStart,
         })
     }
 
-    /// Returns the latest fault that delays the links of node `i`, and the sum of all such delays.
-    pub(crate) fn find_delay(&self, i: NodeId) -> Option<(Exemption, Ms)> {
-        let delays = |tracked: &FaultTrack| tracked.impact().max_delay > Ms(0) && tracked.explains(i, self.run.now());
+    /// Returns the latest fault that delays the links of `node`, and the sum of all such delays.
+    pub(crate) fn find_delay(&self, node: NodeId) -> Option<(Exemption, Ms)> {
+        let delays =
+            |tracked: &FaultTrack| tracked.impact().max_delay > Ms(0) && tracked.explains(node, self.run.now());
         let latest = self.find_in_effect(delays)?;
         let all = self.in_effect().filter(|tracked| delays(tracked));
         Some((latest, all.fold(Ms(0), |sum, tracked| sum + tracked.impact().max_delay)))
@@ -137,9 +145,9 @@ impl Exemptions<'_> {
             .unwrap_or(Exemption::LateStart)
     }
 
-    /// Returns why node `i` may be on a branch of any length that it will abandon: a fault from which the chain has
+    /// Returns why `node` may be on a branch of any length that it will abandon: a fault from which the chain has
     /// not recovered, or the node's start. None of its blocks becomes final meanwhile.
-    pub(crate) fn of_divergence(&self, i: NodeId) -> Option<Exemption> {
+    pub(crate) fn of_divergence(&self, node: NodeId) -> Option<Exemption> {
         if !self.run.plan().network.consensus.can_diverge() {
             return None;
         }
@@ -147,11 +155,11 @@ impl Exemptions<'_> {
         let affects = |tracked: &FaultTrack| {
             let impact = tracked.impact();
             let is_local = impact.explains_exit || impact.pauses || impact.only_degrades() && !impact.on_links;
-            self.may_cause_branches(tracked) && (!is_local || tracked.targets().contains(&i))
+            self.may_cause_branches(tracked) && (!is_local || tracked.targets().contains(&node))
         };
         self.find(affects)
             .or_else(|| self.of_separation())
-            .or(self.nodes[i].join_by().map(|_| Exemption::LateStart))
+            .or(self.nodes[node].join_by().map(|_| Exemption::LateStart))
     }
 
     /// Returns the fault that may have split a network whose nodes can diverge. Each side then has its own pace.
@@ -188,13 +196,13 @@ impl Exemptions<'_> {
         per_block.powi(depth) > NEGLIGIBLE_PROBABILITY
     }
 
-    /// Returns the fault or step that has run the key of node `i` twice, or has tampered with the node's signing state.
+    /// Returns the fault or step that has run the key of `node` twice, or has tampered with the node's signing state.
     /// Evidence can be committed long after it.
-    pub(crate) fn of_double_sign(&self, i: NodeId) -> Option<Exemption> {
+    pub(crate) fn of_double_sign(&self, node: NodeId) -> Option<Exemption> {
         let by_fault = |tracked: &FaultTrack| {
             let resets_signing_state = tracked.fault().wipe && tracked.fault().keep.is_empty();
             let is_unsafe = tracked.impact().duplicates_key || resets_signing_state;
-            is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&i)
+            is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&node)
         };
         let by_step = |step: &Step| {
             let nodes = match &step.action {
@@ -202,7 +210,7 @@ impl Exemptions<'_> {
                 Action::CorruptFiles(corrupt) => &corrupt.nodes,
                 _ => return false,
             };
-            self.steps[step.index].began().is_some() && nodes.contains(self.nodes[i].name())
+            self.steps[step.index].began().is_some() && nodes.contains(self.nodes[node].name())
         };
         self.find(by_fault)
             .or_else(|| self.run.plan().steps.iter().position(by_step).map(Exemption::Step))
@@ -214,9 +222,9 @@ impl Exemptions<'_> {
         Some(Exemption::Fault(found.id()))
     }
 
-    /// Like [`Self::find`], among the declared faults that account for failures of node `i`.
-    fn find_declared(&self, i: NodeId, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
-        self.find(|tracked| tracked.is_declared() && accepts(tracked) && tracked.explains(i, self.run.now()))
+    /// Like [`Self::find`], among the declared faults that account for failures of `node`.
+    fn find_declared(&self, node: NodeId, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
+        self.find(|tracked| tracked.is_declared() && accepts(tracked) && tracked.explains(node, self.run.now()))
     }
 
     /// Like [`Self::find`], among the faults that are active or whose targets are still catching up.

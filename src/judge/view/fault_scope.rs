@@ -1,8 +1,8 @@
 //! Expectations that start while a fault is active.
 //!
-//! If the scenario chooses when the fault ends, the expectation must be met before then. Otherwise a chain that does not
-//! tolerate the fault could pass by recovering after the revert. The scenario cannot choose how long a restart or the
-//! replacement of a pod takes, so an expectation counts across those, unless its step names the pod's fault in
+//! If the scenario chooses when the fault ends, the expectation must be met before then. Otherwise a chain that does
+//! not tolerate the fault could pass by recovering after the revert. The scenario cannot choose how long a restart or
+//! the replacement of a pod takes, so an expectation counts across those, unless its step names the pod's fault in
 //! `during`.
 
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ impl FaultScopes {
         // An expectation that names a node which the fault has taken out is waiting for that node to return.
         let named = nodes.ids_of(named.unwrap_or_default());
         let awaits_target = |tracked: &FaultTrack| {
-            let is_taken_out = |i: &NodeId| tracked.targets().contains(i) && faults.is_taken_out(quorum, *i);
+            let is_taken_out = |node: &NodeId| tracked.targets().contains(node) && faults.is_taken_out(quorum, *node);
             !tracked.impact().only_degrades() && named.iter().any(is_taken_out)
         };
         // Chaos faults and upgrade batches overlap a step by chance.
@@ -226,6 +226,6 @@ fn is_open_ended(tracked: &FaultTrack) -> bool {
 /// Returns the highest height that the chain may reach if this fault halts it, allowing for blocks already in
 /// progress.
 fn in_flight_limit(net: &NetworkModel, tracked: &FaultTrack) -> u64 {
-    let base = tracked.cut().map_or(0, |cut| cut.base);
+    let base = tracked.halt_baseline().map_or(0, |baseline| baseline.base);
     base.saturating_add(in_flight_blocks(net))
 }

@@ -16,7 +16,7 @@ use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::faults::track::{FaultBlocks, FaultTrack};
 use crate::view::nodes::{NodeId, Nodes, to_indices, to_node_ids};
-use crate::view::quorum::{CutBaseline, Quorum};
+use crate::view::quorum::{HaltBaseline, Quorum};
 use crate::view::run::Run;
 
 /// Identifies one injection of a fault. The repetitions of a fault, and the batches of an upgrade, have their own.
@@ -67,7 +67,9 @@ impl Faults {
     pub(super) fn update_targets(&mut self, run: &Run, fault: FaultId, state: FaultState, named: &[NodeId]) {
         let tracked = &mut self.tracks[fault.0];
         match state {
-            FaultState::Dropped => tracked.dropped_targets.extend(named.iter().map(|i| (*i, run.now()))),
+            FaultState::Dropped => tracked
+                .dropped_targets
+                .extend(named.iter().map(|node| (*node, run.now()))),
             // The record names the other nodes that the fault has affected.
             FaultState::ExceededScope => {}
             // The nodes of an upgrade batch may restart in several groups, each of which has its own records.
@@ -88,7 +90,7 @@ impl Faults {
     ) {
         let now = run.now();
         let max_height = chain.max_height();
-        let cut = self.cut_baseline(run, chain);
+        let baseline = self.current_halt_baseline(run, chain);
         let tracked = &mut self.tracks[fault.0];
         // Any other state implies that the fault was planned.
         if !matches!(state, FaultState::AlreadyEnded | FaultState::Skipped) {
@@ -106,7 +108,7 @@ impl Faults {
                 tracked.verified = tracked.verified.or(Some(now));
                 let commits = FaultBlocks::new(max_height, now, run.plan().poll_interval());
                 tracked.commits.get_or_insert(commits);
-                tracked.cut = Some(cut);
+                tracked.halt_baseline = Some(baseline);
             }
             FaultState::ManualHeal => {
                 tracked.ending = tracked.ending.or(Some(now));
@@ -154,7 +156,7 @@ impl Faults {
         for tracked in &mut self.tracks {
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
             if before && run.plan().is_ended_by_start(&tracked.fault) {
-                let restarted = tracked.targets.iter().filter(|i| indices.contains(i));
+                let restarted = tracked.targets.iter().filter(|node| indices.contains(node));
                 tracked.released.extend(restarted);
             }
         }
@@ -187,20 +189,20 @@ impl Faults {
         }
     }
 
-    /// Marks the step's upgrade or rollback batches that contain node `i` as failed.
-    pub(super) fn fail_batches(&mut self, run: &Run, step: usize, i: NodeId, rollback: bool) {
-        for fault in self.batches_of(run, step, i, rollback) {
+    /// Marks the step's upgrade or rollback batches that contain `node` as failed.
+    pub(super) fn fail_batches(&mut self, run: &Run, step: usize, node: NodeId, rollback: bool) {
+        for fault in self.batches_of(run, step, node, rollback) {
             self.tracks[fault.0].failed = Some(run.now());
         }
     }
 
-    /// Records the height of node `i` in the baseline of each fault that is certainly active.
-    pub(super) fn observe_cuts(&mut self, run: &Run, i: NodeId, sample: &Sample, slack: u64) {
+    /// Records the height of `node` in the baseline of each fault that is certainly active.
+    pub(super) fn observe_cuts(&mut self, run: &Run, node: NodeId, sample: &Sample, slack: u64) {
         for tracked in &mut self.tracks {
             if tracked.certain_until().is_none_or(|until| run.now() < until)
-                && let Some(cut) = &mut tracked.cut
+                && let Some(baseline) = &mut tracked.halt_baseline
             {
-                cut.observe(i, sample, slack);
+                baseline.observe(node, sample, slack);
             }
         }
     }
@@ -240,12 +242,12 @@ impl Faults {
         }
     }
 
-    /// Counts a poll of node `i` toward the recovery from `fault`. A node that has caught up once stays so.
-    pub(super) fn count_poll(&mut self, fault: FaultId, i: NodeId, is_caught_up: bool) {
+    /// Counts a poll of `node` toward the recovery from `fault`. A node that has caught up once stays so.
+    pub(super) fn count_poll(&mut self, fault: FaultId, node: NodeId, is_caught_up: bool) {
         if let Some(catch_up) = &mut self.tracks[fault.0].catch_up
-            && !catch_up.has_caught_up(i)
+            && !catch_up.has_caught_up(node)
         {
-            catch_up.count_poll(i, is_caught_up);
+            catch_up.count_poll(node, is_caught_up);
         }
     }
 
@@ -314,14 +316,14 @@ impl Faults {
         self.ids_where(|tracked| tracked.matches_id(id) && tracked.skipped.is_none())
     }
 
-    /// Returns the step's upgrade batches that contain node `i`, or its rollback batches
+    /// Returns the step's upgrade batches that contain `node`, or its rollback batches
     /// if `rollback` is set. The judge tracks each batch of nodes as a fault.
-    pub(super) fn batches_of(&self, run: &Run, step: usize, i: NodeId, rollback: bool) -> Vec<FaultId> {
+    pub(super) fn batches_of(&self, run: &Run, step: usize, node: NodeId, rollback: bool) -> Vec<FaultId> {
         let upgrades = run.plan().upgrades().filter(|(of, _)| of.index == step);
         let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
         let faults = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
         let indices = faults.filter_map(|fault| self.id_of(&fault.id));
-        indices.filter(|fault| self[*fault].targets.contains(&i)).collect()
+        indices.filter(|fault| self[*fault].targets.contains(&node)).collect()
     }
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
@@ -360,7 +362,7 @@ impl Faults {
     pub(crate) fn effects(&self, run: &Run, set: &[FaultId], absent: &[NodeId]) -> Vec<Effect> {
         let of = |fault: &FaultId| {
             let tracked = &self[*fault];
-            let targets = tracked.targets.iter().filter(|i| !tracked.released.contains(i));
+            let targets = tracked.targets.iter().filter(|node| !tracked.released.contains(node));
             effects_of(run.plan(), &tracked.fault, &to_indices::<Vec<_>>(targets))
         };
         let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
@@ -372,9 +374,9 @@ impl Faults {
 
     /// Returns the baseline for checking that a fault that takes effect now halts the chain. Blocks in progress may
     /// still be committed for one block time plus a round trip over the link with the longest injected delay.
-    pub(super) fn cut_baseline(&self, run: &Run, chain: &Chain) -> CutBaseline {
+    pub(super) fn current_halt_baseline(&self, run: &Run, chain: &Chain) -> HaltBaseline {
         let delay = self.max_link_delay(run);
-        CutBaseline {
+        HaltBaseline {
             from: run.now() + run.plan().network.block_time + delay + delay,
             base: chain.max_height(),
             growth: None,
@@ -386,37 +388,37 @@ impl Faults {
         run.plan().network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
     }
 
-    /// Whether an active fault applies to node `i`, or the node has no route to the quorum. A partition applies only to
+    /// Whether an active fault applies to `node`, or the node has no route to the quorum. A partition applies only to
     /// the nodes that it cuts off from the quorum.
-    pub(crate) fn is_under_fault(&self, quorum: &Quorum, i: NodeId) -> bool {
-        self.is_targeted_now(quorum, i, |_| true)
+    pub(crate) fn is_under_fault(&self, quorum: &Quorum, node: NodeId) -> bool {
+        self.is_targeted_now(quorum, node, |_| true)
     }
 
-    /// Whether an active fault disables node `i`, for example by killing or isolating it, as opposed to slowing it
+    /// Whether an active fault disables `node`, for example by killing or isolating it, as opposed to slowing it
     /// down.
-    pub(crate) fn is_taken_out(&self, quorum: &Quorum, i: NodeId) -> bool {
-        self.is_targeted_now(quorum, i, |tracked| !tracked.impact.only_degrades())
+    pub(crate) fn is_taken_out(&self, quorum: &Quorum, node: NodeId) -> bool {
+        self.is_targeted_now(quorum, node, |tracked| !tracked.impact.only_degrades())
     }
 
-    fn is_targeted_now(&self, quorum: &Quorum, i: NodeId, counts: impl Fn(&FaultTrack) -> bool) -> bool {
-        let on_quorum_side = quorum.is_connected(i);
+    fn is_targeted_now(&self, quorum: &Quorum, node: NodeId, counts: impl Fn(&FaultTrack) -> bool) -> bool {
+        let on_quorum_side = quorum.is_connected(node);
         let applies = |tracked: &FaultTrack| {
-            tracked.is_declared() && tracked.applies_to(i) && !(tracked.impact.partitions && on_quorum_side)
+            tracked.is_declared() && tracked.applies_to(node) && !(tracked.impact.partitions && on_quorum_side)
         };
-        let is_cut_off = !on_quorum_side && quorum.liveness().disconnected.contains(&i);
-        is_cut_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
+        let is_halt_baseline_off = !on_quorum_side && quorum.liveness().disconnected.contains(&node);
+        is_halt_baseline_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
     }
 
-    /// Whether a fault other than an upgrade keeps node `i` stopped or paused.
-    pub(super) fn is_held_down(&self, i: NodeId) -> bool {
+    /// Whether a fault other than an upgrade keeps `node` stopped or paused.
+    pub(super) fn is_held_down(&self, node: NodeId) -> bool {
         let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
-        self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(i))
+        self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(node))
     }
 
     /// Returns the first of the nodes `among` that has exited, and that no fault other than an upgrade keeps down.
     pub(super) fn find_exited(&self, nodes: &Nodes, among: &[NodeId]) -> Option<NodeName> {
-        let has_exited = |i: &&NodeId| nodes[**i].process().alive() == Some(false) && !self.is_held_down(**i);
-        among.iter().find(has_exited).map(|i| nodes[*i].name().clone())
+        let has_exited = |node: &&NodeId| nodes[**node].process().alive() == Some(false) && !self.is_held_down(**node);
+        among.iter().find(has_exited).map(|node| nodes[*node].name().clone())
     }
 
     /// Whether no fault keeps any of `names` stopped or paused. Failed faults and failed upgrade batches are ignored.
@@ -424,36 +426,36 @@ impl Faults {
         let indices = nodes.ids_of(names);
         let holds = |tracked: &FaultTrack| {
             let taken = !tracked.halted_early || tracked.injected.is_some();
-            !tracked.has_failed() && taken && indices.iter().any(|i| tracked.holds_down(*i))
+            !tracked.has_failed() && taken && indices.iter().any(|node| tracked.holds_down(*node))
         };
         !self.tracks.iter().any(holds)
     }
 
-    /// Returns why the scenario does not run node `i` at its end; `None` if it does.
-    pub(crate) fn why_left_down(&self, nodes: &Nodes, i: NodeId) -> Option<String> {
-        if !nodes[i].started() {
+    /// Returns why the scenario does not run `node` at its end; `None` if it does.
+    pub(crate) fn why_left_down(&self, nodes: &Nodes, node: NodeId) -> Option<String> {
+        if !nodes[node].started() {
             return Some("no step has started it".to_owned());
         }
         let holds_down = |tracked: &&FaultTrack| {
-            let is_down = tracked.impact.explains_rpc_failure || nodes[i].process().alive() == Some(false);
-            tracked.outlasts_run() && tracked.applies_to(i) && is_down
+            let is_down = tracked.impact.explains_rpc_failure || nodes[node].process().alive() == Some(false);
+            tracked.outlasts_run() && tracked.applies_to(node) && is_down
         };
         let tracked = self.tracks.iter().find(holds_down)?;
         Some(format!("left down by `{}`", tracked.fault.id))
     }
 
-    /// Returns the lowest height to which a fault may reset node `i`: 0 if the fault deletes the node's data, or the
+    /// Returns the lowest height to which a fault may reset `node`: 0 if the fault deletes the node's data, or the
     /// height before the fault if the fault blocks disk writes. `None` if no fault may lower the node's height.
-    pub(super) fn regression_floor(&self, run: &Run, i: NodeId) -> Option<u64> {
+    pub(super) fn regression_floor(&self, run: &Run, node: NodeId) -> Option<u64> {
         let of = |tracked: &FaultTrack| {
-            if !tracked.explains(i, run.now()) {
+            if !tracked.explains(node, run.now()) {
                 None
             } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods {
                 // The data is deleted with the pod, at a time that only Kubernetes knows.
                 Some(0)
             } else if tracked.may_be_in_effect(run.now()) && tracked.impact.blocks_writes {
                 // Lost writes show only after a restart, which may come after the heal.
-                Some(tracked.persisted_heights.get(&i).copied().unwrap_or(0))
+                Some(tracked.persisted_heights.get(&node).copied().unwrap_or(0))
             } else {
                 None
             }
@@ -462,18 +464,18 @@ impl Faults {
     }
 
     /// Whether a fault has prevented the node from responding at any time since `since`.
-    pub(crate) fn was_rpc_blocked(&self, i: NodeId, since: Ms) -> bool {
+    pub(crate) fn was_rpc_blocked(&self, node: NodeId, since: Ms) -> bool {
         let overlaps =
             |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
         (self.tracks.iter())
-            .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&i) && overlaps(tracked))
+            .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&node) && overlaps(tracked))
     }
 
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
-    pub(crate) fn is_stopped_since(&self, quorum: &Quorum, i: NodeId, since: Ms) -> bool {
+    pub(crate) fn is_stopped_since(&self, quorum: &Quorum, node: NodeId, since: Ms) -> bool {
         let applies = |tracked: &FaultTrack| {
             let throughout = tracked.verified.is_some_and(|verified| verified <= since);
-            tracked.impact.stops_running && tracked.fault.component.is_none() && tracked.applies_to(i) && throughout
+            throughout && tracked.stopped_nodes().any(|stopped| stopped == node)
         };
         quorum.safety().set.iter().any(|fault| applies(&self[*fault]))
     }
@@ -484,7 +486,7 @@ impl Faults {
         let action = &run.plan().steps[step].action;
         let healed =
             |tracked: &FaultTrack| matches!(action, Action::Heal { .. }) && tracked.is_ended_by(action, run.plan());
-        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|i| nodes[*i].has_infra_error());
+        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|node| nodes[*node].has_infra_error());
         self.tracks.iter().any(|tracked| match code {
             FindingCode::Infra(InfraCode::FaultFailed) => {
                 tracked.step == Some(step)

@@ -39,24 +39,24 @@ impl Logs {
         self.reads.insert(step, gaps.clone());
     }
 
-    /// Stores a log line of node `i` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
+    /// Stores a log line of `node` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
     /// adapter and indicates a fatal error.
-    pub(super) fn on_line(&mut self, run: &Run, i: NodeId, pattern: &str, line: &str, at: Ms) {
+    pub(super) fn on_line(&mut self, run: &Run, node: NodeId, pattern: &str, line: &str, at: Ms) {
         let mut expectations = (0..run.plan().steps.len()).filter_map(|step| run.expectation(step));
         let is_expected =
             expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
-        self.matches.insert((pattern.to_owned(), i), (at, line.to_owned()));
+        self.matches.insert((pattern.to_owned(), node), (at, line.to_owned()));
         if run.closed().is_some() || trialnet_model::record::assertions::PATTERNS.contains(&pattern) {
             return;
         }
         if !is_expected && self.fatal_lines.len() < MAX_FATAL_LINES {
-            self.fatal_lines.push((at, i, line.to_owned()));
+            self.fatal_lines.push((at, node, line.to_owned()));
         }
     }
 
-    /// Returns the last log line of node `i` that matches `pattern`, unless the line is too old to count for `step`.
-    pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, i: NodeId) -> Option<&str> {
-        let (at, line) = self.matches.get(&(pattern.to_string(), i))?;
+    /// Returns the last log line of `node` that matches `pattern`, unless the line is too old to count for `step`.
+    pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, node: NodeId) -> Option<&str> {
+        let (at, line) = self.matches.get(&(pattern.to_string(), node))?;
         (*at >= steps[step].logs_since()).then_some(line)
     }
 
@@ -69,9 +69,9 @@ impl Logs {
         step: usize,
         listed: &[NodeId],
     ) -> String {
-        let describe = |i: &NodeId| {
-            let line = self.line(steps, pattern, step, *i)?;
-            Some(format!("{}: {line}", nodes[*i].name()))
+        let describe = |node: &NodeId| {
+            let line = self.line(steps, pattern, step, *node)?;
+            Some(format!("{}: {line}", nodes[*node].name()))
         };
         let found: Vec<String> = listed.iter().filter_map(describe).take(3).collect();
         if found.is_empty() {
@@ -79,8 +79,8 @@ impl Logs {
         }
         let silent: Vec<_> = listed
             .iter()
-            .filter(|i| describe(i).is_none())
-            .map(|i| nodes[*i].name().clone())
+            .filter(|node| describe(node).is_none())
+            .map(|node| nodes[*node].name().clone())
             .collect();
         let needs_all = |expect: &Expect| expect.window != Window::Never && !expect.any_node;
         if !silent.is_empty() && run.expectation(step).is_some_and(needs_all) {
@@ -93,9 +93,9 @@ impl Logs {
         found.join("; ")
     }
 
-    /// Returns the last matching line of node `i` for each pattern.
-    pub(crate) fn last_matches(&self, i: NodeId) -> impl Iterator<Item = &str> {
-        let own = self.matches.iter().filter(move |((_, node), _)| *node == i);
+    /// Returns the last matching line of `node_id` for each pattern.
+    pub(crate) fn last_matches(&self, node_id: NodeId) -> impl Iterator<Item = &str> {
+        let own = self.matches.iter().filter(move |((_, node), _)| *node == node_id);
         own.map(|(_, (_, line))| line.as_str())
     }
 }

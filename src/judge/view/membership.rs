@@ -8,7 +8,7 @@ use trialnet_model::{Action, Ms, Tx, TxBody};
 use crate::text::join_list;
 use crate::view::faults::Faults;
 use crate::view::nodes::{NodeId, Nodes};
-use crate::view::quorum::CutBaseline;
+use crate::view::quorum::HaltBaseline;
 use crate::view::run::Run;
 
 /// The state of a step that changes the validator set.
@@ -17,7 +17,7 @@ pub(crate) struct MembershipTrack {
     /// The applied changes, as (node, new power, height of the first validator set with that power).
     applied: Vec<(NodeId, u64, u64)>,
     /// The height that the chain must not exceed if the step's changes halt it; `None` until a change takes effect.
-    cut: Option<CutBaseline>,
+    halt_baseline: Option<HaltBaseline>,
     /// When a later step began that may let a halted chain resume, such as a `start` or another validator set change.
     until: Option<Ms>,
 }
@@ -29,12 +29,20 @@ pub(crate) struct Memberships {
 }
 
 impl Memberships {
-    /// Records the height at which the step `id` changed the voting power of node `i`, once the change is in effect.
-    pub(super) fn on_applied(&mut self, run: &Run, id: &str, i: NodeId, power: u64, height: u64, cut: CutBaseline) {
+    /// Records the height at which the step `id` changed the voting power of `node`, once the change is in effect.
+    pub(super) fn on_applied(
+        &mut self,
+        run: &Run,
+        id: &str,
+        node: NodeId,
+        power: u64,
+        height: u64,
+        baseline: HaltBaseline,
+    ) {
         let Some(step) = run.membership_step(id) else { return };
         let changed = self.by_step.entry(step).or_default();
-        changed.applied.push((i, power, height));
-        changed.cut = Some(cut);
+        changed.applied.push((node, power, height));
+        changed.halt_baseline = Some(baseline);
     }
 
     /// Stops requiring a halt after earlier validator set changes, if `action` may give the chain a quorum again.
@@ -51,11 +59,11 @@ impl Memberships {
         }
     }
 
-    /// Records the height of node `i` in the baseline of each change that may still halt the chain.
-    pub(super) fn observe_cuts(&mut self, i: NodeId, sample: &Sample, slack: u64) {
+    /// Records the height of `node` in the baseline of each change that may still halt the chain.
+    pub(super) fn observe_cuts(&mut self, node: NodeId, sample: &Sample, slack: u64) {
         for change in self.by_step.values_mut() {
-            if let (Some(cut), None) = (&mut change.cut, change.until) {
-                cut.observe(i, sample, slack);
+            if let (Some(baseline), None) = (&mut change.halt_baseline, change.until) {
+                baseline.observe(node, sample, slack);
             }
         }
     }
@@ -68,25 +76,25 @@ impl Memberships {
 
     /// Returns the chain's height when the fault or validator set change `id` took effect, and the time from which the
     /// chain may resume, if known. `None` if `id` has not taken effect.
-    pub(crate) fn cut_of<'a>(
+    pub(crate) fn halt_baseline_of<'a>(
         &'a self,
         run: &Run,
         faults: &'a Faults,
         id: &str,
-    ) -> Option<(&'a CutBaseline, Option<Ms>)> {
+    ) -> Option<(&'a HaltBaseline, Option<Ms>)> {
         if let Some(tracked) = faults.find(id) {
-            return Some((tracked.cut()?, tracked.certain_until()));
+            return Some((tracked.halt_baseline()?, tracked.certain_until()));
         }
         let changed = self.by_step.get(&run.membership_step(id)?)?;
-        Some((changed.cut.as_ref()?, changed.until))
+        Some((changed.halt_baseline.as_ref()?, changed.until))
     }
 
     /// Describes the validator set changes that a step made.
     pub(crate) fn describe(&self, nodes: &Nodes, step: usize) -> String {
         let applied = self.by_step.get(&step).map(|changed| changed.applied.as_slice());
         let mut at: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for (i, power, height) in applied.unwrap_or_default() {
-            let change = format!("{}={power}", nodes[*i].name());
+        for (node, power, height) in applied.unwrap_or_default() {
+            let change = format!("{}={power}", nodes[*node].name());
             at.entry(*height).or_default().push(change);
         }
         let describe = |(height, powers): (u64, Vec<String>)| {

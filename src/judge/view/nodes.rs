@@ -215,71 +215,73 @@ impl Nodes {
         }
     }
 
-    pub(super) fn process_mut(&mut self, i: NodeId) -> &mut Process {
-        &mut self.tracks[i.0].process
+    pub(super) fn process_mut(&mut self, node: NodeId) -> &mut Process {
+        &mut self.tracks[node.0].process
     }
 
-    pub(super) fn data_mut(&mut self, i: NodeId) -> &mut Data {
-        &mut self.tracks[i.0].data
+    pub(super) fn data_mut(&mut self, node: NodeId) -> &mut Data {
+        &mut self.tracks[node.0].data
     }
 
-    /// Records that node `i` was polled. Returns `false` if a later poll was answered first.
-    pub(super) fn on_poll(&mut self, run: &Run, i: NodeId, sent: Ms) -> bool {
+    /// Records that `node` was polled. Returns `false` if a later poll was answered first.
+    pub(super) fn on_poll(&mut self, run: &Run, node: NodeId, sent: Ms) -> bool {
         // Services are not polled. Their process events arrive as long as the run is observed.
         for service in &mut self.tracks[self.node_count..] {
             service.polls.mark_observed(sent);
         }
-        self.tracks[i.0].polls.on_poll(run, sent)
+        self.tracks[node.0].polls.on_poll(run, sent)
     }
 
-    pub(super) fn on_sample(&mut self, i: NodeId, sample: &Sample) {
-        let node = &mut self.tracks[i.0];
+    pub(super) fn on_sample(&mut self, node_id: NodeId, sample: &Sample) {
+        let node = &mut self.tracks[node_id.0];
         node.started = !node.is_twin;
         node.polls.on_sample(sample);
         node.data.on_sample(sample);
     }
 
-    /// Records a failed status poll of node `i`.
+    /// Records a failed status poll of `node`.
     pub(super) fn on_rpc_failure(
         &mut self,
         run: &Run,
-        i: NodeId,
+        node: NodeId,
         sent: Ms,
         (cause, detail): (RpcFailure, &str),
         is_expected: bool,
     ) {
-        self.tracks[i.0].polls.on_failure(run, sent, cause, detail, is_expected);
+        self.tracks[node.0]
+            .polls
+            .on_failure(run, sent, cause, detail, is_expected);
     }
 
-    /// Stores the answer of node `i` in `record`, if it has one.
-    pub(super) fn on_answer(&mut self, run: &Run, i: NodeId, record: &Record) {
-        let mut answers = std::mem::take(&mut self.tracks[i.0].answers);
+    /// Stores the answer of `node` in `record`, if it has one.
+    pub(super) fn on_answer(&mut self, run: &Run, node: NodeId, record: &Record) {
+        let mut answers = std::mem::take(&mut self.tracks[node.0].answers);
         // The observer reports each key under the name of its original node, even after a step has moved the key.
         let key_holder = |name: &str| match self.id_of(name) {
             Some(original) => self[self[original].key_holder].name.clone(),
             None => name.to_owned(),
         };
         answers.on_record(run.now(), record, key_holder);
-        self.tracks[i.0].answers = answers;
+        self.tracks[node.0].answers = answers;
     }
 
-    /// Gives node `i` the time `timeouts.settle` from now on to catch up.
-    pub(super) fn begin_joining(&mut self, run: &Run, i: NodeId) {
-        let node = &mut self.tracks[i.0];
+    /// Gives `node_id` the time `timeouts.settle` from now on to catch up.
+    pub(super) fn begin_joining(&mut self, run: &Run, node_id: NodeId) {
+        let node = &mut self.tracks[node_id.0];
         node.started = true;
         node.join_by = Some(run.now() + run.plan().timeouts.settle);
     }
 
-    pub(super) fn end_joining(&mut self, i: NodeId) {
-        self.tracks[i.0].join_by = None;
+    pub(super) fn end_joining(&mut self, node: NodeId) {
+        self.tracks[node.0].join_by = None;
     }
 
-    pub(super) fn set_version(&mut self, i: NodeId, version: &str) {
-        version.clone_into(&mut self.tracks[i.0].version);
+    pub(super) fn set_version(&mut self, node: NodeId, version: &str) {
+        version.clone_into(&mut self.tracks[node.0].version);
     }
 
-    pub(super) fn mark_infra_error(&mut self, i: NodeId) {
-        self.tracks[i.0].has_infra_error = true;
+    pub(super) fn mark_infra_error(&mut self, node: NodeId) {
+        self.tracks[node.0].has_infra_error = true;
     }
 
     /// Records that two nodes have exchanged their validator keys, and updates the stored validator sets. The observer
@@ -320,15 +322,15 @@ impl Nodes {
 
     /// Returns the nodes that satisfy `filter`, without the services.
     pub(crate) fn ids_where(&self, filter: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        (0..self.node_count).map(NodeId).filter(|i| filter(*i)).collect()
+        (0..self.node_count).map(NodeId).filter(|node| filter(*node)).collect()
     }
 
     pub(crate) fn names<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<NodeName> {
-        nodes.into_iter().map(|i| self[*i].name.clone()).collect()
+        nodes.into_iter().map(|node| self[*node].name.clone()).collect()
     }
 
-    pub(crate) const fn is_service(&self, i: NodeId) -> bool {
-        i.0 >= self.node_count
+    pub(crate) const fn is_service(&self, node: NodeId) -> bool {
+        node.0 >= self.node_count
     }
 
     /// Returns the node that `record` describes; `None` if the record is not an observation of a node.
@@ -357,25 +359,25 @@ impl Nodes {
 
     /// Returns the nodes that are not part of the network yet: not started, or started late and still catching up.
     pub(crate) fn absent(&self) -> Vec<NodeId> {
-        self.ids_where(|i| self[i].is_absent())
+        self.ids_where(|node| self[node].is_absent())
     }
 
     /// Returns the nodes that wait for a `start` step.
     pub(super) fn not_started(&self) -> Vec<NodeId> {
-        self.ids_where(|i| self[i].awaits_start())
+        self.ids_where(|node| self[node].awaits_start())
     }
 
-    /// Whether a finding already reports an unexpected exit of node `i`, so that the judge no longer waits for the
+    /// Whether a finding already reports an unexpected exit of `node`, so that the judge no longer waits for the
     /// node.
-    pub(crate) fn has_crashed(&self, run: &Run, i: NodeId) -> bool {
-        self[i].process.crashed() && !run.is_disabled(Invariant::Restarts)
+    pub(crate) fn has_crashed(&self, run: &Run, node: NodeId) -> bool {
+        self[node].process.crashed() && !run.is_disabled(Invariant::Restarts)
     }
 
     /// Returns one of `nodes` whose process runs, was started at `since` or later, and has
     /// answered no status poll although the polls reach it.
     pub(crate) fn find_hung_at_start(&self, nodes: &[NodeId], since: Ms) -> Option<NodeId> {
-        nodes.iter().copied().find(|i| {
-            let node = &self[*i];
+        nodes.iter().copied().find(|node_id| {
+            let node = &self[*node_id];
             let started = node.process.started_at();
             let has_responded = node.polls.last().is_some_and(|last| last.sent > started);
             let keeps_failing = node.polls.rpc_failure().is_some_and(|streak| streak.last > started);
@@ -416,9 +418,9 @@ impl Nodes {
         join_list(self.tracks.iter().filter(|node| node.started).map(NodeTrack::describe))
     }
 
-    /// Returns `; invalid response from NODE: …` if node `i` gave one to its last `query`, and otherwise nothing.
-    pub(crate) fn describe_invalid_response(&self, i: NodeId, query: Query) -> String {
-        let node = &self[i];
+    /// Returns `; invalid response from NODE: …` if `node_id` gave one to its last `query`, and otherwise nothing.
+    pub(crate) fn describe_invalid_response(&self, node_id: NodeId, query: Query) -> String {
+        let node = &self[node_id];
         let detail = node.answers.invalid_responses().get(&query);
         detail.map_or_else(String::new, |detail| {
             format!("; invalid response from {}: {detail}", node.name)

@@ -11,13 +11,13 @@ use crate::view::nodes::polls::MAX_GAP;
 use crate::view::nodes::process::describe_exit;
 
 impl View {
-    /// Records that a process of node `i` started or exited, or that the node's data was deleted or corrupted.
-    pub(super) fn on_node_event(&mut self, i: NodeId, event: &NodeEvent) {
+    /// Records that a process of `node` started or exited, or that the node's data was deleted or corrupted.
+    pub(super) fn on_node_event(&mut self, node: NodeId, event: &NodeEvent) {
         let now = self.run.now();
         match event {
             NodeEvent::Started {
                 component, generation, ..
-            } => self.on_process_started(i, component, *generation),
+            } => self.on_process_started(node, component, *generation),
             NodeEvent::Exited {
                 requested,
                 component,
@@ -27,93 +27,93 @@ impl View {
                 cause,
                 ..
             } => {
-                let last = self.nodes[i].polls().last();
+                let last = self.nodes[node].polls().last();
                 let was_observed = last.is_none_or(|last| now.since(last.sent) <= MAX_GAP);
-                self.nodes.process_mut(i).on_exited(now, was_observed);
+                self.nodes.process_mut(node).on_exited(now, was_observed);
                 if *code != Some(0) && self.run.plan().network.may_lose_blocks() {
-                    self.nodes.data_mut(i).lower_floor(now, 0);
+                    self.nodes.data_mut(node).lower_floor(now, 0);
                 }
                 if *requested {
-                    self.on_requested_exit(i, component);
+                    self.on_requested_exit(node, component);
                 } else {
                     let exit = describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);
-                    self.nodes.process_mut(i).set_exit(exit.clone(), *code);
-                    self.on_unrequested_exit(i, component, &exit);
+                    self.nodes.process_mut(node).set_exit(exit.clone(), *code);
+                    self.on_unrequested_exit(node, component, &exit);
                 }
             }
             NodeEvent::Wiped => {
-                self.on_data_lost(i);
-                self.txs.mark_wiped(&self.faults, i);
+                self.on_data_lost(node);
+                self.txs.mark_wiped(&self.faults, node);
             }
             NodeEvent::Damaged { .. } => {
-                self.on_data_lost(i);
-                self.nodes.data_mut(i).mark_corrupted();
+                self.on_data_lost(node);
+                self.nodes.data_mut(node).mark_corrupted();
             }
         }
     }
 
-    fn on_data_lost(&mut self, i: NodeId) {
-        let data = self.nodes.data_mut(i);
+    fn on_data_lost(&mut self, node: NodeId) {
+        let data = self.nodes.data_mut(node);
         data.lower_floor(self.run.now(), 0);
         data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));
     }
 
-    fn on_unrequested_exit(&mut self, i: NodeId, component: &str, exit: &str) {
-        if self.nodes[i].is_twin() {
-            self.change = Some(Change::UnexpectedExit(i));
+    fn on_unrequested_exit(&mut self, node: NodeId, component: &str, exit: &str) {
+        if self.nodes[node].is_twin() {
+            self.change = Some(Change::UnexpectedExit(node));
             return;
         }
-        self.attribute_configured_halt(i);
-        let batch = self.upgrades.find_batch_for_exit(&self.run, &self.faults, i, exit);
+        self.attribute_configured_halt(node);
+        let batch = self.upgrades.find_batch_for_exit(&self.run, &self.faults, node, exit);
         self.faults.mark_started(&self.run, batch.as_slice());
-        if self.exemptions().of_exit(i, Some(component)).is_some() {
+        if self.exemptions().of_exit(node, Some(component)).is_some() {
             return;
         }
-        let process = self.nodes.process_mut(i);
+        let process = self.nodes.process_mut(node);
         process.count_unexpected_restart();
         process.mark_crashed();
-        self.change = Some(Change::UnexpectedExit(i));
+        self.change = Some(Change::UnexpectedExit(node));
     }
 
-    fn on_process_started(&mut self, i: NodeId, component: &str, generation: u32) {
-        self.txs.mark_stale(i);
-        self.faults.record_restart(&self.run, i);
-        let node = &self.nodes[i];
+    fn on_process_started(&mut self, node_id: NodeId, component: &str, generation: u32) {
+        self.txs.mark_stale(node_id);
+        self.faults.record_restart(&self.run, node_id);
+        let node = &self.nodes[node_id];
         let starts_node = |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(node.name()));
         let by_step = self.steps.running_actions(&self.run).any(starts_node);
         let is_expected = generation < 2
             || by_step
-            || self.exemptions().of_restart(i).is_some()
+            || self.exemptions().of_restart(node_id).is_some()
             || !self.chain.is_past_startup(&self.run, &self.nodes);
         // The crash already has a finding.
         let is_new = !is_expected && !node.process().crashed();
-        let joins = !self.nodes.is_service(i) && !node.is_twin() && (!node.started() || by_step);
+        let joins = !self.nodes.is_service(node_id) && !node.is_twin() && (!node.started() || by_step);
         let height = self
             .run
             .ready()
             .map_or(0, |_| self.chain.highest_possible_height(&self.run));
 
         self.nodes
-            .process_mut(i)
+            .process_mut(node_id)
             .on_started(self.run.now(), height, component, generation);
-        self.nodes.data_mut(i).on_process_started();
+        self.nodes.data_mut(node_id).on_process_started();
         if joins {
-            self.nodes.begin_joining(&self.run, i);
+            self.nodes.begin_joining(&self.run, node_id);
             self.upgrades.update_mixed_periods(&self.run, &self.nodes);
         }
         if is_new {
-            self.nodes.process_mut(i).count_unexpected_restart();
-            self.change = Some(Change::UnexpectedRestart(i, generation));
+            self.nodes.process_mut(node_id).count_unexpected_restart();
+            self.change = Some(Change::UnexpectedRestart(node_id, generation));
         }
     }
 
-    /// Handles an exit of a component of node `i` that trialnet caused.
-    fn on_requested_exit(&mut self, i: NodeId, component: &str) {
-        self.nodes.process_mut(i).forget_restarts(|other| other == component);
-        if self.exemptions().of_restart(i).is_some() || self.run.ready().is_none() || self.run.interrupted() {
+    /// Handles an exit of a component of `node` that trialnet caused.
+    fn on_requested_exit(&mut self, node: NodeId, component: &str) {
+        self.nodes.process_mut(node).forget_restarts(|other| other == component);
+        if self.exemptions().of_restart(node).is_some() || self.run.ready().is_none() || self.run.interrupted() {
             return;
         }
-        self.nodes.process_mut(i).mark_crashed();
-        self.change = Some(Change::UntargetedStop(i));
+        self.nodes.process_mut(node).mark_crashed();
+        self.change = Some(Change::UntargetedStop(node));
     }
 }

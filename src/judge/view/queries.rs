@@ -23,7 +23,10 @@ impl View {
     #[must_use]
     pub fn knows_branch(&self, node: &str, height: u64) -> bool {
         !self.run.plan().network.records_branches()
-            || self.nodes.id_of(node).is_some_and(|i| self.branches.tip(i) >= height)
+            || self
+                .nodes
+                .id_of(node)
+                .is_some_and(|node_id| self.branches.tip(node_id) >= height)
     }
 
     /// Returns the responding node with the greatest height; `None` if all that respond lag behind the chain.
@@ -56,8 +59,9 @@ impl View {
     /// Returns whether `node` is at most one block from the upgrade at `height`, or has logged its halt there.
     #[must_use]
     pub fn has_reached_upgrade(&self, node: &str, height: u64) -> bool {
-        let has_reached = |i: NodeId| {
-            self.nodes[i].polls().max_height() + 1 >= height || self.upgrade_halts().has_logged_halt(i, height)
+        let has_reached = |node_id: NodeId| {
+            self.nodes[node_id].polls().max_height() + 1 >= height
+                || self.upgrade_halts().has_logged_halt(node_id, height)
         };
         self.nodes.id_of(node).is_some_and(has_reached)
     }
@@ -189,7 +193,7 @@ impl View {
     #[must_use]
     pub fn awaits_quorum(&self, node: &str) -> bool {
         let index = self.nodes.id_of(node);
-        index.is_some_and(|i| self.nodes[i].join_by().is_some() && self.calculator().awaits_quorum(i))
+        index.is_some_and(|node_id| self.nodes[node_id].join_by().is_some() && self.calculator().awaits_quorum(node_id))
     }
 
     /// Returns the height that a quorum of nodes has reached.
@@ -239,7 +243,7 @@ impl View {
     pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<NodeId> {
         let is_unresponsive = |node: &NodeTrack| node.polls().last().is_none() || node.polls().rpc_failure().is_some();
         self.nodes
-            .ids_where(|i| self.starts_with_network(i) && is_unresponsive(&self.nodes[i]))
+            .ids_where(|node_id| self.starts_with_network(node_id) && is_unresponsive(&self.nodes[node_id]))
     }
 
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
@@ -247,7 +251,7 @@ impl View {
     pub fn waiting_for_ready(&self) -> Option<String> {
         let missing = self.list_unresponsive_initial_nodes();
         if !missing.is_empty() {
-            let missing = join_list(missing.into_iter().map(|i| self.nodes[i].describe()));
+            let missing = join_list(missing.into_iter().map(|node| self.nodes[node].describe()));
             return Some(format!("responses from {missing}"));
         }
         if self.chain.quorum_height() == 0 {
@@ -256,7 +260,8 @@ impl View {
         // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
         let network = &self.run.plan().network;
         let first = self.run.plan().network.initial_height.unwrap_or(1);
-        let is_loading = |i: NodeId| self.starts_with_network(i) && self.nodes[i].polls().max_height() <= first;
+        let is_loading =
+            |node: NodeId| self.starts_with_network(node) && self.nodes[node].polls().max_height() <= first;
         (network.overrides.genesis_source.is_some() && !self.nodes.ids_where(is_loading).is_empty())
             .then(|| format!("the second block of every node; {}", self.nodes.describe_heights()))
     }
@@ -297,7 +302,7 @@ impl View {
     pub fn has_exited(&self, node: &str) -> bool {
         self.nodes
             .id_of(node)
-            .is_some_and(|i| self.nodes[i].process().alive() == Some(false))
+            .is_some_and(|node_id| self.nodes[node_id].process().alive() == Some(false))
     }
 
     /// Returns when a process of the node was last started.
@@ -311,7 +316,7 @@ impl View {
     pub fn has_run_since(&self, node: &str, height: u64) -> bool {
         self.nodes
             .id_of(node)
-            .is_some_and(|i| self.nodes[i].process().start_height() < height)
+            .is_some_and(|node_id| self.nodes[node_id].process().start_height() < height)
     }
 
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
@@ -320,7 +325,7 @@ impl View {
         let track = self
             .nodes
             .id_of(node)
-            .map(|i| &self.nodes[i])
+            .map(|node_id| &self.nodes[node_id])
             .filter(|track| track.is_responding());
         let sample = track.and_then(|track| track.sample_since(track.process().started_at()));
         sample.is_some_and(|sample| sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
@@ -329,11 +334,14 @@ impl View {
     /// Returns the highest height that is final on every responding node that is not catching up; 0 if there is none.
     #[must_use]
     pub fn lowest_final_height(&self) -> u64 {
-        let is_current = |i: NodeId| self.nodes[i].is_responding() && !self.is_catching_up(self.nodes[i].name());
-        let nodes = self.nodes.ids_where(|i| self.nodes[i].started() && is_current(i));
+        let is_current =
+            |node: NodeId| self.nodes[node].is_responding() && !self.is_catching_up(self.nodes[node].name());
+        let nodes = self
+            .nodes
+            .ids_where(|node| self.nodes[node].started() && is_current(node));
         nodes
             .into_iter()
-            .map(|i| self.chain.final_height_of(&self.nodes, i))
+            .map(|node| self.chain.final_height_of(&self.nodes, node))
             .min()
             .unwrap_or(0)
     }
@@ -341,10 +349,10 @@ impl View {
     /// Returns the running nodes that must follow the chain: all but twins, seed nodes and disconnected nodes.
     #[must_use]
     pub fn following_nodes(&self) -> Vec<NodeName> {
-        let is_running = |i: NodeId| self.nodes[i].started() && self.nodes[i].process().alive() != Some(false);
+        let is_running = |node: NodeId| self.nodes[node].started() && self.nodes[node].process().alive() != Some(false);
         let nodes = self
             .nodes
-            .ids_where(|i| is_running(i) && !self.quorum.liveness().disconnected.contains(&i));
+            .ids_where(|node| is_running(node) && !self.quorum.liveness().disconnected.contains(&node));
         self.nodes.names(&nodes)
     }
 

@@ -13,7 +13,7 @@ use crate::view::run::Run;
 
 /// The chain's height when a fault or a validator set change took effect, used to check that the chain then halts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CutBaseline {
+pub(crate) struct HaltBaseline {
     /// The end of the grace period after a loss of quorum, during which blocks already in progress may still be
     /// committed.
     pub(crate) from: Ms,
@@ -23,10 +23,10 @@ pub(crate) struct CutBaseline {
     pub(crate) growth: Option<(NodeId, u64, Ms)>,
 }
 
-impl CutBaseline {
+impl HaltBaseline {
     /// Records the height of a node. `slack` is the number of blocks that may have been in progress.
     ///
-    /// A response may reflect a later state than its send time, so it counts only if it arrived before the cut ended.
+    /// A response may reflect a later state than its send time, so it counts only if it arrived before the fault ended.
     pub(super) fn observe(&mut self, node: NodeId, sample: &Sample, slack: u64) {
         let &Sample { height, sent, .. } = sample;
         if sent <= self.from {
@@ -74,7 +74,7 @@ pub(crate) struct SafetyView {
     pub(super) absent: Vec<NodeId>,
     /// The voting powers at the last rebuild. A change triggers another rebuild.
     pub(super) powers: Vec<u64>,
-    pub(crate) cut: Option<CutBaseline>,
+    pub(crate) halt_baseline: Option<HaltBaseline>,
     /// The nodes that run in a connected group of nodes that has no quorum.
     pub(crate) minority: BTreeSet<NodeId>,
     /// The nodes whose processes are all stopped or paused.
@@ -107,9 +107,9 @@ impl Quorum {
         &self.safety
     }
 
-    /// Whether node `i` is connected to a quorum under all faults that may be in effect; always `true` for a service.
-    pub(crate) fn is_connected(&self, i: NodeId) -> bool {
-        !self.liveness.without_quorum.contains(&i)
+    /// Whether `node` is connected to a quorum under all faults that may be in effect; always `true` for a service.
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        !self.liveness.without_quorum.contains(&node)
     }
 
     /// Returns how long the chain may currently go without a block: `max_stall` plus an allowance for delayed links
@@ -118,12 +118,12 @@ impl Quorum {
         run.plan().invariants.max_stall + self.liveness.delay_allowance
     }
 
-    /// Counts a height from the grace period of the current cut as reached before the cut.
-    pub(super) fn raise_cut_base(&mut self, sample: &Sample) {
-        if let Some(cut) = &mut self.safety.cut
-            && sample.sent <= cut.from
+    /// Counts a height from the current grace period as reached before the quorum was lost.
+    pub(super) fn raise_halt_baseline(&mut self, sample: &Sample) {
+        if let Some(baseline) = &mut self.safety.halt_baseline
+            && sample.sent <= baseline.from
         {
-            cut.base = cut.base.max(sample.height);
+            baseline.base = baseline.base.max(sample.height);
         }
     }
 }

@@ -31,7 +31,7 @@ impl View {
         self.run.on_record(record, self.chain.quorum_height());
         if self.run.closed().is_none() {
             match observed {
-                Some(i) => self.observe_node(i, record),
+                Some(node) => self.observe_node(node, record),
                 None => self.observe_network(record),
             }
         }
@@ -40,25 +40,25 @@ impl View {
         self.refresh_quorum(observed.as_slice());
     }
 
-    /// Updates the state of node `i` from a record about it, such as a poll result or a process exit.
-    fn observe_node(&mut self, i: NodeId, record: &Record) {
-        self.nodes.on_answer(&self.run, i, record);
+    /// Updates the state of `node` from a record about it, such as a poll result or a process exit.
+    fn observe_node(&mut self, node: NodeId, record: &Record) {
+        self.nodes.on_answer(&self.run, node, record);
         match record {
-            Record::Sample(sample) => self.on_sample(i, sample),
+            Record::Sample(sample) => self.on_sample(node, sample),
             Record::RpcFailure {
                 sent, cause, detail, ..
-            } => self.on_rpc_failure(i, *sent, *cause, detail),
+            } => self.on_rpc_failure(node, *sent, *cause, detail),
             Record::Headers { headers, .. } => self.chain.on_headers(headers),
-            Record::Reorg { height, depth, .. } => self.on_reorg(i, *height, *depth),
+            Record::Reorg { height, depth, .. } => self.on_reorg(node, *height, *depth),
             Record::Branch { height, hashes, .. } => {
-                self.branches.on_blocks(&self.run, &self.nodes, i, *height, hashes);
+                self.branches.on_blocks(&self.run, &self.nodes, node, *height, hashes);
             }
-            Record::Validators { powers, .. } if !self.nodes[i].answers().zero_power() => {
-                self.on_validator_set(i, powers);
+            Record::Validators { powers, .. } if !self.nodes[node].answers().zero_power() => {
+                self.on_validator_set(node, powers);
             }
-            Record::Node { event, .. } => self.on_node_event(i, event),
-            Record::SyncHold { is_held, .. } => self.nodes.process_mut(i).on_sync_hold(self.run.now(), *is_held),
-            Record::Supervisor { responds, .. } => self.nodes.process_mut(i).on_supervisor_status(*responds),
+            Record::Node { event, .. } => self.on_node_event(node, event),
+            Record::SyncHold { is_held, .. } => self.nodes.process_mut(node).on_sync_hold(self.run.now(), *is_held),
+            Record::Supervisor { responds, .. } => self.nodes.process_mut(node).on_supervisor_status(*responds),
             _ => {}
         }
     }
@@ -98,9 +98,10 @@ impl View {
                 state,
             } => self.on_upgrade(id, node, (from, to), *rollback, state),
             Record::Membership { id, node, power, state } => {
-                if let (Some(i), MembershipState::InForce { height }) = (self.nodes.id_of(node), state) {
-                    let cut = self.faults.cut_baseline(&self.run, &self.chain);
-                    self.memberships.on_applied(&self.run, id, i, *power, *height, cut);
+                if let (Some(node_id), MembershipState::InForce { height }) = (self.nodes.id_of(node), state) {
+                    let baseline = self.faults.current_halt_baseline(&self.run, &self.chain);
+                    self.memberships
+                        .on_applied(&self.run, id, node_id, *power, *height, baseline);
                 }
             }
             _ => {}
@@ -137,11 +138,11 @@ impl View {
                 written,
                 ..
             } => {
-                if let Some(i) = self.nodes.id_of(node) {
+                if let Some(node_id) = self.nodes.id_of(node) {
                     self.logs
-                        .on_line(&self.run, i, pattern, line, written.unwrap_or(self.run.now()));
+                        .on_line(&self.run, node_id, pattern, line, written.unwrap_or(self.run.now()));
                     if self.run.closed().is_none() {
-                        self.attribute_configured_halt(i);
+                        self.attribute_configured_halt(node_id);
                     }
                 }
             }
@@ -153,57 +154,57 @@ impl View {
         }
     }
 
-    /// Records a successful status poll of node `i`: first for the node, then for the chain, whose heights the faults
+    /// Records a successful status poll of `node`: first for the node, then for the chain, whose heights the faults
     /// and the steps read.
-    fn on_sample(&mut self, i: NodeId, sample: &Sample) {
-        if !self.nodes.on_poll(&self.run, i, sample.sent) {
+    fn on_sample(&mut self, node: NodeId, sample: &Sample) {
+        if !self.nodes.on_poll(&self.run, node, sample.sent) {
             return;
         }
-        self.change = Some(Change::Sampled(i));
-        self.nodes.on_sample(i, sample);
-        self.update_floor(i, sample);
-        self.branches.on_sample(&self.run, i, sample);
+        self.change = Some(Change::Sampled(node));
+        self.nodes.on_sample(node, sample);
+        self.update_floor(node, sample);
+        self.branches.on_sample(&self.run, node, sample);
 
-        self.chain.on_sample(&self.run, &self.nodes, &self.quorum, i, sample);
+        self.chain.on_sample(&self.run, &self.nodes, &self.quorum, node, sample);
         self.attribute_plan_halts();
 
         let slack = in_flight_blocks(self.chain.net());
-        self.faults.observe_cuts(&self.run, i, sample, slack);
-        self.memberships.observe_cuts(i, sample, slack);
-        self.quorum.raise_cut_base(sample);
+        self.faults.observe_cuts(&self.run, node, sample, slack);
+        self.memberships.observe_cuts(node, sample, slack);
+        self.quorum.raise_halt_baseline(sample);
         self.faults.count_blocks(&self.run, &self.chain, sample);
         self.scopes
             .count_blocks(&self.run, &self.chain, &self.faults, &self.steps);
-        self.track_recovery(i, sample);
+        self.track_recovery(node, sample);
     }
 
-    /// Updates the height below which node `i` must not fall.
-    fn update_floor(&mut self, i: NodeId, sample: &Sample) {
-        if sample.height < self.nodes[i].data().floor()
-            && let Some(kept) = self.faults.regression_floor(&self.run, i)
+    /// Updates the height below which `node` must not fall.
+    fn update_floor(&mut self, node: NodeId, sample: &Sample) {
+        if sample.height < self.nodes[node].data().floor()
+            && let Some(kept) = self.faults.regression_floor(&self.run, node)
         {
             // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
-            let data = self.nodes.data_mut(i);
+            let data = self.nodes.data_mut(node);
             data.lower_floor(sample.sent, kept);
             data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));
         }
         // A node disconnects its new blocks before it connects those of another branch, but keeps the older ones.
         if self.exemptions().of_separation().is_none() {
-            self.nodes.data_mut(i).raise_floor(sample);
+            self.nodes.data_mut(node).raise_floor(sample);
         }
     }
 
-    /// Uses a status poll of node `i` to track whether the node has caught up. A node must catch up after a late start,
+    /// Uses a status poll of `node` to track whether the node has caught up. A node must catch up after a late start,
     /// after a fault is reverted, and after the last step.
-    fn track_recovery(&mut self, i: NodeId, sample: &Sample) {
+    fn track_recovery(&mut self, node: NodeId, sample: &Sample) {
         let &Sample { height, sent, .. } = sample;
         let is_near = self.chain.quorum_height().saturating_sub(height) <= self.run.plan().invariants.max_lag;
-        let is_at_idle_tip = self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, i);
+        let is_at_idle_tip = self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, node);
         let has_passed = |mark: u64| is_at_idle_tip || height > mark && is_near;
         if self.chain.has_joined(&self.run, height) {
-            self.nodes.end_joining(i);
+            self.nodes.end_joining(node);
         }
-        self.settle.count_poll(&self.run, i, sent, has_passed);
+        self.settle.count_poll(&self.run, node, sent, has_passed);
         for fault in self.faults.ids_where(|tracked| tracked.awaited_catch_up().is_some()) {
             let Some(catch_up) = self.faults[fault]
                 .catch_up()
@@ -214,23 +215,23 @@ impl View {
             let mark = catch_up.mark();
             // Votes from before the revert can still finalize older blocks.
             let finalizes = !self.quorum.liveness().recovery_needs_finality || sample.finalized > Some(mark);
-            self.faults.count_poll(fault, i, finalizes && has_passed(mark));
+            self.faults.count_poll(fault, node, finalizes && has_passed(mark));
             if self.recovery().unrecovered_nodes(fault).is_empty() && !self.recovery().must_recover(fault).is_empty() {
                 self.faults.mark_recovered(fault, sent);
             }
         }
     }
 
-    fn on_rpc_failure(&mut self, i: NodeId, sent: Ms, cause: RpcFailure, detail: &str) {
-        if self.calculator().awaits_quorum(i) {
-            self.nodes.begin_joining(&self.run, i);
+    fn on_rpc_failure(&mut self, node: NodeId, sent: Ms, cause: RpcFailure, detail: &str) {
+        if self.calculator().awaits_quorum(node) {
+            self.nodes.begin_joining(&self.run, node);
         }
-        let is_expected = self.exemptions().of_rpc(i).is_some() || self.run.infra_lost();
-        if !self.nodes.on_poll(&self.run, i, sent) {
+        let is_expected = self.exemptions().of_rpc(node).is_some() || self.run.infra_lost();
+        if !self.nodes.on_poll(&self.run, node, sent) {
             return;
         }
         self.nodes
-            .on_rpc_failure(&self.run, i, sent, (cause, detail), is_expected);
+            .on_rpc_failure(&self.run, node, sent, (cause, detail), is_expected);
         if let Some(outage) = find_excess_outage(&self.run, &self.nodes, &self.faults) {
             // The chain is not to blame if it loses its quorum now.
             self.faults.lift_max_unavailable(outage.step);
@@ -238,16 +239,16 @@ impl View {
         }
     }
 
-    /// Records that node `i` has replaced `depth` blocks, from `height` on.
-    fn on_reorg(&mut self, i: NodeId, height: u64, depth: u64) {
-        self.branches.on_reorg(i, depth);
-        if self.exemptions().of_divergence(i).is_some() && depth > self.chain.finality_depth() {
+    /// Records that `node` has replaced `depth` blocks, from `height` on.
+    fn on_reorg(&mut self, node: NodeId, height: u64, depth: u64) {
+        self.branches.on_reorg(node, depth);
+        if self.exemptions().of_divergence(node).is_some() && depth > self.chain.finality_depth() {
             // The abandoned branch may have held transactions with enough confirmations.
-            self.nodes.data_mut(i).mark_lost_up_to(height.saturating_add(depth));
+            self.nodes.data_mut(node).mark_lost_up_to(height.saturating_add(depth));
         }
     }
 
-    fn on_validator_set(&mut self, i: NodeId, powers: &BTreeMap<String, u64>) {
+    fn on_validator_set(&mut self, node: NodeId, powers: &BTreeMap<String, u64>) {
         // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
         if self.run.plan().network.knows_keys() {
             self.chain.update_powers(&self.run, &self.nodes, &self.quorum);
@@ -255,7 +256,7 @@ impl View {
         if self.has_power_mismatch || self.run.interrupted() {
             return;
         }
-        if let Some(mismatch) = find_power_mismatch(&self.run, &self.nodes, &self.chain, i, powers) {
+        if let Some(mismatch) = find_power_mismatch(&self.run, &self.nodes, &self.chain, node, powers) {
             self.has_power_mismatch = true;
             self.on_infra_error(mismatch.node());
             self.change = Some(Change::PowerMismatch(mismatch));
@@ -294,16 +295,16 @@ impl View {
         let tracked = &self.faults[fault];
         if state == FaultState::Planned {
             // An earlier restart is irrelevant to this fault.
-            for &i in tracked.targets().iter() {
-                let process = self.nodes.process_mut(i);
+            for &node in tracked.targets().iter() {
+                let process = self.nodes.process_mut(node);
                 process.forget_restarts(|component| tracked.terminates_once(component));
             }
         }
         if state == FaultState::RevertVerified {
             self.settle.restart(&self.run, &self.chain);
             if let Some(version) = tracked.rolled_out_version(self.run.plan()) {
-                for &i in tracked.targets().iter() {
-                    self.nodes.set_version(i, version);
+                for &node in tracked.targets().iter() {
+                    self.nodes.set_version(node, version);
                 }
                 self.upgrades.on_rollout(&self.run, &self.nodes);
             }
@@ -312,20 +313,20 @@ impl View {
 
     /// Processes the progress of a node's upgrade.
     fn on_upgrade(&mut self, id: &str, node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) {
-        let (Some(step), Some(i)) = (self.run.upgrade_step(id), self.nodes.id_of(node)) else {
+        let (Some(step), Some(node_id)) = (self.run.upgrade_step(id), self.nodes.id_of(node)) else {
             return;
         };
         if *state == UpgradeState::Begun {
             self.upgrades
-                .begin(&self.run, &self.nodes, step, i, (from, to), rollback);
+                .begin(&self.run, &self.nodes, step, node_id, (from, to), rollback);
         }
-        let Some(at) = self.upgrades.last_upgrade(step, i, rollback) else {
+        let Some(at) = self.upgrades.last_upgrade(step, node_id, rollback) else {
             return;
         };
         self.upgrades.record_progress(&self.run, &self.nodes, at, state);
         match state {
             UpgradeState::Replaced => {
-                self.nodes.set_version(i, to);
+                self.nodes.set_version(node_id, to);
                 self.upgrades.update_mixed_periods(&self.run, &self.nodes);
                 if let Action::Upgrade(Upgrade { keys: Some(keys), .. }) = &self.run.plan().steps[step].action
                     && keys.to == node
@@ -335,7 +336,7 @@ impl View {
                 }
             }
             UpgradeState::Gated { .. } => {
-                for batch in self.faults.batches_of(&self.run, step, i, rollback) {
+                for batch in self.faults.batches_of(&self.run, step, node_id, rollback) {
                     if self
                         .upgrades
                         .have_passed_gate(step, self.faults[batch].targets(), rollback)
@@ -344,15 +345,15 @@ impl View {
                     }
                 }
             }
-            UpgradeState::Failed { .. } => self.faults.fail_batches(&self.run, step, i, rollback),
+            UpgradeState::Failed { .. } => self.faults.fail_batches(&self.run, step, node_id, rollback),
             _ => {}
         }
     }
 
-    /// If node `i` has halted at its configured halt height, marks the node's upgrade as begun, so that the halt is not
+    /// If `node` has halted at its configured halt height, marks the node's upgrade as begun, so that the halt is not
     /// reported as a crash or a stall. A node may reach the halt height before the `upgrade` step starts.
-    pub(super) fn attribute_configured_halt(&mut self, i: NodeId) {
-        let name = self.nodes[i].name();
+    pub(super) fn attribute_configured_halt(&mut self, node: NodeId) {
+        let name = self.nodes[node].name();
         let upgrades = self.run.plan().upgrades().map(|(_, upgrade)| upgrade);
         let halts_at = |height| self.upgrade_halts().check_configured_halt(name, height) == HaltStatus::Halted;
         let halting = upgrades.filter(|upgrade| upgrade.halt.is_some_and(halts_at));
@@ -370,8 +371,8 @@ impl View {
     }
 
     fn on_infra_error(&mut self, node: Option<NodeId>) {
-        if let Some(i) = node {
-            self.nodes.mark_infra_error(i);
+        if let Some(node_id) = node {
+            self.nodes.mark_infra_error(node_id);
         }
         // The component that maintained a fault may have released it.
         self.faults.mark_ending(&self.run, |_| true);
@@ -379,10 +380,10 @@ impl View {
 
     /// Ends the time to catch up of the nodes whose deadline has passed, and returns them.
     fn expire_joining(&mut self) -> Vec<NodeId> {
-        let is_late = |i: &NodeId| self.nodes[*i].join_by().is_some_and(|by| self.run.now() > by);
+        let is_late = |node: &NodeId| self.nodes[*node].join_by().is_some_and(|by| self.run.now() > by);
         let late: Vec<NodeId> = self.quorum.liveness().absent.iter().copied().filter(is_late).collect();
-        for &i in &late {
-            self.nodes.end_joining(i);
+        for &node in &late {
+            self.nodes.end_joining(node);
         }
         late
     }

@@ -7,13 +7,13 @@ use trialnet_model::{Impact, Invariant, NodeName};
 
 use crate::text::join_list;
 use crate::view::branches::Branches;
-use crate::view::calculator::Calculator;
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
 use crate::view::nodes::{NodeId, NodeTrack, Nodes};
 use crate::view::quorum::Quorum;
+use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::run::Run;
 use crate::view::settle::{Settle, Settling};
 use crate::view::signatures::Signatures;
@@ -40,7 +40,7 @@ pub(crate) struct RecoveryStatus<'a> {
     pub(super) branches: &'a Branches,
     pub(super) signatures: &'a Signatures,
     pub(super) settle: &'a Settle,
-    pub(super) calculator: Calculator<'a>,
+    pub(super) calculator: QuorumCalculator<'a>,
 }
 
 impl RecoveryStatus<'_> {
@@ -61,21 +61,29 @@ impl RecoveryStatus<'_> {
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
             let by = |other: &FaultTrack| other.id() != fault && holds(other);
-            let is_cut_off = tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
+            let is_halt_baseline_off =
+                tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
             // A fault on a seed node ends only when that node has recovered.
             let is_awaited =
                 !tracked.impact().partitions && self.run.plan().network.discovery.seed_nodes().contains(&node.index());
-            is_cut_off && !is_awaited || self.faults.iter().any(by)
+            is_halt_baseline_off && !is_awaited || self.faults.iter().any(by)
         };
         if tracked.impact().partitions {
-            return self.nodes.ids_where(|i| self.nodes[i].started() && !is_held_down(&i));
+            return self
+                .nodes
+                .ids_where(|node_id| self.nodes[node_id].started() && !is_held_down(&node_id));
         }
         let affected = tracked.targets().iter().chain(tracked.dependents());
-        let awaited: Vec<NodeId> = affected.copied().filter(|i| !self.nodes[*i].is_twin()).collect();
+        let awaited: Vec<NodeId> = affected
+            .copied()
+            .filter(|node_id| !self.nodes[*node_id].is_twin())
+            .collect();
         // A twin need not recover, so a fault on twins alone ends with the progress of the other nodes.
         match awaited.is_empty() && !tracked.targets().is_empty() {
-            true => self.nodes.ids_where(|i| self.nodes[i].started() && !is_held_down(&i)),
-            false => awaited.into_iter().filter(|i| !is_held_down(i)).collect(),
+            true => self
+                .nodes
+                .ids_where(|node_id| self.nodes[node_id].started() && !is_held_down(&node_id)),
+            false => awaited.into_iter().filter(|node_id| !is_held_down(node_id)).collect(),
         }
     }
 
@@ -99,67 +107,68 @@ impl RecoveryStatus<'_> {
         self.run.plan().network.consensus.can_diverge() && self.run.is_disabled(Invariant::MaxStall)
     }
 
-    /// Describes why node `i` is not known to share the first block above `mark` with the other nodes or, if there is
+    /// Describes why `node` is not known to share the first block above `mark` with the other nodes or, if there is
     /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
-    fn describe_divergence(&self, i: NodeId, mark: u64) -> Option<String> {
+    fn describe_divergence(&self, node: NodeId, mark: u64) -> Option<String> {
         let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact().cuts_links;
         if !self.run.plan().network.records_branches() || self.faults.iter().any(separates) {
             return None;
         }
-        let name = self.nodes[i].name();
+        let name = self.nodes[node].name();
         let limit = mark.saturating_add(1);
-        if let Some((other, height)) = self.branches.find_rival(self.nodes, i, limit) {
+        if let Some((other, height)) = self.branches.find_rival(self.nodes, node, limit) {
             return Some(format!(
                 "{name} is on another branch than {} from height {height} on",
                 self.nodes[other].name()
             ));
         }
-        let needed = self.nodes[i].height()?.min(limit);
-        (self.branches.tip(i) < needed).then(|| format!("{name} has not returned its block {needed}"))
+        let needed = self.nodes[node].height()?.min(limit);
+        (self.branches.tip(node) < needed).then(|| format!("{name} has not returned its block {needed}"))
     }
 
-    /// Describes why the records cannot show whether node `i` would join the winning branch, if they cannot.
-    pub(crate) fn explain_undecided_branch(&self, i: NodeId) -> Option<String> {
-        if self.has_unread_branch(i) {
+    /// Describes why the records cannot show whether `node_id` would join the winning branch, if they cannot.
+    pub(crate) fn explain_undecided_branch(&self, node_id: NodeId) -> Option<String> {
+        if self.has_unread_branch(node_id) {
             return Some(format!(
                 "trialnet could not read the latest blocks of {}",
-                self.nodes[i].name()
+                self.nodes[node_id].name()
             ));
         }
-        self.branches.find_rival(self.nodes, i, u64::MAX)?;
+        self.branches.find_rival(self.nodes, node_id, u64::MAX)?;
         // A node keeps the branch that it saw first until another one is longer.
-        let is_as_long = |node: &NodeTrack| !node.is_responding() || node.height() == self.nodes[i].height();
-        (self.may_idle() && self.nodes[i].is_responding() && self.nodes.chain_nodes().iter().all(is_as_long))
+        let is_as_long = |node: &NodeTrack| !node.is_responding() || node.height() == self.nodes[node_id].height();
+        (self.may_idle() && self.nodes[node_id].is_responding() && self.nodes.chain_nodes().iter().all(is_as_long))
             .then(|| "the branches are equally long; add a `mine` step, so that one of them wins".to_owned())
     }
 
-    /// Whether node `i` keeps up with the chain's height, but has not returned the blocks that show its branch.
-    fn has_unread_branch(&self, i: NodeId) -> bool {
+    /// Whether `node` keeps up with the chain's height, but has not returned the blocks that show its branch.
+    fn has_unread_branch(&self, node: NodeId) -> bool {
         // While blocks are mined, a poll of the height is ahead of the requests for blocks.
         let slack = if self.may_idle() { 0 } else { 2 };
         let is_unread = |height: u64| {
-            self.branches.tip(i).saturating_add(slack) < height
+            self.branches.tip(node).saturating_add(slack) < height
                 && height.saturating_add(slack) >= self.chain.quorum_height()
         };
         self.run.plan().network.records_branches()
-            && self.nodes[i].is_responding()
-            && self.nodes[i].height().is_some_and(is_unread)
+            && self.nodes[node].is_responding()
+            && self.nodes[node].height().is_some_and(is_unread)
     }
 
-    /// Whether node `i` is a validator that must still sign a block above `height` to count as recovered. The votes of
+    /// Whether `node` is a validator that must still sign a block above `height` to count as recovered. The votes of
     /// a validator that another fault slows down may always be too late for a block.
-    fn lacks_signature(&self, i: NodeId, height: u64) -> bool {
-        let slows = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(i);
-        let is_validator = self.chain.power(self.nodes, i) > 0;
-        is_validator && self.signatures.is_silent_above(i, height) && !self.faults.iter().any(slows)
+    fn lacks_signature(&self, node: NodeId, height: u64) -> bool {
+        let slows =
+            |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(node);
+        let is_validator = self.chain.power(self.nodes, node) > 0;
+        is_validator && self.signatures.is_silent_above(node, height) && !self.faults.iter().any(slows)
     }
 
-    /// If node `i` has caught up after a fault but has not signed since, returns the height above which it must sign.
-    pub(crate) fn awaited_signature(&self, i: NodeId) -> Option<u64> {
+    /// If `node` has caught up after a fault but has not signed since, returns the height above which it must sign.
+    pub(crate) fn awaited_signature(&self, node: NodeId) -> Option<u64> {
         self.faults.iter().find_map(|tracked| {
             let catch_up = tracked.awaited_catch_up()?;
-            let is_silent = catch_up.has_caught_up(i) && self.lacks_signature(i, catch_up.mark());
-            (is_silent && self.unrecovered_nodes(tracked.id()).contains(&i)).then_some(catch_up.mark())
+            let is_silent = catch_up.has_caught_up(node) && self.lacks_signature(node, catch_up.mark());
+            (is_silent && self.unrecovered_nodes(tracked.id()).contains(&node)).then_some(catch_up.mark())
         })
     }
 
@@ -170,10 +179,10 @@ impl RecoveryStatus<'_> {
             return String::new();
         };
         let mut silent = self.unrecovered_nodes(fault);
-        if let Some(divergence) = silent.iter().find_map(|i| self.describe_divergence(*i, height)) {
+        if let Some(divergence) = silent.iter().find_map(|node| self.describe_divergence(*node, height)) {
             return format!("; {divergence}");
         }
-        silent.retain(|i| self.awaited_signature(*i).is_some());
+        silent.retain(|node| self.awaited_signature(*node).is_some());
         if !silent.is_empty() {
             let names = join_list(self.nodes.names(&silent));
             format!("; {names} caught up, but signed no block above {height}")
@@ -198,7 +207,11 @@ impl RecoveryStatus<'_> {
         let q = self.chain.quorum_height();
         let lagging = if tracked.recovered().is_some() {
             // A node that caught up once may have stalled since.
-            tracked.targets().iter().copied().find(|i| !self.follows_quorum(*i))
+            tracked
+                .targets()
+                .iter()
+                .copied()
+                .find(|node_id| !self.follows_quorum(*node_id))
         } else {
             let returning = self.unrecovered_nodes(fault);
             returning.first().or(tracked.targets().first()).copied()
@@ -206,7 +219,7 @@ impl RecoveryStatus<'_> {
         match lagging {
             None if q >= goal => GateStatus::Passed(q),
             lagging => {
-                let name = lagging.map(|i| self.nodes[i].name().clone());
+                let name = lagging.map(|node_id| self.nodes[node_id].name().clone());
                 let heights = self.nodes.describe_heights();
                 let finality = self.describe_awaited_votes(fault);
                 GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
@@ -214,9 +227,9 @@ impl RecoveryStatus<'_> {
         }
     }
 
-    /// Whether node `i` responds, and is at most `max_lag` blocks behind the quorum.
-    pub(crate) fn follows_quorum(&self, i: NodeId) -> bool {
-        let (node, quorum) = (&self.nodes[i], self.chain.quorum_height());
+    /// Whether `node_id` responds, and is at most `max_lag` blocks behind the quorum.
+    pub(crate) fn follows_quorum(&self, node_id: NodeId) -> bool {
+        let (node, quorum) = (&self.nodes[node_id], self.chain.quorum_height());
         let is_near = |height| self.chain.blocks_behind(self.run, quorum, height) <= self.run.plan().invariants.max_lag;
         node.polls().rpc_failure().is_none() && node.height().is_some_and(is_near)
     }
@@ -235,19 +248,21 @@ impl RecoveryStatus<'_> {
         let remaining = self.faults.ids_where(FaultTrack::outlasts_run);
         let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
         let progress = |node: &NodeTrack| {
-            let i = node.id();
-            let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(i));
-            let is_up =
-                node.started() && !node.has_infra_error() && !self.nodes.has_crashed(self.run, i) && !is_held_down;
-            if required != ExpectedLiveness::MustProgress || !is_up || without_quorum.contains(&i) {
+            let node_id = node.id();
+            let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(node_id));
+            let is_up = node.started()
+                && !node.has_infra_error()
+                && !self.nodes.has_crashed(self.run, node_id)
+                && !is_held_down;
+            if required != ExpectedLiveness::MustProgress || !is_up || without_quorum.contains(&node_id) {
                 Settling::Exempt
-            } else if self.describe_divergence(i, mark).is_some() {
+            } else if self.describe_divergence(node_id, mark).is_some() {
                 Settling::Converging(mark)
-            } else if !catch_up.has_caught_up(i) {
+            } else if !catch_up.has_caught_up(node_id) {
                 Settling::CatchingUp(mark)
-            } else if let Some(height) = self.awaited_signature(i) {
+            } else if let Some(height) = self.awaited_signature(node_id) {
                 Settling::Signing(height)
-            } else if self.chain.final_height_of(self.nodes, i) < goal && !self.may_idle() {
+            } else if self.chain.final_height_of(self.nodes, node_id) < goal && !self.may_idle() {
                 Settling::Finalizing(goal)
             } else {
                 Settling::Done
@@ -257,21 +272,22 @@ impl RecoveryStatus<'_> {
         Some(nodes.map(|node| (node.id(), progress(node))).collect())
     }
 
-    /// Describes what the final recovery still needs from node `i`; `None` if it needs nothing.
-    pub(crate) fn describe_settling(&self, i: NodeId, state: Settling) -> Option<String> {
-        let node = &self.nodes[i];
+    /// Describes what the final recovery still needs from `node_id`; `None` if it needs nothing.
+    pub(crate) fn describe_settling(&self, node_id: NodeId, state: Settling) -> Option<String> {
+        let node = &self.nodes[node_id];
         match state {
             Settling::Exempt | Settling::Done => None,
-            Settling::Converging(mark) => {
-                Some(format!("the nodes to converge: {}", self.describe_divergence(i, mark)?))
-            }
+            Settling::Converging(mark) => Some(format!(
+                "the nodes to converge: {}",
+                self.describe_divergence(node_id, mark)?
+            )),
             Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
             Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
             Settling::Finalizing(goal) => Some(format!(
                 "{} to finalize height {goal} (it is at {})",
                 node.name(),
-                self.chain.final_height_of(self.nodes, i)
+                self.chain.final_height_of(self.nodes, node_id)
             )),
         }
     }

@@ -41,9 +41,9 @@ impl Signatures {
         }
     }
 
-    /// Whether the signers are known, and the key of node `i` has signed no block above `height`.
-    pub(super) fn is_silent_above(&self, i: NodeId, height: u64) -> bool {
-        self.is_followed && self.last_signed.get(&i) <= Some(&height)
+    /// Whether the signers are known, and the key of `node` has signed no block above `height`.
+    pub(super) fn is_silent_above(&self, node: NodeId, height: u64) -> bool {
+        self.is_followed && self.last_signed.get(&node) <= Some(&height)
     }
 
     /// Returns the last height whose signers are known, if reading them has fallen behind the chain.

@@ -64,9 +64,9 @@ impl StepTrack {
         &self.load
     }
 
-    /// For an `expect` step that has begun, returns the highest height that node `i` had then.
-    pub(crate) fn start_height_of(&self, i: NodeId) -> Option<u64> {
-        self.start_heights.get(i.index()).copied()
+    /// For an `expect` step that has begun, returns the highest height that `node` had then.
+    pub(crate) fn start_height_of(&self, node: NodeId) -> Option<u64> {
+        self.start_heights.get(node.index()).copied()
     }
 
     pub(crate) const fn is_running(&self) -> bool {
@@ -160,14 +160,14 @@ impl Steps {
         steps.filter_map(|(step, track)| track.is_running().then_some(&step.action))
     }
 
-    /// Returns a step that expects Kubernetes to refuse an eviction (`expect_blocked`), but may have evicted node `i`
+    /// Returns a step that expects Kubernetes to refuse an eviction (`expect_blocked`), but may have evicted `node`
     /// after all. That is possible while the step runs, and after it has failed.
-    pub(super) fn find_eviction(&self, run: &Run, nodes: &Nodes, i: NodeId) -> Option<usize> {
+    pub(super) fn find_eviction(&self, run: &Run, nodes: &Nodes, node: NodeId) -> Option<usize> {
         run.plan().steps.iter().position(|step| {
             let track = &self.tracks[step.index];
             let may_have_evicted = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
             may_have_evicted
-                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(nodes[i].name()))
+                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(nodes[node].name()))
         })
     }
 

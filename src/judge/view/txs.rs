@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::Ms;
 use trialnet_model::record::TxEvent;
 
+use crate::condition_state::ConditionState;
 use crate::text::join_list;
-use crate::truth::Truth;
 use crate::view::change::Change;
 use crate::view::faults::Faults;
 use crate::view::nodes::{NodeId, Nodes};
@@ -73,13 +73,13 @@ impl Txs {
         match event {
             TxEvent::Accepted { hash, .. } => {
                 tx.hash.clone_from(hash);
-                tx.late_nodes = nodes.ids_where(|i| !nodes[i].started());
+                tx.late_nodes = nodes.ids_where(|node_id| !nodes[node_id].started());
             }
             TxEvent::Refused { node, reason } => {
                 tx.refused = Some(format!("{node} rejected the transaction: {reason}"))
             }
             TxEvent::Committed { node, height, code } => {
-                let i = nodes.id_of(node)?;
+                let node_id = nodes.id_of(node)?;
                 let other = tx.committed.values().find(|known| **known != (*height, *code));
                 if let Some((at, with)) = other {
                     tx.conflict = Some(format!(
@@ -87,44 +87,44 @@ impl Txs {
                          code {with}"
                     ));
                 }
-                tx.committed.insert(i, (*height, *code));
-                tx.stale.remove(&i);
-                tx.lookup_errors.remove(&i);
+                tx.committed.insert(node_id, (*height, *code));
+                tx.stale.remove(&node_id);
+                tx.lookup_errors.remove(&node_id);
             }
             TxEvent::Failed { reason } => {
                 tx.failure = Some(format!("the transaction failed {reason}"));
             }
             TxEvent::Lookup { node, error } => {
-                let i = nodes.id_of(node)?;
+                let node_id = nodes.id_of(node)?;
                 match error {
-                    Some(error) => tx.lookup_errors.insert(i, error.clone()),
-                    None => tx.lookup_errors.remove(&i),
+                    Some(error) => tx.lookup_errors.insert(node_id, error.clone()),
+                    None => tx.lookup_errors.remove(&node_id),
                 };
             }
             TxEvent::Lost { node } => {
-                let i = nodes.id_of(node)?;
-                let (height, _) = tx.committed.remove(&i)?;
-                if nodes[i].data().floor() < height && nodes[i].data().wiped() > Ms(0) {
+                let node_id = nodes.id_of(node)?;
+                let (height, _) = tx.committed.remove(&node_id)?;
+                if nodes[node_id].data().floor() < height && nodes[node_id].data().wiped() > Ms(0) {
                     // The node was wiped and has not reached that height again.
                     return None;
                 }
-                return Some(Change::TxLost(i, height));
+                return Some(Change::TxLost(node_id, height));
             }
         }
         None
     }
 
-    /// Records that node `i` has restarted, so that it must confirm each transaction that it had reported as committed.
-    pub(super) fn mark_stale(&mut self, i: NodeId) {
-        for tx in self.by_id.values_mut().filter(|tx| tx.committed.contains_key(&i)) {
-            tx.stale.insert(i);
+    /// Records that `node` has restarted, so that it must confirm each transaction that it had reported as committed.
+    pub(super) fn mark_stale(&mut self, node: NodeId) {
+        for tx in self.by_id.values_mut().filter(|tx| tx.committed.contains_key(&node)) {
+            tx.stale.insert(node);
         }
     }
 
-    /// If a fault has deleted the data of node `i`, records that the node may be unable to report earlier transactions.
-    pub(super) fn mark_wiped(&mut self, faults: &Faults, i: NodeId) {
-        if (faults.iter()).any(|tracked| tracked.fault().wipe && tracked.is_declared() && tracked.applies_to(i)) {
-            self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(i));
+    /// If a fault has deleted the data of `node`, records that the node may be unable to report earlier transactions.
+    pub(super) fn mark_wiped(&mut self, faults: &Faults, node: NodeId) {
+        if (faults.iter()).any(|tracked| tracked.fault().wipe && tracked.is_declared() && tracked.applies_to(node)) {
+            self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(node));
         }
     }
 
@@ -134,19 +134,19 @@ impl Txs {
         tx.stale.contains(&nodes.id_of(node)?).then(|| tx.hash.clone())
     }
 
-    /// Returns whether node `i` has committed the transaction of the step `of`; `None` if its lookups fail.
-    pub(crate) fn check(&self, of: &str, i: NodeId) -> Option<Truth> {
+    /// Returns whether `node` has committed the transaction of the step `of`; `None` if its lookups fail.
+    pub(crate) fn check(&self, of: &str, node: NodeId) -> Option<ConditionState> {
         let Some(tx) = self.by_id.get(of) else {
-            return Some(Truth::Fails);
+            return Some(ConditionState::Fails);
         };
         if tx.refused.is_some() || tx.conflict.is_some() {
-            return Some(Truth::Impossible);
+            return Some(ConditionState::Impossible);
         }
-        match tx.committed.get(&i) {
-            Some((_, 1..)) => Some(Truth::Impossible),
-            _ if tx.lookup_errors.contains_key(&i) => None,
-            Some(_) if !tx.stale.contains(&i) => Some(Truth::Holds),
-            _ => Some(Truth::Fails),
+        match tx.committed.get(&node) {
+            Some((_, 1..)) => Some(ConditionState::Impossible),
+            _ if tx.lookup_errors.contains_key(&node) => None,
+            Some(_) if !tx.stale.contains(&node) => Some(ConditionState::Holds),
+            _ => Some(ConditionState::Fails),
         }
     }
 
@@ -157,14 +157,14 @@ impl Txs {
         if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()).or(tx.failure.as_ref()) {
             return wrong.clone();
         }
-        let named = listed.iter().map(|i| (i, nodes[*i].name()));
-        join_list(named.map(|(i, name)| match tx.committed.get(i) {
-            Some((_, 0)) if tx.stale.contains(i) => {
+        let named = listed.iter().map(|node| (node, nodes[*node].name()));
+        join_list(named.map(|(node, name)| match tx.committed.get(node) {
+            Some((_, 0)) if tx.stale.contains(node) => {
                 format!("{name}: committed earlier, unconfirmed since the node restarted")
             }
             Some((height, 0)) => format!("{name}: height {height}"),
             Some((height, code)) => format!("{name}: height {height}, code {code}"),
-            None if let Some(error) = tx.lookup_errors.get(i) => format!("{name}: the lookup failed: {error}"),
+            None if let Some(error) = tx.lookup_errors.get(node) => format!("{name}: the lookup failed: {error}"),
             None => format!("{name}: not committed"),
         }))
     }

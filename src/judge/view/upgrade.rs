@@ -40,18 +40,18 @@ struct NodeUpgrade {
 }
 
 impl Upgrades {
-    /// Records that a step begins to upgrade node `i`, or to roll it back, from one version to another.
+    /// Records that a step begins to upgrade `node_id`, or to roll it back, from one version to another.
     pub(super) fn begin(
         &mut self,
         run: &Run,
         nodes: &Nodes,
         step: usize,
-        i: NodeId,
+        node_id: NodeId,
         (from, to): (&str, &str),
         rollback: bool,
     ) {
         let report = MoveReport {
-            node: nodes[i].name().clone(),
+            node: nodes[node_id].name().clone(),
             from: from.to_owned(),
             to: to.to_owned(),
             rollback,
@@ -61,7 +61,7 @@ impl Upgrades {
         self.changes_versions = true;
         self.nodes.push(NodeUpgrade {
             step,
-            node: i,
+            node: node_id,
             begun: run.now(),
             report,
         });
@@ -133,15 +133,15 @@ impl Upgrades {
         }
     }
 
-    /// If `exit` shows that node `i` has synced to the height of an upgrade plan, returns the fault ID of the node's
+    /// If `exit` shows that `node` has synced to the height of an upgrade plan, returns the fault ID of the node's
     /// next upgrade, which accounts for the exit.
-    pub(super) fn find_batch_for_exit(&self, run: &Run, faults: &Faults, i: NodeId, exit: &str) -> Option<String> {
+    pub(super) fn find_batch_for_exit(&self, run: &Run, faults: &Faults, node: NodeId, exit: &str) -> Option<String> {
         if !self.reached.values().any(|height| run.reports_halt(exit, *height)) {
             return None;
         }
         let batches = run.plan().upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
         let mut tracks = batches.filter_map(|batch| faults.find(&batch.forward.id));
-        let next = tracks.find(|tracked| tracked.targets().contains(&i) && tracked.reverted().is_none())?;
+        let next = tracks.find(|tracked| tracked.targets().contains(&node) && tracked.reverted().is_none())?;
         Some(next.fault().id.clone())
     }
 
@@ -177,15 +177,15 @@ impl Upgrades {
         &self.reached
     }
 
-    /// Returns the step of the upgrade `id`, and when its latest upgrade or rollback of node `i` began.
-    pub(crate) fn begun(&self, run: &Run, id: &str, i: NodeId, rollback: bool) -> Option<(usize, Ms)> {
+    /// Returns the step of the upgrade `id`, and when its latest upgrade or rollback of `node` began.
+    pub(crate) fn begun(&self, run: &Run, id: &str, node: NodeId, rollback: bool) -> Option<(usize, Ms)> {
         let step = run.upgrade_step(id)?;
-        Some((step, self.nodes[self.last_upgrade(step, i, rollback)?].begun))
+        Some((step, self.nodes[self.last_upgrade(step, node, rollback)?].begun))
     }
 
-    /// Returns the index in `nodes` of the latest upgrade, or rollback, of node `i` in this step.
-    pub(super) fn last_upgrade(&self, step: usize, i: NodeId, rollback: bool) -> Option<usize> {
-        let matches = |entry: &NodeUpgrade| (entry.step, entry.node, entry.report.rollback) == (step, i, rollback);
+    /// Returns the index in `nodes` of the latest upgrade, or rollback, of `node` in this step.
+    pub(super) fn last_upgrade(&self, step: usize, node: NodeId, rollback: bool) -> Option<usize> {
+        let matches = |entry: &NodeUpgrade| (entry.step, entry.node, entry.report.rollback) == (step, node, rollback);
         self.nodes.iter().rposition(matches)
     }
 

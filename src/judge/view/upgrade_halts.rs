@@ -38,27 +38,29 @@ impl UpgradeHalts<'_> {
     /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code
     /// 0. Its last observed height before an exit may be up to `max_lag` lower, because polls can miss the last blocks.
     pub(crate) fn check_configured_halt(&self, node: &str, height: u64) -> HaltStatus {
-        let i = match self.nodes.id_of(node) {
-            Some(i) if self.has_logged_halt(i, height) => return HaltStatus::Halted,
-            Some(i) if self.nodes[i].process().alive() == Some(false) => i,
+        let node_id = match self.nodes.id_of(node) {
+            Some(node_id) if self.has_logged_halt(node_id, height) => return HaltStatus::Halted,
+            Some(node_id) if self.nodes[node_id].process().alive() == Some(false) => node_id,
             _ => return HaltStatus::Waiting,
         };
         let near = height.saturating_sub(self.run.plan().invariants.max_lag)..=height;
-        if self.nodes[i].process().exit_code() == Some(0) && near.contains(&self.nodes[i].polls().max_height()) {
+        if self.nodes[node_id].process().exit_code() == Some(0)
+            && near.contains(&self.nodes[node_id].polls().max_height())
+        {
             return HaltStatus::Halted;
         }
-        self.exit_status(i)
+        self.exit_status(node_id)
     }
 
     /// Whether `node` may be unable to reach `height`, its configured halt height, until its `peers` run again: one of
     /// them has exited there, and the node still responds with a lower height after the chain has stopped.
     pub(crate) fn is_left_behind(&self, node: &str, height: u64, peers: &[NodeName]) -> bool {
-        let Some(node) = self.nodes.id_of(node).map(|i| &self.nodes[i]) else {
+        let Some(node) = self.nodes.id_of(node).map(|node_id| &self.nodes[node_id]) else {
             return false;
         };
         let is_behind = |last: &Sample| last.height < height && self.has_chain_stopped(last.sent);
         let has_exited_at_halt = |peer: &NodeName| {
-            let has_exited = |i: NodeId| self.nodes[i].process().alive() == Some(false);
+            let has_exited = |node_id: NodeId| self.nodes[node_id].process().alive() == Some(false);
             self.nodes.id_of(peer).is_some_and(has_exited)
                 && self.check_configured_halt(peer, height) == HaltStatus::Halted
         };
@@ -70,10 +72,10 @@ impl UpgradeHalts<'_> {
         at.since(self.chain.max_grew()) >= MIN_HALT_TIME.max(Ms(3 * self.run.plan().network.block_time.0))
     }
 
-    /// Whether node `i` has logged that it refuses to execute the block at `height`. A node that does so in consensus
+    /// Whether `node` has logged that it refuses to execute the block at `height`. A node that does so in consensus
     /// keeps running. One that does so while it starts or syncs exits with an error, every time that it is started.
-    pub(super) fn has_logged_halt(&self, i: NodeId, height: u64) -> bool {
-        let mut lines = self.logs.last_matches(i).chain(self.nodes[i].process().exit());
+    pub(super) fn has_logged_halt(&self, node: NodeId, height: u64) -> bool {
+        let mut lines = self.logs.last_matches(node).chain(self.nodes[node].process().exit());
         lines.any(|line| self.run.reports_halt(line, height))
     }
 
@@ -83,9 +85,9 @@ impl UpgradeHalts<'_> {
         (configured.chain(self.upgrades.proposed_heights())).any(|height| self.run.reports_halt(line, height))
     }
 
-    /// Whether node `i` may have just halted for a proposal, in a plan that does not say how a node reports a halt. Its
+    /// Whether `node` may have just halted for a proposal, in a plan that does not say how a node reports a halt. Its
     /// last observed height may be up to `max_lag` lower, because polls can miss the last blocks.
-    pub(crate) fn may_halt_unrecognized(&self, i: NodeId) -> bool {
+    pub(crate) fn may_halt_unrecognized(&self, node: NodeId) -> bool {
         let has_messages = self
             .run
             .plan()
@@ -96,26 +98,28 @@ impl UpgradeHalts<'_> {
             && self
                 .upgrades
                 .proposed_heights()
-                .any(|height| near(height).contains(&self.nodes[i].polls().max_height()))
+                .any(|height| near(height).contains(&self.nodes[node].polls().max_height()))
     }
 
     /// Checks that `node` has halted at `height`, as an on-chain upgrade plan requires: it still responds, and the
     /// chain has not grown for `MIN_HALT_TIME`. A node that has exited must have logged the halt.
     pub(crate) fn check_plan_halt(&self, node: &str, height: u64) -> HaltStatus {
-        let Some(i) = self.nodes.id_of(node) else {
+        let Some(node_id) = self.nodes.id_of(node) else {
             return HaltStatus::Waiting;
         };
-        let node = &self.nodes[i];
+        let node = &self.nodes[node_id];
         let is_stable = |sent: Ms| node.polls().rpc_failure().is_none() && self.has_chain_stopped(sent);
         match node.polls().last() {
-            _ if node.process().alive() == Some(false) && self.has_logged_halt(i, height) => HaltStatus::Halted,
+            _ if node.process().alive() == Some(false) && self.has_logged_halt(node_id, height) => HaltStatus::Halted,
             // The rest of the chain has passed the upgrade.
             Some(last)
-                if last.height <= height && self.chain.quorum_height() > height && self.has_logged_halt(i, height) =>
+                if last.height <= height
+                    && self.chain.quorum_height() > height
+                    && self.has_logged_halt(node_id, height) =>
             {
                 HaltStatus::Halted
             }
-            _ if node.process().alive() == Some(false) => self.exit_status(i),
+            _ if node.process().alive() == Some(false) => self.exit_status(node_id),
             Some(last) if last.height > height => {
                 HaltStatus::Deviated(format!("the node continued to height {}", last.height))
             }
@@ -124,14 +128,17 @@ impl UpgradeHalts<'_> {
         }
     }
 
-    /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped node `i`, else
+    /// Classifies an exit that is not the expected upgrade halt: `Waiting` if a fault stopped `node`, else
     /// `Deviated`.
-    fn exit_status(&self, i: NodeId) -> HaltStatus {
-        if self.faults.is_held_down(i) {
+    fn exit_status(&self, node: NodeId) -> HaltStatus {
+        if self.faults.is_held_down(node) {
             return HaltStatus::Waiting;
         }
-        let exit = self.nodes[i].process().exit().unwrap_or("the process was terminated");
-        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[i].polls().max_height()))
+        let exit = self.nodes[node]
+            .process()
+            .exit()
+            .unwrap_or("the process was terminated");
+        HaltStatus::Deviated(format!("{exit}; last height {}", self.nodes[node].polls().max_height()))
     }
 
     /// Returns the upgrade height at which `node` has exited after a restart; `None` if it runs, or exited for another

@@ -163,7 +163,8 @@ where
     }
 }
 
-/// Resolves when a job's pod cannot run, does not start within `timeouts.start`, terminates, or is late with its result.
+/// Resolves when a job's pod cannot run, does not start within `timeouts.start`, terminates, or is late with its
+/// result.
 async fn wait_for_failure(
     env: &Environment,
     mut watcher: PodWatcher,

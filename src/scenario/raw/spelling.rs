@@ -15,8 +15,8 @@ const RENAMED: [(&str, &str, &str); 3] = [
 /// The value of the old key `down` that is now written by omitting `for`.
 const UNTIL_START: &str = "until-start";
 
-/// Words that are often guessed, as (guesses, the key that is meant, an example of it). An entry applies only in a table
-/// that has the key.
+/// Words that are often guessed, as (guesses, the key that is meant, an example of it). An entry applies only in a
+/// table that has the key.
 const GUESSES: &[(&[&str], &str, &str)] = &[
     (
         &["kill_pod", "delete_pod", "pod_kill", "delete"],

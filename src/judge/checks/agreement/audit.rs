@@ -75,16 +75,16 @@ pub(super) fn first_height(view: &View) -> u64 {
     network.initial_height.unwrap_or(observed).max(1)
 }
 
-/// Returns the highest final height for which node `i` can serve `query` now. A block is stored before it is executed,
+/// Returns the highest final height for which `node` can serve `query` now. A block is stored before it is executed,
 /// and a chain that halts for an upgrade never executes its last one.
-fn latest_height(view: &View, i: NodeId, query: Query) -> u64 {
-    let Some(last) = view.nodes[i].polls().last() else {
+fn latest_height(view: &View, node: NodeId, query: Query) -> u64 {
+    let Some(last) = view.nodes[node].polls().last() else {
         return 0;
     };
     let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
     view.chain
         .final_height(last.height)
-        .min(view.nodes[i].polls().finalized().unwrap_or(u64::MAX))
+        .min(view.nodes[node].polls().finalized().unwrap_or(u64::MAX))
         .min(executed)
 }
 
@@ -97,8 +97,8 @@ fn is_required(view: &View, query: Query) -> bool {
 }
 
 impl Audit {
-    pub(super) fn mark_read(&mut self, i: NodeId, query: Query, height: u64) {
-        let reported = self.reported.entry((i, query)).or_default();
+    pub(super) fn mark_read(&mut self, node: NodeId, query: Query, height: u64) {
+        let reported = self.reported.entry((node, query)).or_default();
         reported.ever.insert(height..=height);
         reported.unread_tips.clear();
         if self.last.is_some() {
@@ -106,19 +106,19 @@ impl Audit {
         }
     }
 
-    pub(super) fn mark_header_read(&mut self, view: &View, i: NodeId, header: &Header) {
-        self.mark_read(i, Query::Headers, header.height);
+    pub(super) fn mark_header_read(&mut self, view: &View, node: NodeId, header: &Header) {
+        self.mark_read(node, Query::Headers, header.height);
         if header.parent.is_empty() && header.height > first_height(view).max(view.chain.lowest_header().unwrap_or(0)) {
-            self.reported.entry((i, Query::Headers)).or_default().lacks_parent = true;
+            self.reported.entry((node, Query::Headers)).or_default().lacks_parent = true;
         }
     }
 
-    /// Notes the latest final height of node `i`, whose header the observer requests next.
-    pub(super) fn mark_tip(&mut self, view: &View, i: NodeId) {
-        let tip = latest_height(view, i, Query::Headers);
+    /// Notes the latest final height of `node`, whose header the observer requests next.
+    pub(super) fn mark_tip(&mut self, view: &View, node: NodeId) {
+        let tip = latest_height(view, node, Query::Headers);
         let Reported {
             unread_tips, withheld, ..
-        } = self.reported.entry((i, Query::Headers)).or_default();
+        } = self.reported.entry((node, Query::Headers)).or_default();
         if tip <= unread_tips.last().copied().unwrap_or(0) {
             return;
         }
@@ -128,8 +128,8 @@ impl Audit {
         }
     }
 
-    pub(super) fn mark_pruned(&mut self, i: NodeId, query: Query, below: u64) {
-        self.reported.entry((i, query)).or_default().pruned_below = below;
+    pub(super) fn mark_pruned(&mut self, node: NodeId, query: Query, below: u64) {
+        self.reported.entry((node, query)).or_default().pruned_below = below;
     }
 
     /// Fixes the heights to audit: those of the steps, and the later ones that all nodes have. A node that the
@@ -137,16 +137,16 @@ impl Audit {
     pub(super) fn begin(&mut self, view: &View) {
         let nodes = view
             .nodes
-            .ids_where(|i| view.faults.why_left_down(&view.nodes, i).is_none());
+            .ids_where(|node| view.faults.why_left_down(&view.nodes, node).is_none());
         let mut last = BTreeMap::new();
         for query in [Query::Headers, Query::AppState] {
-            let common = nodes.iter().map(|i| latest_height(view, *i, query)).min();
+            let common = nodes.iter().map(|node| latest_height(view, *node, query)).min();
             let goal = common.max(view.settle.goal()).unwrap_or(0);
-            for &i in &nodes {
-                let height = latest_height(view, i, query).min(goal);
+            for &node in &nodes {
+                let height = latest_height(view, node, query).min(goal);
                 if height >= first_height(view) {
-                    last.insert((i, query), height);
-                    self.reported.entry((i, query)).or_default();
+                    last.insert((node, query), height);
+                    self.reported.entry((node, query)).or_default();
                 }
             }
         }
@@ -163,14 +163,14 @@ impl Audit {
             let unread = self.reported[*key].unread_ranges(first_height(view), **last);
             unread.iter().all(|gap| gap.end() - gap.start() < MAX_UNREAD)
         };
-        let requests = audited.filter(is_feasible).map(|(&(i, query), &last)| {
-            let mut heights = self.unread(view, i, query, last);
-            heights.extend(self.not_reread(view, i, query, last));
-            if heights.is_empty() && !self.is_compared(conflicts, i, query) {
-                heights.insert(latest_height(view, i, query));
+        let requests = audited.filter(is_feasible).map(|(&(node_id, query), &last)| {
+            let mut heights = self.unread(view, node_id, query, last);
+            heights.extend(self.not_reread(view, node_id, query, last));
+            if heights.is_empty() && !self.is_compared(conflicts, node_id, query) {
+                heights.insert(latest_height(view, node_id, query));
             }
             AuditRequest {
-                node: view.nodes[i].name().clone(),
+                node: view.nodes[node_id].name().clone(),
                 query,
                 first: saved::audited_heights(view, query).fold(first_height(view), u64::min),
                 heights: heights.into_iter().collect(),
@@ -179,39 +179,39 @@ impl Audit {
         requests.filter(|request| !request.heights.is_empty()).collect()
     }
 
-    /// Returns the first heights up to `last` that node `i` must report and has never reported.
-    fn unread(&self, view: &View, i: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
-        let mut ranges = self.reported[&(i, query)].unread_ranges(first_height(view), last);
-        for skipped in self.skipped.of(i) {
+    /// Returns the first heights up to `last` that `node` must report and has never reported.
+    fn unread(&self, view: &View, node: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
+        let mut ranges = self.reported[&(node, query)].unread_ranges(first_height(view), last);
+        for skipped in self.skipped.of(node) {
             ranges.remove(skipped);
         }
         ranges.into_iter().flatten().take(MAX_REQUESTED).collect()
     }
 
-    /// Returns the heights of the sample that node `i` serves and has not reported during the audit.
-    fn not_reread(&self, view: &View, i: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
-        let reported = &self.reported[&(i, query)];
+    /// Returns the heights of the sample that `node` serves and has not reported during the audit.
+    fn not_reread(&self, view: &View, node: NodeId, query: Query, last: u64) -> BTreeSet<u64> {
+        let reported = &self.reported[&(node, query)];
         let mut heights = sample_heights(view, query, last);
         heights.extend(saved::audited_heights(view, query).filter(|height| *height <= last));
         heights.retain(|height| *height >= reported.pruned_below && !reported.in_audit.contains(height));
-        let skipped = self.skipped.of(i);
+        let skipped = self.skipped.of(node);
         heights.retain(|height| !skipped.contains(height));
         heights
     }
 
-    /// Whether a height from the end of the run was reported both by node `i` and by another one, or there is no other.
-    /// Without this, nodes that prune quickly could pass without any comparison.
-    fn is_compared(&self, conflicts: &Conflicts, i: NodeId, query: Query) -> bool {
+    /// Whether a height from the end of the run was reported both by `node_id` and by another one, or there is no
+    /// other. Without this, nodes that prune quickly could pass without any comparison.
+    fn is_compared(&self, conflicts: &Conflicts, node_id: NodeId, query: Query) -> bool {
         let others = self
             .last
             .iter()
             .flatten()
-            .filter(|((node, of), _)| *of == query && *node != i);
+            .filter(|((node, of), _)| *of == query && *node != node_id);
         let Some(highest) = others.map(|(_, last)| *last).max() else {
             return true;
         };
-        let own = self.last.as_ref().map_or(0, |last| last[&(i, query)]);
-        conflicts.table(query).is_compared_from(i, own.min(highest))
+        let own = self.last.as_ref().map_or(0, |last| last[&(node_id, query)]);
+        conflicts.table(query).is_compared_from(node_id, own.min(highest))
     }
 
     /// Returns the obligations of one of the invariants about final blocks.
@@ -228,11 +228,11 @@ impl Audit {
         let Some(audited) = &self.last else {
             return Obligations::new(check, Vec::new());
         };
-        let mut obligations = each_node(view, |i| match audited.get(&(i, query)) {
-            Some(last) => self.obligation_of(view, conflicts, invariant, (i, query), *last),
+        let mut obligations = each_node(view, |node| match audited.get(&(node, query)) {
+            Some(last) => self.obligation_of(view, conflicts, invariant, (node, query), *last),
             None => Obligation::Waived(
                 view.faults
-                    .why_left_down(&view.nodes, i)
+                    .why_left_down(&view.nodes, node)
                     .unwrap_or("it has no final block of this run".to_owned()),
             ),
         });
@@ -253,12 +253,12 @@ impl Audit {
         view: &View,
         conflicts: &Conflicts,
         invariant: Invariant,
-        (i, query): (NodeId, Query),
+        (node, query): (NodeId, Query),
         last: u64,
     ) -> Obligation {
-        let mut missing = self.unread(view, i, query, last);
+        let mut missing = self.unread(view, node, query, last);
         if matches!(invariant, Invariant::HashChange | Invariant::AppState) {
-            missing.extend(self.not_reread(view, i, query, last));
+            missing.extend(self.not_reread(view, node, query, last));
         }
         let is_unread = |(&(other, of), &last): (&(NodeId, Query), &u64)| {
             of == query && !self.unread(view, other, query, last).is_empty()
@@ -268,14 +268,14 @@ impl Audit {
                 "{} could not be read, starting at {first}",
                 trialnet_model::count(missing.len() as u64, "height")
             ),
-            None if let Some(id) = self.find_damage_like_pruning(view, i, query) => {
+            None if let Some(id) = self.find_damage_like_pruning(view, node, query) => {
                 format!("it lacks its oldest heights after \"{id}\", and no node without a disk fault prunes")
             }
-            None if invariant == Invariant::ParentLink && self.reported[&(i, query)].lacks_parent => {
+            None if invariant == Invariant::ParentLink && self.reported[&(node, query)].lacks_parent => {
                 "its headers lack the hash of their parent".to_owned()
             }
             None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
-                || self.is_compared(conflicts, i, query) =>
+                || self.is_compared(conflicts, node, query) =>
             {
                 return Obligation::Evaluated;
             }
@@ -288,13 +288,17 @@ impl Audit {
             }
             None => "no other node reported any of this node's last heights".to_owned(),
         };
-        let draft = missing_data_draft(view, query, observed + &view.nodes.describe_invalid_response(i, query));
-        Obligation::unchecked(draft.on_node(i).at_height(missing.first().copied()))
+        let draft = missing_data_draft(
+            view,
+            query,
+            observed + &view.nodes.describe_invalid_response(node, query),
+        );
+        Obligation::unchecked(draft.on_node(node).at_height(missing.first().copied()))
     }
 
-    /// Returns the ID of a disk fault that may have damaged the heights which node `i` seems to have pruned. The two
+    /// Returns the ID of a disk fault that may have damaged the heights which `node_id` seems to have pruned. The two
     /// look alike, so only a node without such a fault shows that the chain prunes.
-    fn find_damage_like_pruning<'a>(&self, view: &'a View, i: NodeId, query: Query) -> Option<&'a str> {
+    fn find_damage_like_pruning<'a>(&self, view: &'a View, node_id: NodeId, query: Query) -> Option<&'a str> {
         let has_pruned = |node: NodeId| {
             let reported = self.reported.get(&(node, query));
             reported.is_some_and(|reported| reported.pruned_below > first_height(view))
@@ -305,7 +309,7 @@ impl Audit {
                 loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
             })
         };
-        let damage = find_damage(i).filter(|_| has_pruned(i))?;
+        let damage = find_damage(node_id).filter(|_| has_pruned(node_id))?;
         let undamaged = view.nodes.ids_where(|other| find_damage(other).is_none());
         let is_alone = !undamaged.is_empty() && !undamaged.into_iter().any(has_pruned);
         is_alone.then_some(&damage.fault().id)
@@ -331,9 +335,10 @@ impl Audit {
             .filter(|(_, below)| *below > first)
             .collect();
         if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
-            let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(i, _)| i)), 2);
+            let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(node, _)| node)), 2);
             let pruned = first..=last.min(below - 1);
-            let was_read = |(i, _): &(NodeId, u64)| self.reported[&(*i, query)].ever.gaps(&pruned).next().is_none();
+            let was_read =
+                |(node, _): &(NodeId, u64)| self.reported[&(*node, query)].ever.gaps(&pruned).next().is_none();
             let verb = if pruning.iter().all(was_read) {
                 "later pruned"
             } else {

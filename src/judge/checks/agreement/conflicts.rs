@@ -63,20 +63,20 @@ impl Conflicts {
         !self.announced.is_empty()
     }
 
-    /// Checks the block hash that node `i` reported for `height` against the other nodes and the node's earlier
+    /// Checks the block hash that `node` reported for `height` against the other nodes and the node's earlier
     /// reports.
     pub(crate) fn compare_hash(
         &mut self,
         view: &View,
-        i: NodeId,
+        node: NodeId,
         (height, hash): (u64, &str),
         header: Option<&Header>,
         ledger: &mut Ledger,
     ) {
-        let result = self.blocks.insert(i, height, hash, header, view.run.now());
+        let result = self.blocks.insert(node, height, hash, header, view.run.now());
         self.track_conflict(view, &result);
         let mut record =
-            |invariant, evaluation| ledger.record(view, CheckId::Invariant(invariant), Some(i), evaluation);
+            |invariant, evaluation| ledger.record(view, CheckId::Invariant(invariant), Some(node), evaluation);
         if result == HashMatch::Agrees {
             record(Invariant::Fork, Evaluation::Fine);
         }
@@ -84,7 +84,7 @@ impl Conflicts {
             let expected = format!("hash {previous}, as this node reported before");
             let observed = format!("hash {hash}");
             let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.run.now(), expected, observed);
-            record(Invariant::HashChange, draft.on_node(i).at_height(height).into());
+            record(Invariant::HashChange, draft.on_node(node).at_height(height).into());
         } else {
             record(Invariant::HashChange, Evaluation::Fine);
         }
@@ -103,14 +103,14 @@ impl Conflicts {
                 expected,
                 format!("block and parent {hash}"),
             );
-            record(Invariant::ParentLink, draft.on_node(i).at_height(height).into());
+            record(Invariant::ParentLink, draft.on_node(node).at_height(height).into());
         }
-        if let Some(below) = self.blocks.hash_from(i, height - 1)
+        if let Some(below) = self.blocks.hash_from(node, height - 1)
             && below != header.parent
             && self.mismatches.len() < MAX_MISMATCHES
         {
             self.mismatches.push(ParentMismatch {
-                node: i,
+                node,
                 height,
                 below: below.to_owned(),
                 parent: header.parent.clone(),
@@ -123,12 +123,17 @@ impl Conflicts {
         }
     }
 
-    /// Compares the application hash that node `i` reported after a height with those of the other nodes.
-    pub(crate) fn compare_state(&mut self, view: &View, i: NodeId, height: u64, hash: &str, ledger: &mut Ledger) {
-        let result = self.states.insert(i, height, hash, None, view.run.now());
+    /// Compares the application hash that `node` reported after a height with those of the other nodes.
+    pub(crate) fn compare_state(&mut self, view: &View, node: NodeId, height: u64, hash: &str, ledger: &mut Ledger) {
+        let result = self.states.insert(node, height, hash, None, view.run.now());
         self.track_conflict(view, &result);
         if result == HashMatch::Agrees {
-            ledger.record(view, CheckId::Invariant(Invariant::AppState), Some(i), Evaluation::Fine);
+            ledger.record(
+                view,
+                CheckId::Invariant(Invariant::AppState),
+                Some(node),
+                Evaluation::Fine,
+            );
         }
     }
 
@@ -160,10 +165,11 @@ impl Conflicts {
     /// Whether a hash conflict can be reported: every reachable node has sent its hash for the disputed height, or the
     /// wait for those hashes has timed out.
     fn is_conflict_reportable(&self, view: &View) -> bool {
-        let is_missing = |i: NodeId, conflict: &Conflict| {
-            view.exemptions().of_rpc(i).is_none() && !conflict.groups.iter().any(|group| group.members.contains(i))
+        let is_missing = |node: NodeId, conflict: &Conflict| {
+            view.exemptions().of_rpc(node).is_none()
+                && !conflict.groups.iter().any(|group| group.members.contains(node))
         };
-        let all_reported = |conflict: &Conflict| view.nodes.ids_where(|i| is_missing(i, conflict)).is_empty();
+        let all_reported = |conflict: &Conflict| view.nodes.ids_where(|node| is_missing(node, conflict)).is_empty();
         // A status response has only the hash, and the header follows. The finding ends the run.
         let lacks_header = |conflict: &Conflict| conflict.groups.iter().any(|group| group.header.is_none());
         let mut forks = self

@@ -40,8 +40,8 @@ pub(super) fn audited_heights(view: &View, query: Query) -> impl Iterator<Item =
     sample(saved_hashes(view, query), MAX_AUDITED).map(|(height, _)| *height)
 }
 
-/// Reports node `i` if the saved state has another hash for a final height.
-pub(super) fn compare(view: &View, i: NodeId, query: Query, (height, hash): (u64, &str), ledger: &mut Ledger) {
+/// Reports `node` if the saved state has another hash for a final height.
+pub(super) fn compare(view: &View, node: NodeId, query: Query, (height, hash): (u64, &str), ledger: &mut Ledger) {
     let hashes = saved_hashes(view, query);
     let Ok(position) = hashes.binary_search_by_key(&height, |(height, _)| *height) else {
         return;
@@ -57,7 +57,11 @@ pub(super) fn compare(view: &View, i: NodeId, query: Query, (height, hash): (u64
     };
     let expected = format!("{item} {saved}, as in the run that saved the state");
     let draft = DraftFinding::new(code, view.run.now(), expected, format!("{item} {hash}"));
-    ledger.report(view, CheckId::Invariant(invariant), draft.on_node(i).at_height(height));
+    ledger.report(
+        view,
+        CheckId::Invariant(invariant),
+        draft.on_node(node).at_height(height),
+    );
 }
 
 /// Returns a sample of the final hashes that a quorum has reached, including those that this run has inherited.

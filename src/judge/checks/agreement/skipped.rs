@@ -24,11 +24,11 @@ struct Links {
 }
 
 impl SkippedHeights {
-    /// Adds a final header of node `i`, whose hash is already in `blocks`. Headers may arrive in any order.
-    pub(super) fn add(&mut self, i: NodeId, header: &Header, blocks: &AgreementTable) {
+    /// Adds a final header of `node`, whose hash is already in `blocks`. Headers may arrive in any order.
+    pub(super) fn add(&mut self, node: NodeId, header: &Header, blocks: &AgreementTable) {
         self.with_block.insert(header.height..=header.height);
-        let Links { unresolved, skipped } = self.by_node.entry(i).or_default();
-        if !header.parent.is_empty() && blocks.hash_from(i, header.height - 1).is_none() {
+        let Links { unresolved, skipped } = self.by_node.entry(node).or_default();
+        if !header.parent.is_empty() && blocks.hash_from(node, header.height - 1).is_none() {
             unresolved.insert(header.height, header.parent.clone());
         }
         // The header may be the child above a gap, and the parent below the next one.
@@ -38,7 +38,7 @@ impl SkippedHeights {
             .map(|(height, _)| *height)
             .collect::<Vec<_>>()
         {
-            let Some((below, hash)) = blocks.highest_below(i, child) else {
+            let Some((below, hash)) = blocks.highest_below(node, child) else {
                 continue;
             };
             if below + 1 == child {
@@ -50,15 +50,19 @@ impl SkippedHeights {
         }
     }
 
-    /// Returns the heights that the headers of node `i` prove to have no block, unless any node has reported one.
-    pub(super) fn of(&self, i: NodeId) -> RangeInclusiveSet<u64> {
-        let proven = self.by_node.get(&i).into_iter().flat_map(|links| links.skipped.iter());
+    /// Returns the heights that the headers of `node` prove to have no block, unless any node has reported one.
+    pub(super) fn of(&self, node: NodeId) -> RangeInclusiveSet<u64> {
+        let proven = self
+            .by_node
+            .get(&node)
+            .into_iter()
+            .flat_map(|links| links.skipped.iter());
         proven.flat_map(|heights| self.with_block.gaps(heights)).collect()
     }
 
     /// Counts the heights from `first` to `last` that any node proves to have no block.
     pub(super) fn count(&self, first: u64, last: u64) -> u64 {
-        let all = RangeInclusiveSet::from_iter(self.by_node.keys().flat_map(|i| self.of(*i)));
+        let all = RangeInclusiveSet::from_iter(self.by_node.keys().flat_map(|node| self.of(*node)));
         let length = |from: u64, to: u64| to.checked_sub(from).map_or(0, |difference| difference + 1);
         all.iter()
             .map(|heights| length(first.max(*heights.start()), last.min(*heights.end())))

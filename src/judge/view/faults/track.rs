@@ -10,7 +10,7 @@ use trialnet_model::{
 use crate::view::catch_up::CatchUp;
 use crate::view::faults::FaultId;
 use crate::view::nodes::{NodeId, to_node_ids};
-use crate::view::quorum::CutBaseline;
+use crate::view::quorum::HaltBaseline;
 
 /// The growth of the quorum height while one fault was active.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +98,7 @@ pub(crate) struct FaultTrack {
     /// Why the fault was skipped instead of injected; `None` if it was not.
     pub(super) skipped: Option<String>,
     /// The height that the chain must not exceed if this fault halts it; `None` until the fault is verified.
-    pub(super) cut: Option<CutBaseline>,
+    pub(super) halt_baseline: Option<HaltBaseline>,
     /// The blocks committed while the fault was active; `None` until its effect is verified.
     pub(super) commits: Option<FaultBlocks>,
     /// When each target's process first started again while the fault was declared.
@@ -214,8 +214,8 @@ impl FaultTrack {
         self.skipped.as_deref()
     }
 
-    pub(crate) const fn cut(&self) -> Option<&CutBaseline> {
-        self.cut.as_ref()
+    pub(crate) const fn halt_baseline(&self) -> Option<&HaltBaseline> {
+        self.halt_baseline.as_ref()
     }
 
     pub(crate) const fn commits(&self) -> Option<FaultBlocks> {
@@ -308,7 +308,7 @@ impl FaultTrack {
             catch_up: None,
             recovered: None,
             skipped: None,
-            cut: None,
+            halt_baseline: None,
             commits: None,
             restarted: BTreeMap::new(),
         }
@@ -428,7 +428,8 @@ impl FaultTrack {
         match action {
             Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
             Action::Start { nodes } => {
-                let is_started = |i: &NodeId| plan.node_names([&i.index()]).iter().any(|name| nodes.contains(name));
+                let is_started =
+                    |node: &NodeId| plan.node_names([&node.index()]).iter().any(|name| nodes.contains(name));
                 plan.is_ended_by_start(&self.fault) && self.targets.iter().any(is_started)
             }
             _ => false,
@@ -499,7 +500,7 @@ impl FaultTrack {
         self.targets
             .iter()
             .copied()
-            .filter(move |i| stops_all && self.applies_to(*i))
+            .filter(move |node| stops_all && self.applies_to(*node))
     }
 
     /// Whether the fault currently keeps the node stopped or paused.

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::view::calculator::Calculator;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::{NodeId, NodeTrack};
+use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::run::Run;
 
 /// The state from which the quorum was last computed.
@@ -72,7 +72,7 @@ impl FaultInput {
 
 impl QuorumInputs {
     /// Reads the inputs again, and returns whether any has changed. Of the nodes, only those `updated` are read.
-    pub(in crate::view) fn update(&mut self, state: &Calculator<'_>, updated: &[NodeId]) -> bool {
+    pub(in crate::view) fn update(&mut self, state: &QuorumCalculator<'_>, updated: &[NodeId]) -> bool {
         if self.nodes.is_empty() {
             self.nodes = state.nodes.iter().map(NodeInput::of).collect();
         }

@@ -1,4 +1,4 @@
-//! Everything by which steps change the network before it starts.
+//! Adds to the network what its steps will need, such as a twin or a metrics port, before any node starts.
 //!
 //! | Function | Called | Adds |
 //! |---|---|---|

@@ -232,8 +232,8 @@ impl StepContext<'_> {
         Some(limit)
     }
 
-    /// Returns the default `within` of a step that waits for this many new `blocks`. It is generous, because it must not
-    /// fail a healthy chain, and the invariants end a stalled run sooner.
+    /// Returns the default `within` of a step that waits for this many new `blocks`. It is generous, because it must
+    /// not fail a healthy chain, and the invariants end a stalled run sooner.
     pub(crate) fn default_timeout(&self, blocks: u64) -> Ms {
         let Timeouts { start, settle, .. } = self.plan.timeouts;
         let for_blocks = self.plan.network.block_time * blocks * 2;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
 use trialnet_model::{Ms, Targets, quorum};
 
+use crate::declared_quorum::{find_declared_halt, find_declared_quorum};
 use crate::effects::{Side, block_time_under_delay, effects_of, grant_quorum, sides};
-use crate::overrules::{find_declared_halt, find_declared_quorum};
 use crate::view::chain::Chain;
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
@@ -17,7 +17,7 @@ use crate::view::quorum::{LivenessView, Quorum, SafetyView};
 use crate::view::run::Run;
 
 /// Applies the quorum rule to the current nodes and a set of faults.
-pub(crate) struct Calculator<'a> {
+pub(crate) struct QuorumCalculator<'a> {
     pub(super) run: &'a Run,
     pub(super) nodes: &'a Nodes,
     pub(super) chain: &'a Chain,
@@ -25,7 +25,7 @@ pub(crate) struct Calculator<'a> {
     pub(super) memberships: &'a Memberships,
 }
 
-impl Calculator<'_> {
+impl QuorumCalculator<'_> {
     /// Returns the quorum that follows `previous`. `disconnected` are the nodes that cannot follow the chain.
     pub(super) fn compute_quorum(&self, previous: &Quorum, disconnected: BTreeSet<NodeId>) -> Quorum {
         let now = self.run.now();
@@ -54,7 +54,7 @@ impl Calculator<'_> {
             .copied()
             .filter(|fault| self.faults[*fault].is_declared())
             .collect();
-        let offline = self.nodes.ids_where(|i| self.nodes[i].may_be_offline());
+        let offline = self.nodes.ids_where(|node| self.nodes[node].may_be_offline());
         let (mut required, _) = self.analyze_without(&active, &offline);
         let finalizes = required == ExpectedLiveness::MustProgress;
         let mut allowance = block_time_under_delay(self.faults.max_link_delay(self.run));
@@ -117,7 +117,7 @@ impl Calculator<'_> {
         let stopped = set.iter().flat_map(|fault| self.faults[*fault].stopped_nodes());
         SafetyView {
             stopped: stopped.collect(),
-            cut: (!set.is_empty()).then(|| self.faults.cut_baseline(self.run, self.chain)),
+            halt_baseline: (!set.is_empty()).then(|| self.faults.current_halt_baseline(self.run, self.chain)),
             halted: !sides.iter().any(|side| side.has_quorum),
             set,
             absent: absent.to_vec(),
@@ -151,15 +151,15 @@ impl Calculator<'_> {
             required = ExpectedLiveness::Undetermined;
         }
         let connected = members(&sides(self.chain.net(), &effects), true);
-        let others = self.nodes.ids_where(|i| !connected.contains(&i));
+        let others = self.nodes.ids_where(|node| !connected.contains(&node));
         (required, others.into_iter().collect())
     }
 
-    /// Returns whether node `i` is a Raft member that has not responded since its start, and that faults may separate
+    /// Returns whether `node` is a Raft member that has not responded since its start, and that faults may separate
     /// from a quorum. Such a member may wait for a leader before it serves clients, as etcd does.
-    pub(super) fn awaits_quorum(&self, i: NodeId) -> bool {
+    pub(super) fn awaits_quorum(&self, node: NodeId) -> bool {
         if !matches!(self.chain.net().consensus, ConsensusModel::Raft)
-            || self.nodes.find_hung_at_start(&[i], Ms(0)).is_none()
+            || self.nodes.find_hung_at_start(&[node], Ms(0)).is_none()
         {
             return false;
         }
@@ -170,7 +170,7 @@ impl Calculator<'_> {
         };
         let (liveness, without_quorum) =
             self.analyze_without(&self.faults.ids_where(remains), &self.nodes.not_started());
-        liveness != ExpectedLiveness::MustProgress || without_quorum.contains(&i)
+        liveness != ExpectedLiveness::MustProgress || without_quorum.contains(&node)
     }
 
     /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
@@ -179,7 +179,7 @@ impl Calculator<'_> {
             Some(_) => set.iter().any(|fault| self.faults[*fault].matches_id(id)),
             None => self
                 .memberships
-                .cut_of(self.run, self.faults, id)
+                .halt_baseline_of(self.run, self.faults, id)
                 .is_some_and(|(_, until)| until.is_none()),
         })
     }
@@ -259,7 +259,7 @@ impl Calculator<'_> {
             Targets::Nodes(_) => to_node_ids(self.run.plan().affected_nodes(tracked.fault())),
             Targets::Leader { .. } => tracked.targets().iter().copied().collect(),
         };
-        affected.retain(|i| !tracked.released().contains(i) || self.nodes[*i].join_by().is_some());
+        affected.retain(|node| !tracked.released().contains(node) || self.nodes[*node].join_by().is_some());
         affected
     }
 }

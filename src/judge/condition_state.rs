@@ -2,7 +2,7 @@
 
 /// What one observation says about a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Truth {
+pub(crate) enum ConditionState {
     Holds,
     Fails,
     /// The condition can no longer become true.
@@ -11,7 +11,7 @@ pub(crate) enum Truth {
     NoValue,
 }
 
-impl From<bool> for Truth {
+impl From<bool> for ConditionState {
     fn from(holds: bool) -> Self {
         if holds { Self::Holds } else { Self::Fails }
     }
