@@ -197,7 +197,7 @@ impl Faults {
     }
 
     /// Records the height of `node` in the baseline of each fault that is certainly active.
-    pub(super) fn observe_cuts(&mut self, run: &Run, node: NodeId, sample: &Sample, slack: u64) {
+    pub(super) fn observe_halts(&mut self, run: &Run, node: NodeId, sample: &Sample, slack: u64) {
         for tracked in &mut self.tracks {
             if tracked.certain_until().is_none_or(|until| run.now() < until)
                 && let Some(baseline) = &mut tracked.halt_baseline

@@ -60,7 +60,7 @@ impl Memberships {
     }
 
     /// Records the height of `node` in the baseline of each change that may still halt the chain.
-    pub(super) fn observe_cuts(&mut self, node: NodeId, sample: &Sample, slack: u64) {
+    pub(super) fn observe_halts(&mut self, node: NodeId, sample: &Sample, slack: u64) {
         for change in self.by_step.values_mut() {
             if let (Some(baseline), None) = (&mut change.halt_baseline, change.until) {
                 baseline.observe(node, sample, slack);

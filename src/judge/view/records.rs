@@ -169,8 +169,8 @@ impl View {
         self.attribute_plan_halts();
 
         let slack = in_flight_blocks(self.chain.net());
-        self.faults.observe_cuts(&self.run, node, sample, slack);
-        self.memberships.observe_cuts(node, sample, slack);
+        self.faults.observe_halts(&self.run, node, sample, slack);
+        self.memberships.observe_halts(node, sample, slack);
         self.quorum.raise_halt_baseline(sample);
         self.faults.count_blocks(&self.run, &self.chain, sample);
         self.scopes
