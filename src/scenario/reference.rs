@@ -1,4 +1,5 @@
-//! The documentation of the scenario language by key, for `trialnet explain`. It is read from the JSON schema.
+//! The documentation of the scenario language by key, for `trialnet explain` and the book's reference. It is read from
+//! the JSON schema and from `reference/examples.toml`.
 
 use std::sync::LazyLock;
 
@@ -6,6 +7,8 @@ use serde_json::Value;
 
 use crate::fault_type::FaultType;
 
+/// The key whose value can be a chain definition. The keys of a definition file are those below it.
+pub const DEFINITION: &str = "network.chain";
 /// The part of a path that stands for a name that the user chooses, such as that of a group.
 const ANY_NAME: &str = "NAME";
 /// The tables that repeat the keys of `network` and of a step.
@@ -13,8 +16,8 @@ const REPEATING_TABLES: [&str; 2] = ["networks.NAME.", "chaos.schedule."];
 /// The longest line of an example. TOML cannot wrap an inline table, so a longer one is written as dotted keys.
 const EXAMPLE_WIDTH: usize = 76;
 
-/// The examples by path, except those of the faults.
-static EXAMPLES: LazyLock<toml::Table> =
+/// The examples by kind of file and by path, except those of the faults.
+static EXAMPLES: LazyLock<toml_edit::DocumentMut> =
     LazyLock::new(|| (include_str!("reference/examples.toml").parse()).expect("the unit tests parse the examples"));
 
 /// A key of the scenario language.
@@ -22,7 +25,7 @@ static EXAMPLES: LazyLock<toml::Table> =
 pub struct Key {
     /// The dotted path from the top level, such as `steps.kill.nodes` or `network.groups.NAME.count`.
     pub path: String,
-    /// The type of the value, such as "list of strings".
+    /// The type of the value, such as "list or string".
     pub value_type: String,
     /// Whether the key's table must have it.
     pub required: bool,
@@ -32,6 +35,59 @@ pub struct Key {
     pub details: String,
     /// The keywords that the key accepts, each with its documentation.
     pub keywords: Vec<(String, String)>,
+    /// The table with fixed keys that the value can be or contain.
+    pub table: Option<Table>,
+}
+
+/// A table with fixed keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Table {
+    /// The dotted path of the table: that of its key, followed by `NAME` if the user names the table.
+    pub path: String,
+    /// Whether the table is an element of a list, like `[[steps]]`.
+    pub is_in_list: bool,
+    /// An opaque ID, which is the same at all paths that take this kind of table.
+    pub id: String,
+}
+
+/// A kind of file that users write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    /// A scenario.
+    Scenario,
+    /// A chain definition.
+    Definition,
+}
+
+impl FileKind {
+    /// Returns the example of a whole file.
+    #[must_use]
+    pub fn example(self) -> &'static str {
+        self.find_example("").unwrap_or_default()
+    }
+
+    fn examples(self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let table = match self {
+            Self::Scenario => &EXAMPLES["scenario"],
+            Self::Definition => &EXAMPLES["definition"],
+        };
+        let entries = table.as_table().into_iter().flatten();
+        entries.filter_map(|(path, example)| Some((path, example.as_str()?.trim_end())))
+    }
+
+    fn find_example(self, path: &str) -> Option<&'static str> {
+        let (_, example) = self.examples().find(|(other, _)| *other == path)?;
+        Some(example)
+    }
+
+    /// Returns the keys that have an example of their own: the faults, and then the others in the order of a file.
+    #[must_use]
+    pub fn keys_with_examples(self) -> Vec<&'static Key> {
+        let of_file = || keys().iter().filter(|key| key.location().0 == self);
+        let faults = of_file().filter(|key| key.is_fault());
+        let others = (self.examples()).filter_map(|(path, _)| of_file().find(|key| key.location().1 == path));
+        faults.chain(others).collect()
+    }
 }
 
 /// Returns all keys. A table precedes its keys.
@@ -75,6 +131,25 @@ impl Key {
         self.path.strip_prefix("steps.").unwrap_or(&self.path)
     }
 
+    /// Returns the kind of file that the key is usually written in, and its path there.
+    #[must_use]
+    pub fn location(&self) -> (FileKind, &str) {
+        match (self.path.strip_prefix(DEFINITION)).and_then(|rest| rest.strip_prefix('.')) {
+            Some(path) => (FileKind::Definition, path),
+            None => (FileKind::Scenario, &self.path),
+        }
+    }
+
+    /// Returns whether the key is that of a fault in a step, such as `steps.kill`.
+    #[must_use]
+    pub fn is_fault(&self) -> bool {
+        self.fault().is_some()
+    }
+
+    fn fault(&self) -> Option<&'static FaultType> {
+        FaultType::find(self.path.strip_prefix("steps.")?)
+    }
+
     /// Returns the last part of the path.
     #[must_use]
     pub fn last_name(&self) -> &str {
@@ -98,15 +173,22 @@ impl Key {
     /// Returns the key's example as TOML, or else that of the nearest table that contains the key.
     #[must_use]
     pub fn example(&self) -> Option<String> {
-        self.own_example().or_else(|| self.parent()?.example())
+        match (self.own_example(), self.location().0) {
+            (Some(example), FileKind::Scenario) => Some(example),
+            (Some(example), FileKind::Definition) => Some(format!("# In a chain definition\n{example}")),
+            (None, _) => self.parent()?.example(),
+        }
     }
 
-    fn own_example(&self) -> Option<String> {
-        if let Some(fault) = self.path.strip_prefix("steps.").and_then(FaultType::find) {
+    /// Returns the key's own example, as it is written in the file of its [`Key::location`].
+    #[must_use]
+    pub fn own_example(&self) -> Option<String> {
+        if let Some(fault) = self.fault() {
             let steps = fault.examples.iter().map(|keys| format_fault_step(fault.keyword, keys));
             return Some(steps.collect::<Vec<_>>().join("\n\n"));
         }
-        Some(EXAMPLES.get(&self.path)?.as_str()?.trim_end().to_owned())
+        let (file, path) = self.location();
+        file.find_example(path).map(str::to_owned)
     }
 }
 
@@ -146,7 +228,7 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
         let path = format!("{prefix}{name}");
         let inner = find_table(&path, value, definitions);
         let (description, details) = (describe(value), inner.as_ref().map(|(_, table)| describe(table)));
-        let choices = list_choices(value).chain(list_choices(&value["items"]));
+        let choices = list_choices(value).into_iter();
         let keywords = choices.filter_map(|choice| Some((choice["const"].as_str()?.to_owned(), describe(choice))));
         keys.push(Key {
             value_type: describe_type(value),
@@ -154,32 +236,43 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
             details: details.filter(|details| *details != description).unwrap_or_default(),
             description,
             keywords: keywords.collect(),
+            table: inner.as_ref().map(|(table, _)| table.clone()),
             path,
         });
-        if let Some((path, table)) = inner.filter(|_| !REPEATING_TABLES.contains(&prefix)) {
+        if let Some((Table { path, .. }, table)) = inner.filter(|_| !REPEATING_TABLES.contains(&prefix)) {
             collect_keys(&format!("{path}."), table, definitions, keys);
         }
     }
 }
 
-/// Returns the table with fixed keys that the value at `path` can be or contain, and the path of that table.
-fn find_table<'a>(path: &str, value: &'a Value, definitions: &'a Value) -> Option<(String, &'a Value)> {
-    if value.get("$ref").is_some() {
-        Some((path.to_owned(), resolve(value, definitions)))
+/// Returns the table with fixed keys that the value at `path` can be or contain, and its schema.
+fn find_table<'a>(path: &str, value: &'a Value, definitions: &'a Value) -> Option<(Table, &'a Value)> {
+    if let Some(id) = value["$ref"].as_str() {
+        let table = Table {
+            path: path.to_owned(),
+            is_in_list: false,
+            id: id.to_owned(),
+        };
+        Some((table, resolve(value, definitions)))
     } else if let Some(entry) = value.get("additionalProperties") {
         find_table(&format!("{path}.{ANY_NAME}"), entry, definitions)
+    } else if let Some(element) = value.get("items") {
+        let (mut table, schema) = find_table(path, element, definitions)?;
+        table.is_in_list = true;
+        Some((table, schema))
     } else {
-        let mut inner = value.get("items").into_iter().chain(list_choices(value));
-        inner.find_map(|inner| find_table(path, inner, definitions))
+        (list_choices(value).into_iter()).find_map(|choice| find_table(path, choice, definitions))
     }
 }
 
-fn list_choices(value: &Value) -> impl Iterator<Item = &Value> {
-    value["anyOf"]
-        .as_array()
-        .or(value["oneOf"].as_array())
-        .into_iter()
-        .flatten()
+/// Returns the alternatives of a value, with those that have alternatives themselves expanded.
+fn list_choices(value: &Value) -> Vec<&Value> {
+    let choices = value["anyOf"].as_array().or(value["oneOf"].as_array());
+    let expand = |choice| match list_choices(choice) {
+        inner if inner.is_empty() => vec![choice],
+        inner => inner,
+    };
+    choices.into_iter().flatten().flat_map(expand).collect()
 }
 
 fn describe(value: &Value) -> String {
@@ -187,7 +280,7 @@ fn describe(value: &Value) -> String {
 }
 
 fn describe_type(value: &Value) -> String {
-    let mut choices: Vec<String> = list_choices(value).map(describe_type).collect();
+    let mut choices: Vec<String> = list_choices(value).into_iter().map(describe_type).collect();
     choices.dedup();
     if value.get("items").is_some() {
         "list".to_owned()
@@ -209,7 +302,7 @@ mod tests {
     use trialnet_model::BackendKind;
 
     use super::*;
-    use crate::{Options, load_all_text};
+    use crate::{Options, load_all};
 
     #[test]
     fn every_step_and_expectation_has_its_own_example() {
@@ -223,7 +316,7 @@ mod tests {
 
     /// Completes an example with four devnode validators and a step, unless it has its own network or steps.
     fn complete(example: &str) -> String {
-        let mut text = "format = 2\nname = 'example'\n".to_owned();
+        let mut text = String::new();
         if !example.contains("[network") {
             text += "network = { chain = 'devnode', groups.validator = { role = 'validator', count = 4 } }\n";
         }
@@ -239,15 +332,49 @@ mod tests {
             seed: Some(1),
             backend: BackendKind::Kubernetes,
         };
+        // The directory has the files that the examples name.
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+        for name in ["scripts", "snapshot"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+        }
+        write("app.toml", "pruning = 'nothing'");
+        write("staging.toml", "storage = '2Gi'");
+        write("base.toml", FileKind::Definition.example());
         let mut problems = Vec::new();
-        for path in EXAMPLES.keys() {
-            let example = key(path).expect(path).example().unwrap();
-            assert!(example.lines().all(|line| line.len() <= EXAMPLE_WIDTH), "{path}");
-            let found = load_all_text(path, &complete(&example), &options).map(|mut runs| runs.remove(0).warnings);
-            let (Ok(found) | Err(found)) = found;
-            problems.extend((!found.is_empty()).then(|| found.to_string()));
+        for file in [FileKind::Scenario, FileKind::Definition] {
+            for (path, example) in file.examples() {
+                assert!(example.lines().all(|line| line.len() <= EXAMPLE_WIDTH), "{path}");
+                if file == FileKind::Scenario {
+                    write("example.toml", &complete(example));
+                } else {
+                    let header = "format = 2\nextends = './base.toml'\n";
+                    write(
+                        "chain.toml",
+                        &[if path.is_empty() { "" } else { header }, example].concat(),
+                    );
+                    write(
+                        "example.toml",
+                        &complete("[network]\nchain = './chain.toml'\nvalidators = 4"),
+                    );
+                }
+                let found = load_all(&dir.path().join("example.toml"), &options);
+                let (Ok(found) | Err(found)) = found.map(|mut runs| runs.remove(0).warnings);
+                problems.extend((!found.is_empty()).then(|| format!("{path}: {found}")));
+            }
         }
         assert!(problems.is_empty(), "{}", problems.join("\n"));
+    }
+
+    #[test]
+    fn each_example_belongs_to_a_key_and_shows_it() {
+        for file in [FileKind::Scenario, FileKind::Definition] {
+            let keys = file.keys_with_examples();
+            for (path, example) in file.examples().filter(|(path, _)| !path.is_empty()) {
+                let key = keys.iter().find(|key| key.location().1 == path).expect(path);
+                assert!(example.contains(key.last_name()), "{path}: {example}");
+            }
+        }
     }
 
     #[test]
@@ -258,6 +385,13 @@ mod tests {
             let action = toml::Value::Table(action.parse().unwrap());
             assert!(steps.as_array().unwrap().contains(&action), "{shown}");
         }
+    }
+
+    #[test]
+    fn a_list_of_keywords_has_its_keywords() {
+        let operations = key("steps.disk_delay.operations").unwrap();
+        let keywords: Vec<_> = operations.keywords.iter().map(|(keyword, _)| keyword).collect();
+        assert_eq!(keywords, ["read", "write", "sync"]);
     }
 
     #[test]

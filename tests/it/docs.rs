@@ -2,8 +2,10 @@
 
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod compatibility;
+mod keys;
 mod reference;
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,8 +46,40 @@ fn find_files(dir: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
 /// Returns the path and text of the README and of every page of the book.
 fn pages() -> Vec<(PathBuf, String)> {
     let paths = find_files("docs", "md").into_iter().chain(["README.md".into()]);
-    let read = |path: PathBuf| (path.clone(), std::fs::read_to_string(root().join(path)).unwrap());
-    paths.map(read).collect()
+    paths.map(read_page).collect()
+}
+
+fn read_page(path: PathBuf) -> (PathBuf, String) {
+    let text = std::fs::read_to_string(root().join(&path)).unwrap();
+    (path, text)
+}
+
+/// Returns the anchor that both GitHub and mdBook give to the first heading with this text.
+fn anchor_of(heading: &str) -> String {
+    let mut anchor = heading.trim().to_lowercase().replace(' ', "-");
+    anchor.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
+    anchor
+}
+
+/// Returns the anchors of a page's headings. A repeated one ends with `-1`, `-2` and so on.
+fn list_anchors(page: &str) -> Vec<String> {
+    let outside_code = page.split("\n```").step_by(2).flat_map(str::lines);
+    let headings = outside_code.filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+    let mut counts = HashMap::new();
+    let numbered = |anchor: String| match *counts.entry(anchor.clone()).and_modify(|n| *n += 1).or_insert(0) {
+        0 => anchor,
+        n => format!("{anchor}-{n}"),
+    };
+    headings.map(anchor_of).map(numbered).collect()
+}
+
+/// Returns whether a file exists and, if it is a Markdown file, has the anchor.
+fn target_exists(path: &Path, anchor: Option<&str>) -> bool {
+    let path = root().join(path);
+    match anchor.filter(|_| path.extension().is_some_and(|extension| extension == "md")) {
+        Some(anchor) => std::fs::read_to_string(path).is_ok_and(|text| list_anchors(&text).contains(&anchor.into())),
+        None => path.exists(),
+    }
 }
 
 #[test]
@@ -92,15 +126,21 @@ fn toml_examples_are_valid_scenarios() {
 
 #[test]
 fn links_and_named_scenarios_exist() {
-    let link = regex::Regex::new(r"\]\(([^)#:]+)(#[^)]*)?\)").unwrap();
+    let link = regex::Regex::new(r"\]\((?<path>[^)#:]+)?(#(?<anchor>[^)]*))?\)").unwrap();
     let scenario = regex::Regex::new(r"[ `](scenarios/[a-z0-9/-]+\.toml)").unwrap();
     let summary = std::fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
     let mut errors = Vec::new();
-    for (page, text) in pages() {
-        let links = link.captures_iter(&text).map(|found| page.with_file_name(&found[1]));
-        let scenarios = scenario.captures_iter(&text).map(|found| PathBuf::from(&found[1]));
-        let missing = links.chain(scenarios).filter(|path| !root().join(path).exists());
-        errors.extend(missing.map(|path| format!("{}: {} does not exist", page.display(), path.display())));
+    let for_contributors = ["CONTRIBUTING.md", "SECURITY.md", "src/ARCHITECTURE.md"].map(|path| read_page(path.into()));
+    for (page, text) in pages().into_iter().chain(for_contributors) {
+        for found in link.captures_iter(&text) {
+            let path = (found.name("path")).map_or(page.clone(), |path| page.with_file_name(path.as_str()));
+            if !target_exists(&path, found.name("anchor").map(|anchor| anchor.as_str())) {
+                errors.push(format!("{}: the link {} is broken", page.display(), &found[0][1..]));
+            }
+        }
+        let scenarios = scenario.captures_iter(&text).map(|found| found[1].to_owned());
+        let missing = scenarios.filter(|path| !root().join(path).exists());
+        errors.extend(missing.map(|path| format!("{}: {path} does not exist", page.display())));
         if let Ok(name) = page.strip_prefix("docs")
             && !(name == Path::new("SUMMARY.md") || summary.contains(&format!("({})", name.display())))
         {

@@ -125,13 +125,13 @@ tables! {
         within: Ms,
     }
 
-    /// Checks that each node's lag, peer count or restart count is within bounds.
+    /// Checks that a number is within bounds on each node.
     ExpectNumber "this expectation" {
-        /// Minimum lag in blocks, number of peers or number of restarts (inclusive).
+        /// Minimum number (inclusive).
         at_least: u64,
-        /// Maximum lag in blocks, number of peers or number of restarts (inclusive).
+        /// Maximum number (inclusive).
         at_most: u64,
-        /// Exact lag in blocks, number of peers or number of restarts.
+        /// Exact number.
         equals: u64,
         /// Nodes to check. Default: all started nodes without an active fault.
         nodes: Selectors,

@@ -358,7 +358,7 @@ tables! {
         blocks: u64,
     }
 
-    /// Sends one transaction: `value`, `power`, `code` or `call`.
+    /// Sends one transaction: `value`, `power`, `code`, `call`, `message` or `transfer`.
     Tx "`tx`" {
         /// A `key=value` transaction for the chain's built-in key-value application.
         value: String,

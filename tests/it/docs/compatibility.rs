@@ -10,7 +10,7 @@ const KINDS: [(NodeKind, &str); 4] = [
     (NodeKind::LocalProcess, "local process"),
     (NodeKind::OwnPod, "trialnet's pod"),
     (NodeKind::DeployedPod, "[`deploy`](../manifests.md)"),
-    (NodeKind::AttachedPod, "[`attach`](../attach.md)"),
+    (NodeKind::AttachedPod, "[`attach`](../manifests.md)"),
 ];
 
 const INTRODUCTION: &str = "
@@ -18,7 +18,7 @@ The way in which a node is created determines its capabilities. `trialnet valida
 capability that it needs. One network can have both trialnet's pods and groups with `deploy`. The column for local
 processes applies to Linux on x86-64.
 
-[Sessions](../sessions.md), [several networks](../several-networks.md) and [several clusters](../several-clusters.md)
+[Sessions](../sessions.md), [several networks](networks.md) and [several clusters](kubernetes.md)
 change no capability. They combine with each other, with `deploy` and with services; their pages list the limits.
 ";
 
