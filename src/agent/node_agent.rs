@@ -9,6 +9,9 @@
 //! Clients connect through a port-forward to a loopback port, with a token that names the run's pods. The agent has one
 //! key for each namespace that it serves, and acts only on the pods of the namespace whose key signed the token
 //! (`access`). It has no credentials for the API server. Connections to the pod IP are refused and logged.
+//!
+//! The agent does not use netem. Many kernels lack it, it acts on a whole interface instead of one link, and the
+//! sender's TCP stack is notified of its drops and resends at once (tc-netem(8)).
 
 #[cfg(target_os = "linux")]
 mod access;

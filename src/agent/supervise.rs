@@ -6,6 +6,9 @@
 //!
 //! One loop on the main thread owns all state and starts every child, because the parent-death signal is tied to the
 //! spawning thread. The link proxies and tunnels have their own thread, so that traffic never delays the loop.
+//!
+//! The shared code gives a fault the same meaning on both backends. Without a supervisor, the kubelet would restart a
+//! killed process on its own schedule, and a crash would become a restart loop instead of a finding.
 
 mod children;
 pub mod container;

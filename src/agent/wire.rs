@@ -4,6 +4,8 @@
 //! Each message is one line of JSON. The client sends a [`Call`]; the server sends a [`Message`], which is a response
 //! or an event. Responses may arrive in any order. Each server has its own request enum. A variant's documentation
 //! names the type of its reply; if it names none, the reply is `()`.
+//!
+//! Increase [`VERSION`] after changing any request, reply or event, or the supervisor's spec.
 
 mod client;
 mod helper;

@@ -3,6 +3,9 @@
 //!
 //! [`builtin`] has the built-in chains, and [`Registry`] lists them. All other modules are generic: they take the chain
 //! as an argument, and import neither.
+//!
+//! Every chain is a definition, and one module renders them all. A chain in Rust computes only what a template cannot,
+//! such as keys and the genesis. The plan stores the consensus model, so the judge needs no chain.
 
 mod adapter;
 pub mod builtin;

@@ -1,4 +1,7 @@
 //! The phases of a run: prepare, start the nodes, run the steps, wait for recovery, audit the nodes, and tear down.
+//!
+//! A failed invariant or an infrastructure error ends the run at once, because waiting adds no evidence. The teardown
+//! follows on every path.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -3,6 +3,10 @@
 //! One dispatcher owns the run. It timestamps every record, feeds it to the judge and the reporters, and answers
 //! queries about the judge's state. The driver, the steps and the fault controller run in their own tasks and only send
 //! records and queries; they never print or judge.
+//!
+//! The plan expresses many features as ordinary faults and steps, so that probes, records and reports need few special
+//! cases. Each occurrence of a repeated fault and each batch of an upgrade is a fault, and `[load]` is a background
+//! step.
 
 mod access;
 pub mod backend;

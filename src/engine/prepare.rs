@@ -1,4 +1,7 @@
 //! Prepares a network before any node starts: reserves addresses, runs setup jobs, and generates the nodes' specs.
+//!
+//! The specs that nodes get in later upgrades are generated here too, so that a missing binary is reported at the
+//! start.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

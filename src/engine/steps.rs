@@ -1,4 +1,7 @@
 //! Runs the steps of a plan. The submodules implement the actions, and own the state that outlives a step.
+//!
+//! A component gets the `Network` with each call. A stored one would be outdated, because each sent step extends the
+//! plan.
 
 mod attempts;
 mod chaos;

@@ -3,6 +3,10 @@
 //! An excuse comes from a measurement of the host or the cluster, or from a failure of trialnet's own faults, services
 //! or requests. A node's log never provides one. An excused finding is still reported, with its excuse, and the run
 //! cannot pass.
+//!
+//! An *exemption*, by contrast, comes from the scenario and lets the run pass. A check cannot excuse its own finding.
+//! It states the finding's `Symptom`, such as a missed deadline, and the finding's code declares its `Dependency`;
+//! `Excuse::covers` decides from these.
 
 mod restarts;
 pub(crate) mod starvation;

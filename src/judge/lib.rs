@@ -8,6 +8,9 @@
 //!
 //! All times come from the records: [`TimedRecord::at`] is when a record was received, and `sent` is when a node was
 //! polled. Late responses are ordered by `sent`.
+//!
+//! Records hold measurements, not findings. Make every decision that affects the verdict here: for example, a backend
+//! reports that a disk is full, and the judge decides whether that explains a stall.
 
 mod check;
 mod checks;

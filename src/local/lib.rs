@@ -2,6 +2,13 @@
 //!
 //! The local supervisor ([`trialnet_agent::supervise::local`]) owns the processes. Trialnet's own process checks
 //! process states and probes links, so that faults are verified independently of the component that injects them.
+//!
+//! Cleanup does not depend on any one process. If trialnet dies, the supervisor's standard input closes, and it removes
+//! the run. If the supervisor dies, the kernel kills the nodes. If both die, only files remain, which `trialnet gc`
+//! finds through the registry of runs.
+//!
+//! A link proxy sees a byte stream, so it cannot drop packets. Validation rejects packet loss and one-way cuts on this
+//! backend instead of approximating them.
 
 mod address;
 mod deploy;

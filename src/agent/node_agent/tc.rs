@@ -4,6 +4,9 @@
 //! A packet's priority selects its class (`man tc-htb`). The nf_tables rules that set the priority (module `nft`)
 //! expire with the fault lease. Packets without that priority are not limited, so leftover classes have no effect. An
 //! interface that already has another qdisc is not modified.
+//!
+//! The alternatives do not fit: the nf_tables `limit` expression allows a burst of a full second's bytes
+//! (`net/netfilter/nft_limit.c`), and tbf has one rate per interface.
 
 use std::io;
 

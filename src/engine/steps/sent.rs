@@ -1,4 +1,7 @@
 //! Runs the steps that are sent to a run in progress, beside those of its scenario.
+//!
+//! The plan only grows: a sent step gets the next free index, so no earlier record changes its meaning. The step is
+//! prepared before it is recorded. If that fails, only its sender gets an error, and the verdict is not affected.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,7 @@
 //! `max-stall`: while a quorum is online, the chain keeps committing blocks.
+//!
+//! A stall needs proof, because a validator that trialnet cannot reach may still vote. If too few validators respond to
+//! decide it, the obligation is unchecked.
 
 use std::collections::BTreeMap;
 

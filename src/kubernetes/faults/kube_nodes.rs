@@ -2,6 +2,9 @@
 //!
 //! Cordoning works like `kubectl cordon`. A node of a kind cluster fails when its container is killed or paused.
 //! [`crate::lifecycle::kube_nodes`] reverts both.
+//!
+//! The quorum analysis must know a fault's targets before the scheduler places any pod. Each target therefore gets a
+//! cluster node to itself, through the affinity of its pod.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,6 +5,8 @@
 //!
 //! A Job cannot own a namespace, which is cluster-scoped. It owns a Service instead. Kubernetes 1.33 and later has a
 //! cluster-scoped IPAddress object for as long as the Service exists, and that object owns the namespace.
+//!
+//! A pod that cleans up would instead need credentials and a TLS client, and would fail whenever pods cannot run.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,7 @@
 //! A Kubernetes object of any kind, as JSON.
+//!
+//! JSON reads like the YAML that it becomes. Debug builds check each manifest against its k8s-openapi type, so a
+//! misspelled field fails the tests.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

@@ -2,6 +2,9 @@
 //!
 //! A relay has the label and the Service of its node. Peers, services and the node agents therefore treat it as that
 //! node's pod.
+//!
+//! One gateway for a whole cluster would not work: packet rules match IP addresses, and masquerading hides a pod's
+//! address from other clusters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
