@@ -171,7 +171,7 @@ impl SharedCluster {
         self.kubectl(&format!(
             "-n chain-team create configmap {name} --from-file scenario.toml,staging.toml"
         ));
-        let manifest = first_code_block(include_str!("../../../docs/in-cluster.md"), "yaml");
+        let manifest = first_code_block(include_str!("../../../docs/reference/kubernetes.md"), "yaml");
         self.apply(&manifest.replace("chain-test", name));
         self.wait_for_status(name, "state.*.startedAt");
     }
