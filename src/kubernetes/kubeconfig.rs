@@ -1,7 +1,8 @@
 //! Loads a kubeconfig and builds a client for one of its contexts, by the rules of kubectl.
 //!
 //! `kube` parses the files and implements TLS and authentication. Its rules for file lists, proxies and the choice of
-//! credentials differ from those of client-go, so this module applies them itself. `docs/clusters.md` lists them.
+//! credentials differ from those of client-go, so this module applies them itself.
+//! `docs/reference/kubernetes.md` lists the differences from kubectl that remain.
 
 mod proxy;
 

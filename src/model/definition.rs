@@ -1,6 +1,6 @@
 //! Chain definitions: how to set up, start and query the nodes of a chain.
 //!
-//! Strings described as templates are rendered with the variables that `docs/templates.md` lists.
+//! Strings described as templates are rendered with the variables that `docs/reference/templates.md` lists.
 
 pub mod query;
 pub mod spec;

@@ -1,4 +1,4 @@
-//! The template variables that describe a network. `docs/templates.md` documents them.
+//! The template variables that describe a network. `docs/reference/templates.md` documents them.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

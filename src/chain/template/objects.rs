@@ -1,4 +1,4 @@
-//! The templates of the user's own Kubernetes objects. `docs/manifests.md` documents their variables.
+//! The templates of the user's own Kubernetes objects. `docs/reference/kubernetes.md` documents their variables.
 
 use std::collections::BTreeMap;
 
