@@ -38,8 +38,8 @@ archives:
       - fixtures/scenarios
       - CONTRIBUTING.md
       - src/ARCHITECTURE.md
-      - src/chain/definition/*.toml
-      - src/chain/ethereum/pos/definition.toml
+      - src/chain/builtin/declarative/*.toml
+      - src/chain/builtin/ethereum/pos/definition.toml
 
 checksum:
   name_template: checksums.txt

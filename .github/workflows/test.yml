@@ -1,4 +1,4 @@
-# Runs the gate on each change, and every night the parts of the full suite that need only the gate's chains.
+# Runs the gate on each change, and every night the full suite as far as the gate's chains allow.
 name: test
 
 on:
@@ -28,36 +28,33 @@ jobs:
           path: ~/.cache/trialnet-ci/target
           key: gate-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run --all
-
-  # Unlike the parts `local-scenarios` and `heavy-scenarios`, this skips a scenario whose binaries are missing.
-  scenarios:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/actions/setup
-      - run: cargo nextest run --workspace --profile full --test scenarios
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: junit-gate
+          path: target/nextest/*/junit.xml
 
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    name: ${{ matrix.parts }}
+    name: ${{ matrix.task }}
     runs-on: ubuntu-24.04
+    env:
+      TRIALNET_REQUIRE: cluster,multi-node # Without `chains`, a scenario whose binary is missing is skipped.
     strategy:
       fail-fast: false
       matrix:
         include:
-          - { parts: seeded agent }
-          - { parts: mutants }
-          - { parts: cluster cgroup-v2, cluster: kind }
-          - { parts: cluster-cleanup, cluster: kind }
-          - { parts: shared-cluster, cluster: kind, as_root: true } # One test creates a PID namespace.
-          - { parts: benchmarks soak, cluster: kind }
-          - { parts: multi-node multi-node-scenarios, cluster: kind, workers: 3 }
-          - { parts: minikube, cluster: minikube }
+          - { task: full seeded }
+          - { task: full local-scenarios }
+          - { task: full kind, cluster: kind, as_root: true } # One test creates a PID namespace.
+          - { task: full multi-node, cluster: kind, workers: 3 }
+          - { task: full multi-node-scenarios, cluster: kind, workers: 3 }
+          - { task: full minikube, cluster: minikube }
+          - { task: agent }
+          - { task: bench, cluster: kind }
+          - { task: bench logs records soak, cluster: kind }
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # The build benchmark compares with an earlier commit.
       - uses: ./.github/actions/setup
       - if: matrix.cluster == 'kind'
         run: |
@@ -71,9 +68,9 @@ jobs:
           minikube start --profile trialnet --driver docker --container-runtime containerd --nodes 3
           echo TRIALNET_TEST_CONTEXT=trialnet >>"$GITHUB_ENV"
       - run: pipx install pytest
-      - run: ${{ matrix.as_root && 'sudo -E env "PATH=$PATH" ' || '' }}cargo xtask full ${{ matrix.parts }}
-      - if: always()
+      - run: ${{ matrix.as_root && 'sudo -E env "PATH=$PATH" ' || '' }}cargo xtask ${{ matrix.task }}
+      - if: always() && startsWith(matrix.task, 'full')
         uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.parts }}
-          path: target/full
+          name: junit-${{ matrix.task }}
+          path: target/nextest/*/junit.xml

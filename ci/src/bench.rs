@@ -1,5 +1,5 @@
 //! Benchmarks. They end with one table of all measurements, their baselines and their targets. Both sides of a ratio
-//! are measured in one run on one host.
+//! are measured in one run on one host. A missed target fails the task.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,9 +13,7 @@ use serde_json::Value;
 use self::results::Results;
 use crate::command::{self, cargo, target_dir};
 
-mod build;
 mod explore;
-mod faults;
 mod kubernetes;
 mod local;
 mod logs;
@@ -41,20 +39,13 @@ const DEFAULT: &[Benchmark] = &[
     ("observe", scale::bench_observer),
     ("load", scale::bench_load),
     ("proxies", local::bench_proxies),
-    ("build", build::bench_build),
 ];
 
 /// The benchmarks that run only if they are named.
 const OPTIONAL: &[Benchmark] = &[
     ("node-cost", local::bench_node_cost),
     ("logs", |_, results| logs::bench_throughput(results)),
-    ("records", |_, _| records::bench_one_hour()),
-    ("faults", |repeats, results| {
-        let file = std::env::args()
-            .any(|arg| arg == "--write")
-            .then_some("docs/fault-measurements.md");
-        faults::bench_faults(repeats, file, results)
-    }),
+    ("records", |_, results| records::bench_one_hour(results)),
     ("explore", explore::bench_time_to_find),
     ("soak", kubernetes::soak),
 ];
@@ -308,20 +299,10 @@ fn poll_until<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Option
 
 /// Returns the CPU time that a process has used, in seconds.
 fn cpu_seconds(pid: u32) -> f64 {
-    sum_stat_times(pid, [14, 15])
-}
-
-/// Returns the CPU time of this process's children that have exited, and of their descendants, in seconds.
-fn children_cpu_seconds() -> f64 {
-    sum_stat_times(std::process::id(), [16, 17])
-}
-
-/// Adds up the fields of `/proc/PID/stat` that have these numbers in proc_pid_stat(5), and returns seconds.
-fn sum_stat_times(pid: u32, numbers: [usize; 2]) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    // The unit is 1/100 s. The first two fields were removed above.
-    numbers
+    // `utime` and `stime` of proc_pid_stat(5), in 1/100 s. The first two fields were removed above.
+    [14, 15]
         .iter()
         .filter_map(|number| fields.get(number - 3)?.parse::<f64>().ok())
         .sum::<f64>()

@@ -8,35 +8,25 @@
 mod agent;
 mod bench;
 mod command;
-mod full;
-mod mutants;
-mod nextest;
 mod tiers;
 
 use std::path::Path;
 use std::process::ExitCode;
 
-use command::{cargo, run};
-
 const USAGE: &str = "\
 Usage: cargo xtask TASK
 
-Test tiers (see CONTRIBUTING.md). FILTER is a part of a test's name.
-  static                 formatting, lints, documentation, licences, and a type check for macOS and arm64
-  unit [FILTER…]         the tests that need only Rust
-  process [FILTER…]      the gate's tests on real processes
-  cluster [FILTER…]      the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
-  full [--since=REVISION] [--retry] [--write] [PART…]
-                         everything else; resumes where it stopped
+Test tiers (see CONTRIBUTING.md). Each ARGUMENT goes to `cargo nextest run`, such as a part of a test's name.
+  static                    formatting, lints, documentation, licences, and a type check for macOS and arm64
+  unit [ARGUMENT…]          the tests that need only Rust
+  process [ARGUMENT…]       the gate's tests on real processes
+  cluster [ARGUMENT…]       the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
+  full PROFILE [ARGUMENT…]  one profile of the full suite; .config/nextest.toml describes them
 
 Other tasks:
-  agent [DIR…]           build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
-  record [FILTER…]       run the real-chain scenarios and replace their recordings
-  byzantine              print the finding for each misbehavior of a devnode
-  mutants [--resume] [FILTER…]
-                         test the mutants of the judge whose names contain FILTER
-  bench [--quick] [--write] [NAME…]
-                         measure performance, and compare it with the targets
+  agent [DIR…]              build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
+  record [ARGUMENT…]        run the real-chain scenarios and replace their recordings
+  bench [--quick] [NAME…]   measure performance, and compare it with the targets
 ";
 
 fn main() -> ExitCode {
@@ -49,17 +39,14 @@ fn main() -> ExitCode {
     }
     let result = match arguments.as_slice() {
         ["static"] => tiers::run_static(),
-        ["unit", filters @ ..] => tiers::run_unit(filters),
-        ["process", filters @ ..] => tiers::run_process(filters),
-        ["cluster", filters @ ..] => tiers::run_cluster(filters),
-        ["full", rest @ ..] => full::run(rest),
+        ["unit", rest @ ..] => tiers::run_unit(rest),
+        [tier @ ("process" | "cluster"), rest @ ..] => tiers::run_ignored(tier, rest),
+        ["full", profile, rest @ ..] => tiers::run_full(profile, rest),
         ["agent", dirs @ ..] => agent::build(dirs),
-        ["record", filters @ ..] => record(filters),
-        ["mutants", rest @ ..] => mutants::run(rest).map(|totals| println!("{totals}")),
-        ["byzantine"] => print_byzantine(),
+        ["record", rest @ ..] => tiers::record(rest),
         ["bench", rest @ ..] => bench::run(rest),
         _ => {
-            eprintln!("{USAGE}\n{}\n\n{}", full::list_parts(), bench::list());
+            eprintln!("{USAGE}\n{}", bench::list());
             return ExitCode::from(2);
         }
     };
@@ -70,18 +57,4 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Replaces the recordings and snapshots of `tests/replay.rs`.
-fn record(filters: &[&str]) -> Result<(), String> {
-    let tests = nextest::Nextest::new("record")
-        .args(&["--test=replay"])
-        .args(filters)
-        .env("TRIALNET_TEST_RECORD", "1")
-        .env("INSTA_UPDATE", "always");
-    nextest::require_success(&tests.run()?)
-}
-
-fn print_byzantine() -> Result<(), String> {
-    run(cargo(&["test", "--workspace", "--test=it", "--"]).args(["byzantine::", "--nocapture", "--include-ignored"]))
 }

@@ -1,13 +1,10 @@
-//! The four test tiers of the CI gate. `CONTRIBUTING.md` says what belongs in each.
+//! The test tiers. `.config/nextest.toml` selects their tests; this module adds the flags and environment variables,
+//! which a nextest profile cannot set.
 
 use std::collections::HashSet;
-use std::process::Command;
+use std::hash::{BuildHasher as _, RandomState};
 
 use crate::command::{self, cargo, run};
-use crate::nextest::{self, Nextest};
-
-/// Names the kubeconfig context that tests may use. Without it, nothing here contacts a cluster.
-pub(crate) const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 
 /// Checks formatting, lints, documentation, licences, the features of dependencies, and that other platforms compile.
 pub(crate) fn run_static() -> Result<(), String> {
@@ -43,46 +40,68 @@ fn check_shared_features() -> Result<(), String> {
 }
 
 /// Runs the tests that are not `#[ignore]`d.
-pub(crate) fn run_unit(filters: &[&str]) -> Result<(), String> {
-    nextest::require_success(&Nextest::new("unit").args(filters).run()?)
+pub(crate) fn run_unit(arguments: &[&str]) -> Result<(), String> {
+    run_nextest("unit", &[], &[], arguments)
 }
 
-/// Validates the filtersets of the full suite, and runs the gate's tests on real processes.
-pub(crate) fn run_process(filters: &[&str]) -> Result<(), String> {
-    crate::full::validate_filtersets()?;
-    run_listed("process", filters)
+/// Runs the `#[ignore]`d tests that a profile of the gate lists.
+pub(crate) fn run_ignored(profile: &str, arguments: &[&str]) -> Result<(), String> {
+    run_nextest(profile, &["--run-ignored=only"], &[], arguments)
 }
 
-/// Runs the gate's tests on the cluster that [`CONTEXT`] names.
-pub(crate) fn run_cluster(filters: &[&str]) -> Result<(), String> {
-    require_cluster()?;
-    run_listed("cluster", filters)
-}
-
-/// Runs the tests that a profile lists by name, with one retry for a verdict that the host can cause.
-fn run_listed(profile: &'static str, filters: &[&str]) -> Result<(), String> {
-    let profile = Nextest::new(profile).args(&["--run-ignored=only"]).args(filters);
-    let mut results = profile.run()?;
-    profile.retry(&mut results)?;
-    nextest::require_success(&results)?;
-    if filters.is_empty() {
-        profile.check_listed_tests_ran(&results)?;
+/// Runs a profile of the full suite.
+pub(crate) fn run_full(profile: &str, arguments: &[&str]) -> Result<(), String> {
+    if profile.ends_with("-scenarios") {
+        return run_scenarios(profile, arguments);
     }
-    Ok(())
+    let flags: &[&str] = match profile {
+        // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
+        "seeded" => &[
+            "--release",
+            "--config=profile.release.package.trialnet-model.overflow-checks=true",
+            "--config=profile.release.package.trialnet-judge.overflow-checks=true",
+            "--config=profile.release.package.trialnet-engine.overflow-checks=true",
+            "--config=profile.release.package.trialnet-scenario.overflow-checks=true",
+            "--config=profile.release.package.trialnet-chain.overflow-checks=true",
+        ],
+        _ => &["--run-ignored=only"],
+    };
+    let random_seed = |_| (RandomState::new().hash_one(()) % 1_000_000_000).to_string();
+    let seed = std::env::var("TRIALNET_SEED").unwrap_or_else(random_seed);
+    println!("TRIALNET_SEED={seed}");
+    let env = [
+        ("TRIALNET_TEST_FULL", "1"),
+        ("TRIALNET_SEED", &seed),
+        ("PROPTEST_RNG_SEED", &seed),
+    ];
+    run_nextest(profile, flags, &env, arguments).map_err(|error| format!("{error}, with TRIALNET_SEED={seed}"))
 }
 
-/// Checks that the user has opted in to tests on the current context of the kubeconfig.
-pub(crate) fn require_cluster() -> Result<(), String> {
-    let allowed = std::env::var(CONTEXT).map_err(|_| {
-        format!("these tests modify a cluster; set {CONTEXT} to the context of a disposable cluster to allow it")
-    })?;
-    let output = command::read_output(Command::new("kubectl").args(["config", "current-context"]))?;
-    let current = output.trim();
-    if current != allowed {
-        return Err(format!(
-            "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context \
-             {allowed}`"
-        ));
-    }
-    Ok(())
+/// Runs scenario files, each with its own seed. One that lacks a binary fails, unless `TRIALNET_REQUIRE` is set.
+fn run_scenarios(profile: &str, arguments: &[&str]) -> Result<(), String> {
+    let backend = match profile {
+        "local-scenarios" => "local",
+        _ => "kubernetes",
+    };
+    let required = std::env::var("TRIALNET_REQUIRE").unwrap_or_else(|_| "chains,cluster,multi-node".to_owned());
+    let env = [("TRIALNET_BACKEND", backend), ("TRIALNET_REQUIRE", &required)];
+    run_nextest(profile, &["--test=scenarios"], &env, arguments)
+}
+
+/// Replaces the recordings and snapshots of `tests/replay.rs`.
+pub(crate) fn record(arguments: &[&str]) -> Result<(), String> {
+    let env = [("TRIALNET_TEST_RECORD", "1"), ("INSTA_UPDATE", "always")];
+    run_nextest("record", &["--test=replay"], &env, arguments)
+}
+
+/// Runs a nextest profile with the task's `flags` and `env`, and the user's `arguments`.
+fn run_nextest(profile: &str, flags: &[&str], env: &[(&str, &str)], arguments: &[&str]) -> Result<(), String> {
+    command::require_subcommand("nextest")?;
+    // Tests that call the library register their networks here instead of in the user's state directory.
+    let state = tempfile::tempdir().map_err(|error| format!("create a state directory: {error}"))?;
+    run(cargo(&["nextest", "run", "--workspace", "--profile", profile])
+        .args(flags)
+        .args(arguments)
+        .envs(env.iter().copied())
+        .env("TRIALNET_STATE_DIR", state.path()))
 }

@@ -77,7 +77,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
                 };
                 let (ignored, needs) = prerequisite(&run.plan, backend);
                 let file = file.to_owned();
-                Trial::test(name, move || check(&file, run).inspect_err(print_for_nextest))
+                Trial::test(name, move || check(&file, run))
                     .with_kind(if ignored { needs } else { String::new() })
                     .with_ignored_flag(ignored)
             };
@@ -134,14 +134,6 @@ fn missing_binary(plan: &Plan) -> Option<String> {
         } => binary.filter(|binary| find_program(binary, None).is_err()),
         Program::Chain { .. } | Program::Trialnet | Program::Attached => None,
     })
-}
-
-/// Prints a failure before the test's result, because nextest's JSON events omit the output after that line.
-#[expect(clippy::print_stderr, reason = "this is the output of a test")]
-fn print_for_nextest(failure: &Failed) {
-    if env::var(env::NEXTEST_JSON).is_some() {
-        eprintln!("{}", failure.message().unwrap_or_default());
-    }
 }
 
 /// Runs a scenario and checks the result against its `outcome`.

@@ -722,10 +722,7 @@ impl Sim {
     /// Returns the report, and checks that replaying the serialized records gives the same one.
     fn report(&self) -> Report {
         let report = self.judge.report();
-        // The replay takes more than half of the time, and a mutant changes both reports alike.
-        if std::env::var_os("ACTIVE_MUTANT").is_none() {
-            assert_eq!(self.replay(), report, "the offline report equals the live one");
-        }
+        assert_eq!(self.replay(), report, "the offline report equals the live one");
         // Every finding in the report was also returned by `feed`.
         for finding in &report.findings {
             let is_same = |found: &&Finding| found.code == finding.code && found.step == finding.step;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::{BackendKind, Ms};
 
-/// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`, `browser`). Tests that lack one fail instead
+/// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`). Tests that lack one fail instead
 /// of being skipped.
 pub const REQUIRE: &str = "TRIALNET_REQUIRE";
 /// The backend for scenario tests: `local` (the default) or `kubernetes`.
@@ -31,8 +31,6 @@ pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
 pub const CLUSTER_FILE: &str = "TRIALNET_CLUSTER_FILE";
 /// kind's variable for the container engine that runs its cluster nodes; detected if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
-/// Set if nextest reports the scenario tests as JSON events.
-pub const NEXTEST_JSON: &str = "NEXTEST_EXPERIMENTAL_LIBTEST_JSON";
 /// The base of the state directory if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
 /// The base of the directory that holds downloaded binaries.

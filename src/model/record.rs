@@ -787,7 +787,6 @@ pub enum RpcFailure {
     /// The response is invalid for the chain's RPC protocol.
     InvalidResponse,
     /// Trialnet's port-forward to the node is down; the node may be healthy.
-    #[serde(alias = "tunnel")]
     PortForward,
     /// Trialnet's port-forward to the node is slow to open or respond, as in a busy cluster; the node may be healthy.
     Opening,

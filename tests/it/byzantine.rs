@@ -2,8 +2,8 @@
 //! within a bounded number of polls, and on no other node. Misbehavior that consensus tolerates must pass, as must the
 //! same network with only honest nodes.
 //!
-//! `cargo xtask byzantine` prints the table; `TRIALNET_BYZANTINE=hash,stale` runs only those cases. The effect of a
-//! tolerated misbehavior is checked in the node logs, or in `devnode/effects.rs`.
+//! With `--no-capture`, the test prints the table; `TRIALNET_BYZANTINE=hash,stale` runs only those cases. The effect of
+//! a tolerated misbehavior is checked in the node logs, or in `devnode/effects.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -50,9 +50,17 @@ struct ExpectedFinding {
     class: Class,
     /// `None` for a finding about the whole network.
     node: Option<&'static str>,
-    heights: RangeInclusive<u64>,
+    heights: Heights,
     /// Maximum number of polls from when the misbehavior becomes observable; 0 if that time is unknown.
     max_polls: u64,
+}
+
+/// The heights that a finding may have.
+enum Heights {
+    Within(RangeInclusive<u64>),
+    /// Exactly the highest height that the node has reported, which must not exceed this one. A node can gain several
+    /// blocks between two polls, so the last height before it stops responding differs from run to run.
+    LastReported(u64),
 }
 
 impl ExpectedFinding {
@@ -82,7 +90,18 @@ const fn on_node(
         code,
         class,
         node: Some(node),
-        heights,
+        heights: Heights::Within(heights),
+        max_polls: polls,
+    })
+}
+
+/// Expects a liveness finding on a node that stops responding at `height`.
+const fn on_silent_node(code: &'static str, node: &'static str, height: u64, polls: u64) -> Option<ExpectedFinding> {
+    Some(ExpectedFinding {
+        code,
+        class: LIVENESS,
+        node: Some(node),
+        heights: Heights::LastReported(height),
         max_polls: polls,
     })
 }
@@ -92,7 +111,7 @@ const fn on_network(code: &'static str, class: Class) -> Option<ExpectedFinding>
         code,
         class,
         node: None,
-        heights: 0..=999,
+        heights: Heights::Within(0..=999),
         max_polls: 0,
     })
 }
@@ -174,18 +193,17 @@ const CASES: &[Case] = &[
         row("version-0", false, "wrong-version=9.9.9", on_node("expect/version", Class::ExpectationFailed, "version-0", 0..=99, 0)),
         row("peers-0", false, "wrong-peers=42", on_node("expect/peers", Class::ExpectationFailed, "peers-0", 0..=99, 0)),
     ] },
-    // Invalid responses from these nodes must not affect the samples of the others. A finding has the last height that
-    // was polled, and a node may gain several blocks between two polls.
+    // Invalid responses from these nodes must not affect the samples of the others.
     Case { name: "answers", honest: 4, settings: SHORT_SETTLE, steps: &[
         "expect.height = { at_least = 9, within = \"60s\" }",
         "wait = \"8s\"",
     ], rows: &[
-        row("garbage-0", false, "garbage@8", on_node("liveness/unreachable", LIVENESS, "garbage-0", 3..=9, 80)),
-        row("endless-0", false, "endless-body@8", on_node("liveness/unreachable", LIVENESS, "endless-0", 3..=9, 80)),
-        row("half-0", false, "half-body@8", on_node("liveness/unreachable", LIVENESS, "half-0", 3..=9, 80)),
-        row("types-0", false, "wrong-types@8", on_node("liveness/unreachable", LIVENESS, "types-0", 3..=9, 80)),
-        row("redirect-0", false, "redirect@8", on_node("liveness/unreachable", LIVENESS, "redirect-0", 3..=9, 80)),
-        row("hangs-0", false, "hang@8", on_node("liveness/hang", LIVENESS, "hangs-0", 3..=9, 110)),
+        row("garbage-0", false, "garbage@8", on_silent_node("liveness/unreachable", "garbage-0", 8, 80)),
+        row("endless-0", false, "endless-body@8", on_silent_node("liveness/unreachable", "endless-0", 8, 80)),
+        row("half-0", false, "half-body@8", on_silent_node("liveness/unreachable", "half-0", 8, 80)),
+        row("types-0", false, "wrong-types@8", on_silent_node("liveness/unreachable", "types-0", 8, 80)),
+        row("redirect-0", false, "redirect@8", on_silent_node("liveness/unreachable", "redirect-0", 8, 80)),
+        row("hangs-0", false, "hang@8", on_silent_node("liveness/hang", "hangs-0", 8, 110)),
         row("lags-0", false, "lag@8", on_node("liveness/lag", LIVENESS, "lags-0", 8..=9, 80)),
         row("frozen-0", false, "freeze@8", on_node("liveness/lag", LIVENESS, "frozen-0", 8..=9, 80)),
         row("no-validators-0", false, "no-validators@8", on_node("liveness/invalid-response", LIVENESS, "no-validators-0", 8..=60, 110)),
@@ -195,7 +213,7 @@ const CASES: &[Case] = &[
         "restart = { nodes = [\"crasher-0\"] }",
         "wait = \"8s\"",
     ], rows: &[
-        row("dies-0", false, "crash@8", on_node("liveness/exit", LIVENESS, "dies-0", 3..=8, 15)),
+        row("dies-0", false, "crash@8", on_silent_node("liveness/exit", "dies-0", 8, 15)),
         row("loops-0", false, "crash-loop=9s", on_node("liveness/exit", LIVENESS, "loops-0", 0..=99, 0)),
         row("crasher-0", false, "crash-on-term", on_node("liveness/shutdown", LIVENESS, "crasher-0", 0..=99, 0)),
         row("stays-0", false, "ignore-term", None),
@@ -205,7 +223,7 @@ const CASES: &[Case] = &[
     ] },
     Case { name: "starts-late", honest: 4, settings: "[timeouts]\nstart = \"10s\"", steps: PROGRESS_STEPS, rows: &[
         row("late-0", false, "slow-start=30s", Some(ExpectedFinding {
-            code: "infra/start-timeout", class: INFRASTRUCTURE, node: None, heights: 0..=0, max_polls: 0,
+            code: "infra/start-timeout", class: INFRASTRUCTURE, node: None, heights: Heights::Within(0..=0), max_polls: 0,
         })),
     ] },
     Case { name: "ends-at-start", honest: 4, settings: "", steps: PROGRESS_STEPS, rows: &[
@@ -276,7 +294,7 @@ const CASES: &[Case] = &[
     // Half of the voting power stops voting.
     Case { name: "silent", honest: 2, settings: "[timeouts]\nsettle = \"2s\"\n[invariants]\nmax_stall = \"3s\"", steps: &["wait = \"8s\""], rows: &[
         row("liar-0", true, "silent@8", Some(ExpectedFinding {
-            code: "liveness/stall", class: LIVENESS, node: None, heights: 8..=9, max_polls: 90,
+            code: "liveness/stall", class: LIVENESS, node: None, heights: Heights::Within(8..=9), max_polls: 90,
         })),
         row("liar-1", true, "silent@8", None),
     ] },
@@ -286,7 +304,7 @@ const CASES: &[Case] = &[
         "wait = \"7s\"",
     ], rows: &[
         row("liar-0", true, "deadlock=0+1", Some(ExpectedFinding {
-            code: "liveness/stall", class: LIVENESS, node: None, heights: 3..=30, max_polls: 0,
+            code: "liveness/stall", class: LIVENESS, node: None, heights: Heights::Within(3..=30), max_polls: 0,
         })),
         row("liar-1", true, "deadlock=0+1", None),
         row("liar-2", true, "deadlock=0+1", None),
@@ -423,6 +441,15 @@ impl FinishedRun {
         at(&|record| matches!(record, Record::Sample(sample) if sample.height >= height && sample.node != row.node))
     }
 
+    /// Returns the highest height that `node` has reported.
+    fn highest_sample(&self, node: &str) -> Option<u64> {
+        let heights = self.records.iter().filter_map(|stamped| match &stamped.record {
+            Record::Sample(sample) if sample.node == node => Some(sample.height),
+            _ => None,
+        });
+        heights.max()
+    }
+
     /// Returns whether any node's log contains `text`.
     fn has_logged(&self, text: &str) -> bool {
         let logs = std::fs::read_dir(self.dir.join("logs")).unwrap();
@@ -511,10 +538,14 @@ fn check_row(case: &Case, row: &Row, run: &FinishedRun) -> (String, Option<Strin
     };
     let fits = |finding: &&Finding| {
         let height = finding.height.unwrap_or(0);
+        let has_height = match &found.heights {
+            Heights::Within(heights) => heights.contains(&height),
+            Heights::LastReported(most) => run.highest_sample(row.node) == Some(height) && height <= *most,
+        };
         found.has_code(finding.code.as_str())
             && finding.class == found.class
             && finding.node.as_deref() == found.node
-            && found.heights.contains(&height)
+            && has_height
     };
     let observed = run.report.findings.iter().find(fits);
     let polls = run.polls_to_detect(row, found);

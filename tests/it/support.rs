@@ -136,9 +136,6 @@ pub(crate) fn without_outcome(scenario: &str) -> String {
 }
 
 /// Asserts the `verdict` field of a `verdict.json`. `output` is what the run printed.
-///
-/// Check a run's verdict with this function before anything else about the run: `cargo xtask` reads the message to
-/// decide whether the test may be retried.
 #[track_caller]
 pub(crate) fn assert_verdict(report: &serde_json::Value, expected: Verdict, output: impl Display) {
     let actual: Verdict = serde_json::from_value(report["verdict"].clone()).unwrap();

@@ -5,6 +5,7 @@ mod imports;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use trialnet_model::codes;
 
@@ -37,82 +38,24 @@ fn product_sources() -> Vec<(String, String)> {
     sources
 }
 
-/// Retired words, each group with the term that replaces it.
-const RETIRED: &[(&str, &str)] = &[
-    ("whoever|somebody|nobody|everybody|anybody", "the name of the component"),
-    ("troubles?", "error"),
-    ("keepers?", "controller"),
-    ("desks?", "session"),
-    ("strikes?|struck", "inject, target"),
-    ("taken back|takes? back", "revert"),
-    ("reckon(s|ed)?|forecasts?", "evaluate, quorum analysis"),
-    ("rehearsals?", "chaos run"),
-    ("machines?", "host, cluster node"),
-    ("processors?", "CPU"),
-    ("folders?", "directory"),
-    ("volleys?", "probe burst"),
-    ("knocks?", "handshake"),
-];
-
-/// Established terms that contain a retired word, and the format 1 keys that the parser still recognizes.
-const ALLOWED: &[&str] = &[
-    "achine-readable",
-    "ELF machine",
-    "state machine",
-    "ElfError::Machine",
-    "Machine(u16)",
-    "e_machine",
-    "key_store_folder",
-    "(\"machine\", ",
-    "(\"knock\", ",
-];
-
+/// Nextest ignores a name that matches nothing, so renaming a test could silently remove it from the gate.
 #[test]
-fn retired_words_are_not_used() {
-    let pattern = |words: &str| regex::Regex::new(&format!("(?:^| )(?:{words})(?: |$)")).unwrap();
-    let patterns: Vec<_> = RETIRED
-        .iter()
-        .map(|(words, instead)| (pattern(words), instead))
-        .collect();
-    let any = pattern(&RETIRED.iter().map(|(words, _)| *words).collect::<Vec<_>>().join("|"));
-    let mut found = Vec::new();
-    for dir in ["src", "tests", "ci", "docs", "scenarios"] {
-        for (name, text) in read_files(dir, &["rs", "md", "toml", "js", "html", "css", "sh", "yml"]) {
-            for (index, line) in text.lines().enumerate() {
-                let words = split_words(line);
-                if name == "it/tidy.rs" || !any.is_match(&words) || ALLOWED.iter().any(|term| line.contains(term)) {
-                    continue;
-                }
-                let matching = patterns.iter().filter(|(pattern, _)| pattern.is_match(&words));
-                found.extend(
-                    matching.map(|(_, instead)| format!("{dir}/{name}:{}: write {instead}: {line}", index + 1)),
-                );
-            }
-        }
-    }
-    assert!(
-        found.is_empty(),
-        "see \"Vocabulary\" in CONTRIBUTING.md:\n{}",
-        found.join("\n")
-    );
-}
+fn every_test_that_a_nextest_profile_lists_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut list = Command::new(std::env::current_exe().unwrap());
+    let ignored = String::from_utf8(list.args(["--list", "--ignored"]).output().unwrap().stdout).unwrap();
+    let is_test = |name: &str| ignored.lines().any(|line| line.strip_suffix(": test") == Some(name));
+    let is_scenario = |name: &str| {
+        root.join(format!("{}.toml", name.trim_start_matches("kubernetes::")))
+            .is_file()
+    };
 
-/// Converts a line to lower-case words separated by spaces, splitting `snake_case` and `CamelCase` names.
-fn split_words(line: &str) -> String {
-    let mut words = String::new();
-    let mut previous = ' ';
-    for letter in line.chars() {
-        if letter.is_ascii_uppercase() && previous.is_ascii_lowercase() {
-            words.push(' ');
-        }
-        words.push(if letter.is_ascii_alphabetic() {
-            letter.to_ascii_lowercase()
-        } else {
-            ' '
-        });
-        previous = letter;
-    }
-    words
+    let config = fs::read_to_string(root.join(".config/nextest.toml")).unwrap();
+    let names = config
+        .lines()
+        .filter_map(|line| Some(line.split_once("test(=")?.1.split_once(')')?.0));
+    let unknown: Vec<_> = names.filter(|name| !is_test(name) && !is_scenario(name)).collect();
+    assert!(unknown.is_empty(), "correct these in .config/nextest.toml: {unknown:?}");
 }
 
 #[test]

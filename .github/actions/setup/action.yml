@@ -8,7 +8,7 @@ runs:
       run: rustup update stable
     - uses: taiki-e/install-action@v2
       with:
-        tool: cargo-nextest,cargo-deny,cargo-mutants
+        tool: cargo-nextest,cargo-deny
     - name: Allow the user namespaces that disk faults need without root
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

@@ -16,8 +16,10 @@ use super::{
     COMET_SCENARIO, POLL_TIMEOUT, Usage, collect_timings, devnode_scenario, http_get, measure, median, now,
     parse_height, poll_until, require_pass, wait_until_ready,
 };
-use crate::tiers;
+use crate::command::read_output;
 
+/// The variable that names the kubeconfig context that benchmarks may use.
+const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 /// The value of `--backend`.
 const KUBERNETES: &str = "kubernetes";
 /// The scenario name. It is also a label on the run's objects, which excludes unrelated pods from the measurements.
@@ -32,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Measures the start and teardown of two networks, and the agent. Skipped without `TRIALNET_TEST_CONTEXT`.
 pub(super) fn bench_cluster(repeats: usize, results: &mut Results) -> Result<(), String> {
-    let Some(api) = connect("kubernetes")? else {
+    let Some(api) = connect()? else {
         return Ok(());
     };
     let size = crate::agent::build_native()?;
@@ -83,7 +85,7 @@ const SOAK_PEAK_LIMIT_MB: f64 = 100.0;
 /// Runs `ci/soak.toml`, and compares the memory at its end with that after the warm-up. It compares medians, which a
 /// leak raises and a burst of connections does not.
 pub(super) fn soak(_repeats: usize, results: &mut Results) -> Result<(), String> {
-    tiers::require_cluster()?;
+    require_cluster()?;
     crate::agent::build_native()?;
     let dir = tempfile::TempDir::with_prefix_in("soak-", crate::command::target_dir());
     let dir = dir.map_err(|error| error.to_string())?.keep();
@@ -141,27 +143,29 @@ struct Comparison {
     agent_mb: f64,
 }
 
-/// Counts the cluster nodes without taints.
-pub(super) fn count_schedulable_nodes() -> Result<usize, String> {
-    let each = "jsonpath={range .items[*]}{.metadata.name} {.spec.taints}{\"\\n\"}{end}";
-    let output = Command::new("kubectl").args(["get", "nodes", "-o", each]).output();
-    let output = output.map_err(|error| format!("start kubectl: {error}"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text.lines().filter(|line| line.split_whitespace().count() == 1).count())
+/// Checks that the user has opted in to benchmarks on the current context of the kubeconfig.
+fn require_cluster() -> Result<(), String> {
+    let allowed = std::env::var(CONTEXT).map_err(|_| {
+        format!("this benchmark modifies a cluster; set {CONTEXT} to the context of a disposable cluster to allow it")
+    })?;
+    let output = read_output(Command::new("kubectl").args(["config", "current-context"]))?;
+    let current = output.trim();
+    if current != allowed {
+        return Err(format!(
+            "{CONTEXT} is `{allowed}`, but the current context is `{current}`; run `kubectl config use-context \
+             {allowed}`"
+        ));
+    }
+    Ok(())
 }
 
-/// Returns whether a cluster is available for the named benchmark. An unavailable cluster is an error if
-/// `TRIALNET_TEST_CONTEXT` is set.
-pub(super) fn has_cluster(bench: &str) -> Result<bool, String> {
-    Ok(connect(bench)?.is_some())
-}
-
-fn connect(bench: &str) -> Result<Option<ApiProxy>, String> {
-    match tiers::require_cluster().and_then(|()| ApiProxy::open()) {
+/// Connects to the cluster. An unavailable cluster is an error if [`CONTEXT`] is set, and `None` otherwise.
+fn connect() -> Result<Option<ApiProxy>, String> {
+    match require_cluster().and_then(|()| ApiProxy::open()) {
         Ok(api) => Ok(Some(api)),
-        Err(reason) if std::env::var_os(tiers::CONTEXT).is_some() => Err(format!("{bench}: {reason}")),
+        Err(reason) if std::env::var_os(CONTEXT).is_some() => Err(reason),
         Err(reason) => {
-            println!("\n{bench}: skipped on Kubernetes: {reason}");
+            println!("skipped: {reason}");
             Ok(None)
         }
     }

@@ -109,7 +109,7 @@ fn alternate(
     Ok([0, 1].map(|side| median(pairs.iter().map(|pair| pair[side])) as f64))
 }
 
-/// Measures the average node of four idle validators at one block per second, for `docs/sizing.md`.
+/// Measures the average node of four idle validators at one block per second, for the estimates of `plan`.
 pub(super) fn bench_node_cost(repeats: usize, results: &mut Results) -> Result<(), String> {
     let seconds = 6 * repeats as u64;
     for (chain, version) in [

@@ -12,7 +12,7 @@ const MEGABYTES: u32 = 1000;
 /// The target throughput in MB/s.
 const TARGET: f64 = 100.0;
 /// The memory limit for trialnet, in MB.
-const MAX_MEMORY: u32 = 100;
+const MAX_MEMORY: f64 = 100.0;
 
 const SCENARIO: &str = r#"
 format = 2
@@ -24,9 +24,8 @@ groups.validator = { role = "validator" }
 expect.log = { contains = "the last line", within = "5m" }
 "#;
 
-/// Prints how fast a running trialnet finds the last line of a large log.
+/// Measures how fast a running trialnet finds the last line of a large log.
 pub(super) fn bench_throughput(results: &mut Results) -> Result<(), String> {
-    println!("\nlogs ({MEGABYTES} MB each; target: {TARGET} MB/s in {MAX_MEMORY} MB of memory)");
     for (name, line) in [
         (
             "plain lines",
@@ -40,11 +39,9 @@ pub(super) fn bench_throughput(results: &mut Results) -> Result<(), String> {
     ] {
         let (time, peak) = measure(line).map_err(|error| format!("logs, {name}: {error}"))?;
         let rate = f64::from(MEGABYTES) / time.as_secs_f64();
-        println!("{name:<34} {rate:>7.0} MB/s {peak:>6} MB");
         results.add(&format!("searching {name} (MB/s)"), rate, None, Target::AtLeast(TARGET));
-        if peak > MAX_MEMORY.into() {
-            return Err(format!("searching {name} took {peak} MB of memory"));
-        }
+        let name = format!("searching {name}: peak memory (MB)");
+        results.add_size(&name, peak as f64, None, Target::AtMost(MAX_MEMORY));
     }
     Ok(())
 }

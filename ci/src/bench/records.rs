@@ -5,6 +5,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::results::{Results, Target};
 use super::{memory_kb, trialnet};
 
 /// The total number of nodes, of which ten are validators.
@@ -35,11 +36,8 @@ run = "2h"
 wait = "1h"
 "#;
 
-/// Prints the measurements and targets for `judge` and `report`. Times depend on the host, so they are not enforced.
-///
-/// # Errors
-/// If memory use or the report size exceeds its target; these barely vary between hosts.
-pub(super) fn bench_one_hour() -> Result<(), String> {
+/// Measures the time and memory of `judge` and `report`, and the size of the page.
+pub(super) fn bench_one_hour(results: &mut Results) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let run_dir = dir.path().join("run");
     let (records, bytes) = write_run_dir(dir.path(), &run_dir)?;
@@ -47,31 +45,24 @@ pub(super) fn bench_one_hour() -> Result<(), String> {
         "\njudge, report: one hour of {NODES} nodes polled at 5 Hz: {records} records, {} MB",
         bytes >> 20
     );
-    println!("{:<20} {:>10} {:>10}", "", "measured", "target");
-    let mut over = Vec::new();
-    let mut bounded = |what: &str, measured: u64, unit: &str, target: u64| {
-        print_row(what, measured, unit, target);
-        if measured > target {
-            over.push(format!(
-                "{what}: {measured} {unit} exceeds the limit of {target} {unit}"
-            ));
-        }
-    };
-
-    let (time, peak) = measure_command("judge", &run_dir)?;
-    print_row("judge", time, "ms", 2000);
-    bounded("judge, memory", peak, "MB", 300);
-
-    let (time, peak) = measure_command("report", &run_dir)?;
+    for (command, max_ms) in [("judge", 2000.0), ("report", 3000.0)] {
+        let (time, peak) = measure_command(command, &run_dir)?;
+        results.add(&format!("{command} (ms)"), time as f64, None, Target::AtMost(max_ms));
+        results.add_size(
+            &format!("{command}: peak memory (MB)"),
+            peak as f64,
+            None,
+            Target::AtMost(300.0),
+        );
+    }
     let page = fs::metadata(run_dir.join("report.html")).map_err(|error| error.to_string())?;
-    print_row("report", time, "ms", 3000);
-    bounded("report, memory", peak, "MB", 300);
-    bounded("report.html", page.len() >> 10, "KB", 5 << 10);
-    if over.is_empty() { Ok(()) } else { Err(over.join("; ")) }
-}
-
-fn print_row(what: &str, measured: u64, unit: &str, target: u64) {
-    println!("{what:<20} {measured:>7} {unit} {target:>7} {unit}");
+    results.add_size(
+        "report.html (KB)",
+        (page.len() >> 10) as f64,
+        None,
+        Target::AtMost(5120.0),
+    );
+    Ok(())
 }
 
 /// Runs a subcommand on the run directory. Returns its duration in milliseconds and its peak memory in MB.

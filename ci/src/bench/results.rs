@@ -1,9 +1,5 @@
 //! The table of measurements and targets.
 
-/// The factor by which a time or a rate may miss its target before the task fails. A noisy host sometimes misses a
-/// target by less, which only shows in the table.
-const TOLERANCE: f64 = 4.0;
-
 /// A bound on a measurement, or on its ratio to the baseline.
 #[derive(Clone, Copy)]
 pub(super) enum Target {
@@ -21,21 +17,17 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Adds a measurement, whose `name` ends with its unit. Without a `baseline`, its ratio is to the target.
-    pub(super) fn add(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
-        self.add_with_tolerance(name, measured, baseline, target, TOLERANCE);
-    }
-
-    /// Adds a size or a memory use, which fails the task if it misses its target at all. Zero means that there was
-    /// nothing to measure, which also fails the task.
+    /// Adds a size or a memory use. Zero means that there was nothing to measure, which fails the task.
     pub(super) fn add_size(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
         if measured == 0.0 {
             return self.add_error(format!("{name} was not measured"));
         }
-        self.add_with_tolerance(name, measured, baseline, target, 1.0);
+        self.add(name, measured, baseline, target);
     }
 
-    fn add_with_tolerance(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target, tolerance: f64) {
+    /// Adds a measurement, whose `name` ends with its unit. Without a `baseline`, its ratio is to the target. A missed
+    /// target fails the task.
+    pub(super) fn add(&mut self, name: &str, measured: f64, baseline: Option<f64>, target: Target) {
         let base = baseline.unwrap_or_default();
         // `excess` is above 1 if the target is missed.
         let (text, bound, excess) = match target {
@@ -64,7 +56,7 @@ impl Results {
         ]);
         println!("{row}");
         self.rows.push(row);
-        if excess > tolerance || excess.is_nan() {
+        if excess > 1.0 || excess.is_nan() {
             self.add_error(format!("{name} misses its target by a factor of {excess:.2}"));
         }
     }
@@ -95,17 +87,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_measurements_beyond_the_tolerance_fail() {
+    fn any_missed_target_fails() {
         let mut results = Results::default();
         results.add("a", 96.0, Some(100.0), Target::RatioAtLeast(0.95));
-        results.add("b", 3.9, None, Target::AtMost(1.0));
-        assert!(results.rows[0].ends_with("met") && results.rows[1].ends_with("MISSED") && results.errors.is_empty());
-        results.add("c", 4.1, None, Target::AtMost(1.0));
-        results.add_size("d", 1.1, None, Target::AtMost(1.0));
-        assert_eq!(
-            results.finish().unwrap_err(),
-            "c misses its target by a factor of 4.10\nd misses its target by a factor of 1.10"
-        );
+        results.add("b", 1.1, None, Target::AtMost(1.0));
+        assert!(results.rows[0].ends_with("met") && results.rows[1].ends_with("MISSED"));
+        assert_eq!(results.finish().unwrap_err(), "b misses its target by a factor of 1.10");
     }
 
     #[test]

@@ -50,8 +50,6 @@ pub struct ChainInfo {
     pub unset_env: &'static [&'static str],
     /// Pairs of a text in the output of a node that has exited, and an explanation to show with it.
     pub exit_hints: &'static [(&'static str, &'static str)],
-    /// A name that the chain had before another chain took it. Used only to explain the errors of old scenarios.
-    pub former_name: Option<&'static str>,
     /// The configuration key that sets a block height at which a node halts; `None` if the chain has none. The node
     /// must exit with code 0, or log one of [`Self::halt_messages`].
     pub halt_key: Option<&'static str>,
@@ -115,7 +113,6 @@ impl ChainInfo {
             template: None,
             unset_env: &[],
             exit_hints: &[],
-            former_name: None,
             halt_key: None,
             halt_messages: &[],
             metrics_key: None,
@@ -163,7 +160,6 @@ impl ChainInfo {
             install_hint: adapter.install_hint.as_deref(),
             unset_env: leak_list(&adapter.unset_env),
             exit_hints: Vec::leak(exit_hints.collect()),
-            former_name: adapter.former_name.as_deref(),
             halt_key: adapter.halt_key.as_deref(),
             halt_messages: leak_list(&adapter.halt_messages),
             metrics_key: adapter.metrics_key.as_deref(),
@@ -244,7 +240,6 @@ struct AdapterTable {
     install_hint: Option<String>,
     unset_env: Vec<String>,
     exit_hints: BTreeMap<String, String>,
-    former_name: Option<String>,
     halt_key: Option<String>,
     halt_messages: Vec<String>,
     metrics_key: Option<String>,

@@ -23,7 +23,7 @@ pub(crate) struct ReportArgs {
 
     /// The file to write [default for one run: RUN_DIR/report.html]. A comparison of several runs is written as HTML if
     /// FILE ends in .html.
-    #[arg(long, short, alias = "out", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     output: Option<PathBuf>,
 
     /// Serve the live report of a run in progress on localhost and print its URL; without PORT, use any free port.

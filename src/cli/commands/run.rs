@@ -79,7 +79,7 @@ pub(crate) struct RunArgs {
 
     /// The run directory, which must be new or empty. With several runs or --retries, the directory that gets their
     /// directories, index.html and junit.xml [default: under .trialnet/runs].
-    #[arg(long, alias = "run-dir", value_name = "DIR", value_hint = ValueHint::DirPath)]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
     /// When to keep node data in the run directory after the run (local backend only). Logs are always kept. To keep a
@@ -105,7 +105,7 @@ pub(crate) struct RunArgs {
     markdown: Option<PathBuf>,
 
     /// Print every event, every check and the time of each stage, instead of one line per step.
-    #[arg(long, short, alias = "timings")]
+    #[arg(long, short)]
     verbose: bool,
 
     /// Print the results as JSON to stdout, and everything else to stderr.

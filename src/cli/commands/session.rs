@@ -47,7 +47,7 @@ pub(crate) struct UpArgs {
     seed: Option<u64>,
 
     /// The run directory, which must be new or empty [default: under .trialnet/runs].
-    #[arg(long, alias = "run-dir", value_name = "DIR", value_hint = ValueHint::DirPath)]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
     /// How long the session lasts. It then ends as with `trialnet down`.

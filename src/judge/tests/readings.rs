@@ -146,6 +146,12 @@ fn for_and_never_tolerate_only_short_gaps() {
     }
 }
 
+/// Returns the reading of a counter with one series.
+fn counter(sum: serde_json::Value) -> Reading {
+    let series = vec![(0, sum.clone())];
+    Reading::Counters { sum, series }
+}
+
 #[test]
 fn a_decrease_is_a_reset_only_for_a_counter() {
     let run = |kind: fn(serde_json::Value) -> Reading, least| {
@@ -157,8 +163,8 @@ fn a_decrease_is_a_reset_only_for_a_counter() {
         let increase = Condition::Value(ValueSource::Increase(selector()), reaches(least));
         outcome(increase, WITHIN, |round: u64, _| kind(json!(level(round))))
     };
-    assert_eq!(run(Reading::Counter, 10), "passed");
-    assert_eq!(run(Reading::Counter, 11), "validator-0 expect/metric");
+    assert_eq!(run(counter, 10), "passed");
+    assert_eq!(run(counter, 11), "validator-0 expect/metric");
     assert_eq!(run(Reading::Value, 4), "passed");
     assert_eq!(run(Reading::Value, 5), "validator-0 expect/metric");
 }
@@ -169,7 +175,7 @@ fn a_counter_that_first_appears_in_a_window_rose_from_zero() {
         let increase = Condition::Value(ValueSource::Increase(selector()), reaches(1));
         outcome(increase, window, |round: u64, _| match round < first {
             true => Reading::NoSeries("no such series".to_owned()),
-            false => Reading::Counter(json!(5)),
+            false => counter(json!(5)),
         })
     };
     assert_eq!(run(WITHIN, 2), "passed");

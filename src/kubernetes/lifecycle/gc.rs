@@ -321,7 +321,7 @@ pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, In
     let connect = async {
         let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
         let client = cluster.client().await?;
-        // Any version will do: an earlier release of trialnet may have left a run in an old cluster.
+        // Cleanup works on any version of Kubernetes.
         provider::server_version(&client, timeout).await?;
         Ok::<_, InfraError>(Api::new(client).in_context(cluster.context))
     };

@@ -36,8 +36,6 @@ codes! {
     UNKNOWN_VALUE = "scenario/unknown-value", "a value is not one of the allowed keywords",
         "Some keys accept only a fixed set of keywords, or the name of a component. The message lists them and \
          suggests the closest one.";
-    RENAMED_KEY = "scenario/renamed-key", "a key has an old name",
-        "The key works as before, but has a new name, which the message gives. This is a warning.";
     BAD_DURATION = "scenario/bad-duration", "a duration is invalid or has no unit",
         "Durations are strings with a unit: \"500ms\", \"5s\", \"1m30s\", \"2h\". A bare number is rejected because \
          it could mean seconds or milliseconds. The smallest unit is the millisecond.";
@@ -293,12 +291,7 @@ codes! {
         "A chain definition says what to run (`[components.NAME]` with `binary`, or `image` and `program`), how to \
          prepare the nodes (`files` and `[[jobs]]`), and how to query them (`client` or `[queries]`). One component \
          must have a port named `rpc`. `trialnet init --chain custom` writes an example, and `trialnet chain check \
-         FILE` tests a definition. To convert `[network.custom]`: rename it to `[network.chain]`; move `binary`, \
-         `image`, `program`, `args`, `env` and `ports` to `components.node`; rename `dialect` to `client` and `rpc` to \
-         `queries`; move `handshake` into the `p2p` port; declare the keys of `config` in the definition; and replace \
-         the placeholders with templates: `{ip}` with `{{ node.ip }}`, `{rpc}` with `{{ node.ports.rpc }}`, `{home}` \
-         with `{{ node.home }}`, a key of `config` with `{{ config.KEY }}`, and `{peer}` with \
-         `{% for peer in peers %} {{ peer.dial.p2p }}{% endfor %}`.";
+         FILE` tests a definition.";
     SERVICE = "scenario/service", "a service is invalid, or a step cannot target it",
         "`[services.NAME]` needs a program, and a name that no node or group has. Its `ready` check is an open `port`, \
          a request or a `log` line. Steps select a service only by its name: process and resource faults, `start`, \

@@ -60,8 +60,6 @@ pub struct Predicate {
 pub enum Reading {
     /// The value. That of a metric is a number in a string, because JSON has no infinity.
     Value(Value),
-    /// The value of a Prometheus counter without its series, as older recordings have it.
-    Counter(Value),
     /// The series of a Prometheus counter, each of which decreases only if it was reset.
     Counters {
         /// The sum of the series.
@@ -171,7 +169,7 @@ impl Reading {
     #[must_use]
     pub const fn value(&self) -> Option<&Value> {
         match self {
-            Self::Value(value) | Self::Counter(value) | Self::Counters { sum: value, .. } => Some(value),
+            Self::Value(value) | Self::Counters { sum: value, .. } => Some(value),
             Self::NoSeries(_) | Self::Missing(_) | Self::Failed(..) => None,
         }
     }
@@ -326,6 +324,12 @@ mod tests {
         assert_eq!(test(json!({ "equals": "1.10" }), &json!("1.1")), Some(false));
     }
 
+    /// Returns the reading of a counter with one series.
+    fn counter(sum: Value) -> Reading {
+        let series = vec![(0, sum.clone())];
+        Reading::Counters { sum, series }
+    }
+
     fn last_increase(readings: &[&Reading]) -> Reading {
         let mut increase = Increase::default();
         readings
@@ -340,7 +344,7 @@ mod tests {
     fn a_series_that_appears_or_returns_after_a_restart_rose_from_zero() {
         let (absent, error) = (Reading::NoSeries("none".into()), Reading::Missing("HTTP 500".into()));
         let down = Reading::Failed(RpcFailure::Refused, String::new());
-        let (five, gauge) = (Reading::Counter(json!(5)), Reading::Value(json!(5)));
+        let (five, gauge) = (counter(json!(5)), Reading::Value(json!(5)));
         for (readings, expected) in [
             (&[&absent, &five][..], "5"),
             (&[&absent, &gauge], "5"),
@@ -358,7 +362,7 @@ mod tests {
 
     #[test]
     fn the_increase_of_a_large_counter_is_exact() {
-        let [before, after] = ["9007199254740992", "9007199254740993"].map(|text| Reading::Counter(text.into()));
+        let [before, after] = ["9007199254740992", "9007199254740993"].map(|text| counter(text.into()));
         assert_eq!(last_increase(&[&before, &after]), Reading::Value("1".into()));
     }
 

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use toml::de::DeValue;
 use trialnet_chain::Registry;
 use trialnet_model::Ms;
-use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::plan::command::CommandLine;
 
@@ -263,18 +262,9 @@ impl Read for Chain {
         if Self::is_path(&name) {
             return Some(Self::File(name));
         }
-        out.push(if name == trialnet_model::definition::Definition::CHAIN {
-            let message = "`chain = \"custom\"` was replaced by chain definitions";
-            let help = "remove this key, rename `[network.custom]` to `[network.chain]`, and move `binary`, `args`, \
-                        `env` and `ports` to `[network.chain.components.node]`; `trialnet explain scenario/definition` \
-                        lists the other changes";
-            let problem = Problem::new(code::DEFINITION, &from.at, message);
-            problem.label("no longer supported").help(help)
-        } else {
-            let mut known: Vec<_> = Self::adapters().map(|chain| chain.info().name).collect();
-            known.push("the path of a definition such as ./mychain.toml");
-            unknown_value(from, &name, &known)
-        });
+        let mut known: Vec<_> = Self::adapters().map(|chain| chain.info().name).collect();
+        known.push("the path of a definition such as ./mychain.toml");
+        out.push(unknown_value(from, &name, &known));
         None
     }
 

@@ -1,19 +1,9 @@
-//! Keys that a table does not have: old names, which still work, and guesses, which get a suggestion.
+//! Suggestions for a key that a table does not have.
 
 use trialnet_model::codes::scenario as code;
 
 use super::read::Input;
-use crate::diag::{Problem, Severity, nearest};
-
-/// The renamed keys, as (title of the table, old name, new name).
-const RENAMED: [(&str, &str, &str); 3] = [
-    ("`kill`", "down", "for"),
-    ("`version`", "is", "equals"),
-    ("`validators`", "count", "equals"),
-];
-
-/// The value of the old key `down` that is now written by omitting `for`.
-const UNTIL_START: &str = "until-start";
+use crate::diag::{Problem, nearest};
 
 /// Words that are often guessed, as (guesses, the key that is meant, an example of it). An entry applies only in a table
 /// that has the key.
@@ -49,7 +39,7 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
         r#"expect.latency = { percentile = 95, at_most = "2s", for = "10s" }"#,
     ),
     (&["node", "target", "targets"], "nodes", ""),
-    (&["duration"], "for", ""),
+    (&["duration", "down"], "for", ""),
     (&["timeout"], "within", ""),
     (&["tps"], "rate", ""),
     (&["delay"], "latency", ""),
@@ -62,7 +52,7 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
     ),
     (&["min"], "at_least", ""),
     (&["max"], "at_most", ""),
-    (&["is", "value"], "equals", ""),
+    (&["is", "value", "count"], "equals", ""),
     (&["nodes", "count", "size"], "validators", ""),
 ];
 
@@ -95,31 +85,6 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "`during` is a key of the step: put it on a line of its own",
     ),
 ];
-
-/// Returns `entry` under its current name, and warns if that differs from the name in the file. Returns `None` if the
-/// entry only states the default. `known` are the keys of the table.
-pub(super) fn apply_rename<'a, 'i>(
-    entry: Input<'a, 'i>,
-    title: &str,
-    known: &[&str],
-    out: &mut Vec<Problem>,
-) -> Option<Input<'a, 'i>> {
-    let applies = |(table, old, new): &(&str, &str, &str)| (*table, *old) == (title, entry.name) && known.contains(new);
-    let Some((_, old, new)) = RENAMED.into_iter().find(applies) else {
-        return Some(entry);
-    };
-    let is_default = old == "down" && entry.value.as_str() == Some(UNTIL_START);
-    let help = match is_default {
-        true => format!("remove the key: without `{new}`, the nodes stay down"),
-        false => format!("write `{new}`"),
-    };
-    let problem = Problem::new(code::RENAMED_KEY, &entry.key, format!("`{old}` is now called `{new}`"));
-    out.push(Problem {
-        severity: Severity::Warning,
-        ..problem.label("old name").help(help)
-    });
-    (!is_default).then_some(Input { name: new, ..entry })
-}
 
 /// Returns the error for a key that is not one of `known`, and the key that was probably meant.
 pub(super) fn unknown_key<'k>(entry: &Input<'_, '_>, title: &str, known: &[&'k str]) -> (Problem, Option<&'k str>) {

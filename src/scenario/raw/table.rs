@@ -1,10 +1,9 @@
 //! Defines tables and keyword choices, and derives their parsers and their JSON schema.
 
 use serde_json::{Map, Value, json};
-use trialnet_model::codes::scenario as code;
 
 use super::read::{Input, missing_key};
-use super::spelling::{apply_rename, unknown_key};
+use super::spelling::unknown_key;
 use super::value::to_json;
 use crate::diag::{Problem, Span};
 
@@ -81,14 +80,6 @@ pub(crate) fn read_table(
     let mut present = PresentKeys::default();
     let mut misspelled = Vec::new();
     for entry in from.table(title, out)? {
-        let Some(entry) = apply_rename(entry, title, &known, out) else {
-            continue;
-        };
-        if present.has(entry.name) {
-            let message = format!("`{}` is set twice, once under its old name", entry.name);
-            let problem = Problem::new(code::UNKNOWN_KEY, &entry.key, message).label("duplicate key");
-            out.push(problem.help("remove the key with the old name"));
-        }
         present.0.push((entry.name.to_owned(), entry.key.clone()));
         if !(known.contains(&entry.name) && read_field(&entry, out)) {
             let (problem, meant) = unknown_key(&entry, title, &known);

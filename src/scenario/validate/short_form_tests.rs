@@ -86,20 +86,16 @@ fn a_matrix_can_vary_the_number_of_validators() {
 }
 
 #[test]
-fn an_old_name_works_with_a_warning() {
-    for (old, new) in [
-        ("kill = { pick = 1, down = '5s' }", "kill = { pick = 1, for = '5s' }"),
-        ("kill = { pick = 1, down = 'until-start' }", "kill = { pick = 1 }"),
-        (
-            "expect.validators = { count = 4 }",
-            "expect.validators = { equals = 4 }",
-        ),
+fn a_guessed_key_gets_a_suggestion() {
+    for (step, meant) in [
+        ("kill = { pick = 1, down = '5s' }", "for"),
+        ("expect.version = { is = '0.1.0' }", "equals"),
+        ("expect.validators = { count = 4 }", "equals"),
     ] {
-        let (plan, codes) = load_with_warnings(&scenario(old));
-        assert_eq!(codes, [code::RENAMED_KEY], "{old}");
-        assert_eq!(actions(&plan), actions(&load(&scenario(new)).unwrap()));
+        let problems = load_all_text("a.toml", &scenario(step), &options()).unwrap_err();
+        let text = problems.render(crate::RenderStyle::PLAIN);
+        assert!(text.contains(&format!("did you mean `{meant}`?")), "{text}");
     }
-    assert!(load(&scenario("kill = { pick = 1, down = '5s', for = '6s' }")).is_err());
 }
 
 #[test]

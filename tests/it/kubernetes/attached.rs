@@ -268,8 +268,10 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
     let other = tempfile::tempdir().unwrap();
     let (code, text) = run(other.path(), &scenario, &credentials);
     assert_eq!(code, Some(96), "{text}");
+    // The error names the first pod that a node agent cannot lock, and the agents lock their pods in no fixed order.
+    let is_named = |pod: &String| text.contains(&format!("{pod} is targeted by another run"));
     assert!(
-        text.contains("infra/attach-pods") && text.contains("is targeted by another run"),
+        text.contains("infra/attach-pods") && pods.keys().any(is_named),
         "{text}"
     );
 

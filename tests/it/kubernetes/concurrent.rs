@@ -36,10 +36,9 @@ async fn ten_concurrent_scenarios_do_not_interfere() {
     let dir = tempfile::tempdir().unwrap();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = SCENARIOS.map(|name| root.join(format!("scenarios/{name}.toml")));
-    // Forty pods run at once on a host that may have only two CPUs. Longer timeouts and slower blocks prevent
-    // starvation; this test does not measure speed.
+    // Forty pods run at once. Longer timeouts and slower blocks prevent starvation; this test does not measure speed.
     let pace = ("chain = \"devnode\"\n", "chain = \"devnode\"\nblock_time = \"500ms\"\n");
-    // The probe cannot measure a delay that is as short as the scheduling latency on such a host.
+    // The probe cannot measure a delay that is as short as the scheduling latency under that load.
     let latency = ("latency = \"60ms\"", "latency = \"300ms\"");
     let files: Vec<PathBuf> = files
         .iter()

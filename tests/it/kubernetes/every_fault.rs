@@ -1,17 +1,19 @@
-//! Injects the example of each fault that acts on a pod. The full suite runs this on cgroup v2 too.
+//! Injects the example of each fault that acts on a pod.
 
 use std::time::Duration;
 
 use itertools::Itertools as _;
 use serde_json::Value;
 use trialnet_model::env;
+use trialnet_model::verdict::Verdict;
 use trialnet_scenario::fault_text;
 
 use super::harness::Run;
 use super::opt_in::cluster;
+use crate::support::assert_verdict;
 
-/// Small and slow enough for an emulated cluster node with two CPUs, which polls through port-forwards would saturate.
-/// The examples target `validator-0`, which no quorum needs.
+/// A small, slow network whose time limits are only hang guards. The examples target `validator-0`, which no quorum
+/// needs.
 const NETWORK: &str = r#"
 format = 2
 name = "NAME"
@@ -48,21 +50,17 @@ async fn every_fault_on_a_pod_is_verified_and_reverted() {
             )
         });
         let scenario = format!("{NETWORK}persistence = '{persistence}'\n{}", steps.join("\n"));
-        // An emulated cluster node can take longer than the default lease to open a port-forward.
+        // No fault may end because its lease has expired: this test verifies the reverts.
         let mut run = Run::start_with(&api, &scenario, |command, _| {
             command.env(env::LEASE, "600");
         });
-        run.wait_for_exit(Duration::from_hours(1)).await;
+        let code = run.wait_for_exit(Duration::from_hours(1)).await;
         let (verdict, output) = (run.verdict(), run.output());
-        let list = |key: &str| verdict[key].as_array().unwrap().iter();
-        assert!(list("steps").all(|step| step["state"] == "ok"), "{output}");
+        assert_verdict(&verdict, Verdict::Passed, &output);
+        assert_eq!(code, Some(0), "{output}");
         let is_verified = |fault: &&Value| fault["verified_ms"].is_i64() && fault["revert_verified_ms"].is_i64();
-        assert_eq!(list("faults").filter(is_verified).count(), examples.len(), "{output}");
-        // The packets of a probe can stall an emulated cluster node for longer than a node may take to respond.
-        assert!(
-            list("findings").all(|finding| finding["code"] == "evidence/starved"),
-            "{output}"
-        );
+        let faults = verdict["faults"].as_array().unwrap();
+        assert_eq!(faults.iter().filter(is_verified).count(), examples.len(), "{output}");
         run.assert_cleaned_up().await;
     }
 }

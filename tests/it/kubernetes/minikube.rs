@@ -1,4 +1,4 @@
-//! A real minikube with several nodes and its default storage class. The `minikube` part of the full suite runs these.
+//! A real minikube with several nodes and its default storage class. `cargo xtask full minikube` runs these.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;

@@ -1,4 +1,4 @@
-//! Estimates whether a scenario's networks fit on this host. `docs/sizing.md` has the measurements behind it.
+//! Estimates whether a scenario's networks fit on this host. `cargo xtask bench node-cost` measures the inputs.
 
 use trialnet_model::{BackendKind, Plan, Provider, ScenarioPlan};
 

@@ -110,7 +110,7 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
             near.unwrap_or_default(),
             list(&known, 24)
         );
-        let help = explain_rename(net, |chain| chain.version(name).is_some(), help);
+        let help = suggest_variant(net, |chain| chain.version(name).is_some(), help);
         let message = format!("unknown {} version \"{name}\"", net.plan.network.chain_name());
         out.report(code::UNKNOWN_VERSION, &name.at, message, "unknown version", help);
         return;
@@ -135,15 +135,13 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
     }
 }
 
-/// Extends the `help` for a rejected value, if a chain that once had the name of the scenario's chain `accepts` it.
-fn explain_rename(net: &CheckedNetwork, accepts: impl Fn(&dyn Chain) -> bool, help: String) -> String {
-    let name = net.plan.network.chain_name();
+/// Extends the `help` for a rejected value, if a variant of the scenario's chain `accepts` it. The name of a variant has
+/// a suffix, like `ethereum-clique`.
+fn suggest_variant(net: &CheckedNetwork, accepts: impl Fn(&dyn Chain) -> bool, help: String) -> String {
+    let prefix = format!("{}-", net.plan.network.chain_name());
     let mut chains = Registry::current().chains();
-    match chains.find(|chain| chain.info().former_name == Some(name) && accepts(*chain)) {
-        Some(chain) => format!(
-            "if you mean the chain that used to be called `{name}`, write `chain = \"{}\"`; {help}",
-            chain.info().name
-        ),
+    match chains.find(|chain| chain.info().name.starts_with(&prefix) && accepts(*chain)) {
+        Some(chain) => format!("this is valid with `chain = \"{}\"`; {help}", chain.info().name),
         None => help,
     }
 }
@@ -230,7 +228,7 @@ pub(super) fn require_config_defaults(net: &CheckedNetwork, config: Option<&At<C
         if network.definition.is_some() && !network.config.contains_key(&key.value) {
             let message = format!("the chain definition's `config` has no key `{key}`");
             let help = did_you_mean(key, network.config.keys().map(String::as_str));
-            let help = explain_rename(
+            let help = suggest_variant(
                 net,
                 |chain| chain.configuration().check_config("", key, value).is_ok(),
                 help,
