@@ -4,8 +4,7 @@
 //! the results of several pods are therefore the same operation.
 
 pub(crate) mod pods;
+pub(crate) mod runner;
 pub(crate) mod search;
-mod shrink;
 mod signature;
 pub(crate) mod store;
-pub(crate) mod trial;

@@ -3,10 +3,10 @@
 //! Validation never looks at the host. The version is written into the scenario's text, like its absolute paths, so
 //! sessions, repetitions and the copy in the run directory keep it.
 
-use toml_edit::DocumentMut;
 use trialnet_agent::binary::{find_binary, find_program, read_version};
 use trialnet_chain::{Chain, chain_by_name};
 use trialnet_model::Plan;
+use trialnet_scenario::document::{Document, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text};
 
 /// Returns the default version of `chain` if its binary is on PATH, or else the built-in version that one of its
@@ -49,7 +49,7 @@ pub(crate) fn use_installed_versions(
 /// Returns the text of `runs` with the installed versions; `None` if no network changes its version.
 fn pin_installed_versions(runs: &[LoadedScenario]) -> Option<String> {
     let first = runs.first()?;
-    let mut document: DocumentMut = first.text.parse().ok()?;
+    let mut document: Document = first.text.parse().ok()?;
     let values = toml::Value::Table(first.text.parse().ok()?);
     let mut is_changed = false;
     for (index, plan) in first.plan.networks().iter().enumerate() {
@@ -59,15 +59,12 @@ fn pin_installed_versions(runs: &[LoadedScenario]) -> Option<String> {
         if !plans.all(|other| other.is_some_and(is_open)) || contains_string(&values, &plan.network.version) {
             continue;
         }
-        let table = match plan.network_name() {
-            Some(network) => &mut document["networks"][network],
-            None => &mut document["network"],
-        };
-        if table.get("version").is_none()
+        let path = network_path(plan, &["version"]);
+        if document.get(&path).is_none()
             && let Some(version) = find_installed_version(chain_by_name(&plan.network.chain))
             && version != plan.network.version
         {
-            table["version"] = toml_edit::value(version);
+            document.set(&path, version);
             is_changed = true;
         }
     }

@@ -49,22 +49,6 @@ pub fn default_name(file: &Path) -> String {
     if name.is_empty() { "scenario".to_owned() } else { name }
 }
 
-/// Returns the `text` of the scenario `file` with its default name written out, so that a copy keeps that name.
-pub(crate) fn with_name(file: &str, text: &str) -> String {
-    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
-    if root.contains_key("name") || root.contains_key("extends") {
-        return text.to_owned();
-    }
-    // Editors look for the schema in the first line, and a byte order mark must stay first.
-    let text = text.trim_start_matches('\u{FEFF}');
-    let header = text
-        .split_inclusive('\n')
-        .next()
-        .filter(|line| line.starts_with("#:schema"));
-    let (header, rest) = text.split_at(header.map_or(0, str::len));
-    format!("{header}name = \"{}\"\n{rest}", default_name(Path::new(file)))
-}
-
 /// Inserts the parameters and the default roles of one run into its document, and selects its outcome.
 pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
     raw::add_default_roles(&mut case.root);
@@ -75,10 +59,4 @@ pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
         outcome::select(case, &values, &mut problems);
     }
     if problems.is_empty() { Ok(()) } else { Err(problems) }
-}
-
-/// Returns whether the scenario `text` depends on base files or has parameters.
-pub(crate) fn is_composed(text: &str) -> bool {
-    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
-    root.contains_key("extends") || root.contains_key("params")
 }

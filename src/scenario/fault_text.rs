@@ -1,4 +1,4 @@
-//! Writes faults as TOML: the examples for `trialnet faults`, and the reduced faults that `trialnet shrink` tries.
+//! Writes faults as TOML: the examples for `trialnet faults`, and the reduced faults that the shrinker tries.
 
 use std::collections::BTreeSet;
 

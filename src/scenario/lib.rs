@@ -4,6 +4,7 @@
 //! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
 //! are reported at once; the quorum analysis requires valid timeouts, network and steps.
 
+pub mod document;
 pub mod explore;
 pub mod fault_text;
 pub mod quorum_analysis;
@@ -31,16 +32,16 @@ use std::path::{Path, PathBuf};
 pub use compose::default_name;
 pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
+pub use document::standalone::text_of_run;
 pub use editor::editor_schema;
 
 pub use options::Options;
-use toml::de::{DeTable, DeValue};
-use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{BackendKind, Plan, ScenarioPlan};
 
 use crate::compose::bases::Paths;
 use crate::diag::{label_problems, merge_problems};
+use crate::document::standalone::{to_standalone_text, with_name};
 use crate::raw::OptionalKey as _;
 use crate::source::{Source, read_source};
 
@@ -110,20 +111,6 @@ pub fn load_with_params(
         run.warnings = written.warnings;
     }
     Ok(runs)
-}
-
-/// Returns a text that means the same as the scenario in the file `name`, but does not depend on its directory, its
-/// base files or the command line. Returns `None` if `text` already is such a text, or is invalid.
-fn to_standalone_text(name: &str, text: &str, assignments: &Assignments) -> Option<String> {
-    let source = Source::new(name, text);
-    if !compose::is_composed(text) {
-        return paths::resolve(text, &source.resolve(".", &(0..0)));
-    }
-    let root = compose::read_document(name, &source, assignments, Paths::Absolute, &mut Vec::new())?;
-    let merged = DocumentMut::from(to_ordered_table(&root)?).to_string();
-    // Commands run in the directory of the file that has the steps.
-    let steps = root.get("steps").map_or(0..0, toml::Spanned::span);
-    Some(paths::resolve(&merged, &source.resolve(".", &steps)).unwrap_or(merged))
 }
 
 /// Validates the text of a scenario that has a single run, and returns the plan of its first network. `name` is the
@@ -206,7 +193,7 @@ fn compile(
     }
     let run = |plan| LoadedScenario {
         plan,
-        text: compose::with_name(name, text),
+        text: with_name(name, text),
         warnings: diagnostics.clone(),
     };
     Ok(plans.into_iter().map(run).collect())
@@ -318,51 +305,6 @@ pub fn run_names(file: &Path, text: &str) -> Vec<String> {
     let cases = raw::cases(root, None, &mut problems);
     let named = cases.iter().filter(|case| !case.suffix.is_empty());
     named.map(|case| format!("{name}-{}", case.suffix)).collect()
-}
-
-/// Returns the text of a standalone scenario file, without comments, for the `[matrix]` combination that `run` was
-/// built from. Its groups are in their long form. Returns `None` if `text` already is such a text, or has no such
-/// combination.
-#[must_use]
-pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
-    let mut problems = Vec::new();
-    let mut root = raw::parse_document(text, &mut problems)?;
-    let has_short_groups = raw::expand_validators(&mut root) || raw::add_default_roles(&mut root.clone());
-    if !(has_short_groups || root.contains_key("matrix") || root.contains_key("params")) {
-        return None;
-    }
-    let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
-    let cases = raw::cases(root, seed, &mut problems);
-    let mut case = cases.into_iter().find(|case| case.values == run.matrix)?;
-    compose::complete_case(&mut case).ok()?;
-    Some(DocumentMut::from(to_ordered_table(&case.root)?).to_string())
-}
-
-/// Converts a parsed table for writing. The keys stay in file order, which matters for networks and groups.
-fn to_ordered_table(parsed: &DeTable<'_>) -> Option<Table> {
-    let mut entries: Vec<_> = parsed.iter().collect();
-    entries.sort_by_key(|(key, _)| key.span().start);
-    let mut table = Table::new();
-    table.set_implicit(!entries.is_empty());
-    for (key, value) in entries {
-        let name: &str = key.get_ref();
-        let item = match value.get_ref() {
-            DeValue::Table(inner) => Item::Table(to_ordered_table(inner)?),
-            DeValue::Array(list) if !list.is_empty() && list.iter().all(|one| one.get_ref().is_table()) => {
-                let mut tables = ArrayOfTables::new();
-                for element in list.iter() {
-                    tables.push(to_ordered_table(element.get_ref().as_table()?)?);
-                }
-                Item::ArrayOfTables(tables)
-            }
-            other => {
-                let text = toml::Value::try_from(raw::to_json(other)).ok()?.to_string();
-                text.parse::<Item>().ok()?
-            }
-        };
-        table.insert(name, item);
-    }
-    Some(table)
 }
 
 /// Parses and validates one run of a file. Returns its plan and warnings. `random_seed` is used if neither the file nor

@@ -3,8 +3,9 @@
 //! A sent step has no validator of its own. It is appended to the text of the steps that have begun, and that text is
 //! compiled like any file. So a step means the same from any source, and the text replays the run.
 
-mod document;
 mod preparation;
+mod settings;
+mod step_text;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +16,11 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Ms, Plan};
 
-pub use self::document::{PreparedNodes, PreparedResource};
-use self::document::{Settings, StepText};
+use self::settings::Settings;
+pub use self::settings::{PreparedNodes, PreparedResource};
+use self::step_text::StepText;
 use crate::diag::{Diagnostics, Problem, Severity};
+use crate::document::standalone::to_standalone_text;
 use crate::fault_type::FaultType;
 use crate::source::read_source;
 use crate::{LoadedScenario, Options, load_all_text, load_with_params, raw};
@@ -44,7 +47,7 @@ pub fn load_for_session(
         Err(diagnostics) => diagnostics,
     };
     let text = read_source(path).unwrap_or_default();
-    let text = crate::to_standalone_text(&path.display().to_string(), &text, assignments).unwrap_or(text);
+    let text = to_standalone_text(&path.display().to_string(), &text, assignments).unwrap_or(text);
     let (mut settings, steps) = Settings::split(&text);
     settings.allow_more_steps();
     load_all_text(SCENARIO_NAME, &settings.join(&steps), options).map_err(|_| diagnostics)

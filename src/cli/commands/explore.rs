@@ -17,9 +17,10 @@ use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
 use crate::exit;
+use crate::explore::pods;
+use crate::explore::runner::Runner;
 use crate::explore::search::{Limits, Search};
 use crate::explore::store::Store;
-use crate::explore::{pods, trial::Runner};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExploreArgs {

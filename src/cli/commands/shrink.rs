@@ -13,7 +13,8 @@ use super::options::ClusterArgs;
 use super::plan::schedule_table;
 use crate::error::{CommandError, Result, UsageContext};
 use crate::exit;
-use crate::shrink::{self, Failure, ShrinkOptions};
+use crate::shrink::chaos::{Failure, ShrinkOptions, shrink};
+use crate::shrink::trials::Budget;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShrinkArgs {
@@ -55,8 +56,8 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     if output.exists() {
         return Err(CommandError::usage(format!("{} already exists", output.display())).with_help(help));
     }
-    let options = ShrinkOptions {
-        tries: args.tries.get(),
+    let budget = Budget {
+        runs: args.tries.get(),
         repeat: args.repeat.get(),
         // Concurrent runs would inject faults into the same attached pods.
         jobs: if failure.plan.network.attach.is_some() {
@@ -64,6 +65,9 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         } else {
             args.jobs.get()
         },
+    };
+    let options = ShrinkOptions {
+        budget,
         dir: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
         run: context.run_options(None, args.cluster.flags()),
     };
@@ -72,7 +76,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         count(injected, "fault"),
         failure.plan.title()
     ));
-    let smallest = Box::pin(shrink::shrink(&failure, &options, ui)).await;
+    let smallest = Box::pin(shrink(&failure, &options, ui)).await;
     if options.dir.exists()
         && let Err(error) = fs_err::remove_dir_all(&options.dir)
     {
@@ -83,6 +87,9 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     let (kept, runs) = (count(smallest.schedule.len(), "fault"), count(smallest.runs, "run"));
     ui.out(&format!("kept {kept} of {injected}, after {runs}:"));
     ui.out(&schedule_table(&smallest.schedule));
+    if smallest.removed_nodes > 0 {
+        ui.out(&format!("removed {}", count(smallest.removed_nodes, "node")));
+    }
     let form = match smallest.steps_only {
         true => "as ordinary steps",
         false => "as a chaos schedule",

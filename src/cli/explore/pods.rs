@@ -10,9 +10,9 @@ use trialnet_model::definition::spec::Program;
 use trialnet_model::plan::explore::Entry;
 use trialnet_report::summary::format_leftovers;
 
+use super::runner::Runner;
 use super::search::Limits;
 use super::store::Store;
-use super::trial::Runner;
 use crate::backend::kubernetes_options;
 use crate::error::{CommandError, Result, UsageContext as _};
 

@@ -9,11 +9,12 @@ use futures::future::join_all;
 use trialnet_model::plan::explore::{Candidate, CandidateResult, Entry, Failure, Reproducer};
 use trialnet_report::exploration::run_path;
 
-use super::shrink::shrink;
+use super::runner::Runner;
 use super::store::Store;
-use super::trial::Runner;
 use crate::error::{CommandError, Result};
 use crate::exit;
+use crate::shrink::minimize::minimize;
+use crate::shrink::trials::{Budget, Trials};
 
 /// How often a failure is run again to measure its rate.
 const RERUNS: usize = 5;
@@ -231,40 +232,43 @@ impl<'a> Search<'a> {
         Ok(rate)
     }
 
+    /// Returns the failure of the smallest candidate that was found with the same signature.
+    async fn shrink(&self, mut failure: Failure, budget: Budget) -> Result<Failure> {
+        let (id, candidate) = (failure.id.clone(), failure.candidate.clone());
+        let mut trials = Trials::new(budget, &self.runner.options.cancel);
+        // With one job, only the interruption of the whole exploration stops a run.
+        let reproduce = async |candidate: &Candidate, _| match self.is_over() {
+            true => Ok(None),
+            false => self.reproduce(candidate, &id).await,
+        };
+        let find_failing = async |candidates: &[Candidate]| {
+            let found = trials.find_failing(candidates, &reproduce).await?;
+            Ok(found.map(|(index, smaller)| {
+                failure = smaller;
+                index
+            }))
+        };
+        minimize(self.runner.generator.base(), candidate, find_failing).await?;
+        Ok(failure)
+    }
+
     /// Measures the rate of a failure, shrinks it, and stores the result.
     async fn shrink_failure(&self, mut failure: Failure) -> Result<()> {
         let id = failure.id.clone();
         self.store.print_progress(&format!("rerunning and shrinking {id}"));
         let mut best = self.measure_rate(failure.clone()).await?;
-        // Enough attempts for a candidate with the same rate to fail more often than not.
-        let attempts = if best.reproduced == 0 {
-            0
-        } else {
-            RERUNS.div_ceil(best.reproduced)
-        };
-        let mut remaining = self.limits.shrink_runs;
-        let mut error = None;
-        let fails = async |candidate: &Candidate| {
-            let is_valid = self.runner.generator.base().load(candidate, None).is_ok();
-            for _ in 0..attempts.min(remaining) {
-                if !is_valid || self.is_over() || error.is_some() {
-                    break;
-                }
-                remaining -= 1;
-                match self.reproduce(candidate, &id).await {
-                    Ok(Some(smaller)) => {
-                        failure = smaller;
-                        return true;
-                    }
-                    result => error = result.err(),
-                }
-            }
-            false
-        };
-        let smallest = shrink(best.failure.candidate.clone(), fails).await;
-        error.map_or(Ok(()), Err)?;
+        if best.reproduced > 0 {
+            let budget = Budget {
+                runs: self.limits.shrink_runs,
+                // Enough for a candidate with the same rate to fail more often than not.
+                repeat: RERUNS.div_ceil(best.reproduced),
+                // The other jobs keep running new candidates.
+                jobs: 1,
+            };
+            failure = self.shrink(failure, budget).await?;
+        }
         let is_incomplete = self.is_over();
-        if smallest != best.failure.candidate {
+        if failure.candidate != best.failure.candidate {
             best = self.measure_rate(failure).await?;
         }
         if is_incomplete || best.reruns < RERUNS {

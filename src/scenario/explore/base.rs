@@ -1,17 +1,16 @@
 //! Turns a candidate into a scenario.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use toml_edit::{DocumentMut, InlineTable, Item, TableLike, value};
 use trialnet_model::Plan;
-use trialnet_model::plan::explore::{Candidate, SearchSpace, Setting};
+use trialnet_model::plan::explore::{Candidate, SearchSpace};
 use trialnet_model::verdict::Finding;
 
 use super::rules;
+use crate::document::Document;
 use crate::quorum_analysis::analyze_plan;
 use crate::source::Source;
-use crate::{LoadedScenario, Options, build_plan, load_all_text, raw, text_of_run};
+use crate::{LoadedScenario, Options, build_plan, load_all_text, raw};
 
 /// The keys of a base scenario that candidates do not inherit.
 const REPLACED_KEYS: [&str; 6] = ["steps", "chaos", "outcome", "prepare", "seed", "description"];
@@ -19,7 +18,7 @@ const REPLACED_KEYS: [&str; 6] = ["steps", "chaos", "outcome", "prepare", "seed"
 /// The scenario to which candidates apply.
 pub struct Base {
     /// The scenario without [`REPLACED_KEYS`].
-    document: DocumentMut,
+    document: Document,
     pub(super) plan: Plan,
     /// The `[explore]` tables of the chain's definition and of the scenario, merged.
     pub(super) space: SearchSpace,
@@ -35,14 +34,10 @@ impl Base {
         if plan.network.attach.is_some() {
             return Err("it attaches to existing pods, and each candidate must start its own network".to_owned());
         }
-        let text = text_of_run(&scenario.text, &plan).unwrap_or_else(|| scenario.text.clone());
-        // Its relative path would be wrong in a candidate's file.
-        let text: String = text
-            .split_inclusive('\n')
-            .filter(|line| !line.starts_with("#:schema"))
-            .collect();
-        let mut document: DocumentMut = text.parse().expect("the scenario is valid");
-        document.retain(|key, _| !REPLACED_KEYS.contains(&key));
+        let mut document = Document::of_run(&scenario.text, &plan).map_err(|error| error.to_string())?;
+        for key in REPLACED_KEYS {
+            document.remove(&[key]);
+        }
         if plan.network.data.save.is_some() {
             return Err("every candidate would overwrite the archive of `data.save`".to_owned());
         }
@@ -54,7 +49,7 @@ impl Base {
         // A value that the scenario sets is deliberate.
         space
             .vary
-            .retain(|key, _| !is_set(document.as_item(), &path_of(key).join(".")));
+            .retain(|key, _| document.get(&[&path_of(key).join(".")]).is_none());
         space.vary.extend(own.vary);
         space.exclude.extend(own.exclude);
         space.gossip = own.gossip.or(space.gossip);
@@ -108,7 +103,7 @@ impl Base {
 
     /// Returns the table of a node group.
     pub(super) fn group(&self, name: &str) -> serde_json::Value {
-        serde_json::json!(self.identity()["network"]["groups"][name])
+        serde_json::json!(self.document.get(&["network", "groups", name]))
     }
 
     /// Returns the scenario of a candidate. If it has failed with `finding`, its `[outcome]` expects that.
@@ -124,20 +119,20 @@ impl Base {
             let keys = &mut candidate.steps[of_step[0].step].keys;
             *keys = format!("{keys}\nallow = {codes:?}");
         }
-        let mut text = self.render(&candidate);
+        let mut document = self.render(&candidate);
         if let Some(Finding { class, code, .. }) = finding {
-            text = format!(
-                "{text}\n[outcome]\nverdict = \"{}\"\ncode = \"{code}\"\n",
-                class.as_str()
-            );
+            document.expect_finding(&plan, *class, code.as_str());
         }
-        self.validate(&text)
+        self.validate(&document)
     }
 
     /// Like [`Self::load`], but returns only the plan.
-    pub(super) fn check(&self, candidate: &Candidate) -> Result<Plan, String> {
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub fn check(&self, candidate: &Candidate) -> Result<Plan, String> {
         let plan = self.plan_of(candidate)?;
-        rules::check(&plan)?;
+        rules::check(&plan, &self.space)?;
         Ok(plan)
     }
 
@@ -157,8 +152,8 @@ impl Base {
         }
     }
 
-    fn validate(&self, text: &str) -> Result<LoadedScenario, String> {
-        match load_all_text("a candidate", text, &self.options()) {
+    fn validate(&self, document: &Document) -> Result<LoadedScenario, String> {
+        match load_all_text("a candidate", &document.to_string(), &self.options()) {
             Ok(mut runs) => Ok(runs.remove(0)),
             Err(diagnostics) => {
                 let error = diagnostics
@@ -170,20 +165,23 @@ impl Base {
         }
     }
 
-    fn render(&self, candidate: &Candidate) -> String {
+    fn render(&self, candidate: &Candidate) -> Document {
         let mut document = self.document.clone();
-        document.remove("explore");
-        document["seed"] = value(candidate.seed.cast_signed());
+        document.remove(&["explore"]);
+        document.set_seed(candidate.seed);
         for setting in &candidate.settings {
-            apply_setting(document.as_table_mut(), setting);
+            let path: Vec<_> = setting.path.iter().map(String::as_str).collect();
+            if let Ok(value) = toml::Value::try_from(&setting.value) {
+                document.set(&path, value);
+            }
         }
-        let mut text = document.to_string();
         for step in &candidate.steps {
-            text.push_str("\n[[steps]]\n");
-            text.extend(step.trigger.iter().map(|(_, when)| format!("when = {when}\n")));
-            writeln!(text, "{}", step.keys).expect("a string accepts every write");
+            match &step.trigger {
+                Some((_, when)) => document.push_step(&format!("when = {when}\n{}", step.keys)),
+                None => document.push_step(&step.keys),
+            }
         }
-        text
+        document
     }
 }
 
@@ -196,31 +194,4 @@ pub(super) fn path_of(key: &str) -> Vec<String> {
     };
     let root = (path[0] != "load").then_some("network");
     root.into_iter().chain(path).map(str::to_owned).collect()
-}
-
-/// Returns whether `item` has a value at a dotted `path`, any part of which may be written as one quoted key.
-fn is_set(item: &Item, path: &str) -> bool {
-    let mut entries = item.as_table_like().into_iter().flat_map(TableLike::iter);
-    entries.any(|(key, inner)| {
-        key == path
-            || path
-                .strip_prefix(&format!("{key}."))
-                .is_some_and(|rest| is_set(inner, rest))
-    })
-}
-
-fn apply_setting(mut table: &mut dyn TableLike, setting: &Setting) -> Option<()> {
-    let (last, parents) = setting.path.split_last()?;
-    for key in parents {
-        if !table.get(key).is_some_and(Item::is_table_like) {
-            table.insert(key, value(InlineTable::new()));
-        }
-        table = table.get_mut(key)?.as_table_like_mut()?;
-    }
-    table.insert(
-        last,
-        toml::Value::try_from(&setting.value).ok()?.to_string().parse().ok()?,
-    );
-    table.fmt();
-    Some(())
 }

@@ -4,19 +4,23 @@ use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, FaultTimeline, Point};
+use trialnet_model::plan::explore::SearchSpace;
 use trialnet_model::quorum::effects::{effects_of, nets_of};
 use trialnet_model::quorum::{Effect, ExpectedLiveness, evaluate, tolerates_byzantine};
-use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, NodeName, Plan, Start};
+use trialnet_model::{Action, Condition, Disruption, Fault, Invariant, LinkSet, NodeName, Plan, Start};
 
 use crate::quorum_analysis::analyze_plan;
 
 /// Returns the reason why a correct chain may fail `plan`, if there is one.
-pub(super) fn check(plan: &Plan) -> Result<(), String> {
+pub(super) fn check(plan: &Plan, space: &SearchSpace) -> Result<(), String> {
     check_progress(plan)?;
     let timeline = FaultTimeline::new(plan);
     check_links_in_use(plan, &timeline)?;
     check_slowdowns(plan, &timeline)?;
     check_clock_steps(plan)?;
+    if space.gossip != Some(true) {
+        check_complete_cuts(plan)?;
+    }
     check_fault_model(plan)
 }
 
@@ -88,6 +92,21 @@ fn check_links_in_use(plan: &Plan, timeline: &FaultTimeline) -> Result<(), Strin
                 }
             }
             _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Without gossip, a node cannot route around a missing link, so every node must be on one side of a cut.
+fn check_complete_cuts(plan: &Plan) -> Result<(), String> {
+    for (_, fault) in plan.faults() {
+        for (links, _) in fault.link_impairments() {
+            let mut nodes = plan.network.nodes.iter().filter(|node| !node.is_twin());
+            if let LinkSet::Between(sides) = links
+                && let Some(node) = nodes.find(|node| !sides.iter().any(|side| side.contains(&node.name)))
+            {
+                return Err(format!("`{}` is on no side of `{}`", node.name, fault.id));
+            }
         }
     }
     Ok(())

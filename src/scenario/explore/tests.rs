@@ -88,6 +88,17 @@ fn a_candidate_that_a_correct_chain_may_fail_is_rejected() {
 }
 
 #[test]
+fn only_a_chain_with_gossip_must_route_around_a_cut() {
+    let accepts = |gossip: bool, others: &str| {
+        let generator = create(BackendKind::Local, &format!("[explore]\ngossip = {gossip}")).unwrap();
+        let cut = format!("cut_link.between = [['validator-0'], ['{others}']]");
+        generator.base().check(&with_steps(&[&cut])).is_ok()
+    };
+    assert!(accepts(true, "validator-1") && accepts(false, "!validator-0"));
+    assert!(!accepts(false, "validator-1"));
+}
+
+#[test]
 fn mistakes_in_the_search_space_are_reported() {
     for (keys, message) in [
         ("exclude = ['powerloss']", "power_loss"),

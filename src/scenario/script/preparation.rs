@@ -6,7 +6,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Action, NodeName, Plan};
 
-use super::document::PreparedResource;
+use super::settings::PreparedResource;
 use crate::diag::Problem;
 
 /// The help for a step that no key of `[prepare]` makes possible.

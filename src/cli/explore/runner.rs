@@ -1,4 +1,4 @@
-//! Runs one candidate.
+//! Runs one candidate, and describes its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -13,13 +13,13 @@ use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};
 use trialnet_report::run_dir::LOGS;
-use trialnet_report::summary::format_leftovers;
 use trialnet_scenario::explore::Generator;
 
 use super::signature::{Symptoms, id_of};
 use crate::error::{CommandError, Result};
 use crate::exit;
-use crate::run::{self, RunOptions};
+use crate::run::RunOptions;
+use crate::shrink::trials::run_trial;
 
 pub(crate) struct Runner {
     pub(crate) generator: Arc<Generator>,
@@ -36,7 +36,7 @@ struct Observations {
 }
 
 impl Observations {
-    fn observe(&mut self, event: &Event) {
+    fn observe(&mut self, _run_dir: &Path, event: &Event) {
         let Event::Record(timed) = event else { return };
         match &timed.record {
             _ if self.is_tearing_down => {}
@@ -84,19 +84,8 @@ impl Runner {
             ..self.options.clone()
         };
         let begun = Instant::now();
-        let running = tokio::spawn(Box::pin(async {
-            let mut observations = Observations::default();
-            let outcome = run::run(scenario, options, |_, event| observations.observe(event)).await;
-            (outcome, observations)
-        }));
-        let (outcome, observations) = running
-            .await
-            .map_err(|panic| CommandError::wrap(exit::INTERNAL_ERROR, &panic))?;
-        let outcome = outcome.map_err(CommandError::during_run)?;
-        if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
-            return Err(CommandError::new(exit::INFRASTRUCTURE, leftovers));
-        }
-        if self.is_cancelled() && !blames_chain(outcome.report.verdict) {
+        let (report, observations) = run_trial(scenario, options, Observations::observe).await?;
+        if self.is_cancelled() && !blames_chain(report.verdict) {
             return Ok(None);
         }
         let to_failure = |finding| self.describe_failure(candidate, finding, &observations.symptoms);
@@ -109,7 +98,7 @@ impl Runner {
             } else {
                 BTreeMap::new()
             },
-            failure: outcome.report.findings.first().map(to_failure),
+            failure: report.findings.first().map(to_failure),
         }))
     }
 

@@ -1,0 +1,172 @@
+//! The reductions of a chaos schedule.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use trialnet_model::{Action, Disruption, Fault, LinkSet, Ms, NodeName, Plan, ScheduledFault, Step};
+use trialnet_scenario::{Diagnostics, LoadedScenario};
+
+use super::failure::Failure;
+use crate::shrink::minimize::Reducer;
+
+/// The time to which the first fault is moved, measured from when the network is ready.
+pub(super) const EARLIEST_START: Ms = Ms(500);
+
+/// A variant of a failed chaos run.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Case {
+    pub(super) schedule: Vec<ScheduledFault>,
+    /// Whether the original scenario's steps run alongside the fault schedule.
+    pub(super) with_steps: bool,
+    /// The number of nodes in each group that has fewer than in the original.
+    pub(super) group_sizes: BTreeMap<String, usize>,
+}
+
+impl Case {
+    /// Returns the case with the original steps and nodes.
+    pub(super) const fn new(schedule: Vec<ScheduledFault>) -> Self {
+        Self {
+            schedule,
+            with_steps: true,
+            group_sizes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn without_steps(&self) -> Self {
+        Self {
+            with_steps: false,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the nodes of the original `plan` that the smaller groups lack.
+    pub(super) fn removed_nodes(&self, plan: &Plan) -> Vec<NodeName> {
+        let mut removed = Vec::new();
+        for (group, size) in &self.group_sizes {
+            let nodes = plan.network.nodes.iter();
+            let members = nodes.filter(|node| node.group == *group && !node.is_twin());
+            removed.extend(members.skip(*size).map(|node| node.name.clone()));
+        }
+        removed
+    }
+
+    /// Removes the nodes that a scenario cannot name from the sides of partitions: the removed nodes, and the twins
+    /// that no remaining fault starts.
+    pub(super) fn without_absent_nodes(mut self, plan: &Plan) -> Self {
+        let of_steps = plan.faults().filter(|_| self.with_steps).map(|(_, fault)| fault);
+        let faults = self.schedule.iter().map(|timed| &timed.fault).chain(of_steps);
+        let used: Vec<_> = faults.flat_map(Fault::twins).collect();
+        let twins = plan.network.nodes.iter().filter(|node| node.is_twin());
+        let mut absent = self.removed_nodes(plan);
+        absent.extend(twins.map(|node| node.name.clone()).filter(|twin| !used.contains(twin)));
+        for disruption in self.schedule.iter_mut().flat_map(|timed| &mut timed.fault.disruptions) {
+            if let Disruption::Link(LinkSet::Between(sides), _) = disruption {
+                sides
+                    .iter_mut()
+                    .for_each(|side| side.retain(|node| !absent.contains(node)));
+                sides.retain(|side| !side.is_empty());
+            }
+        }
+        self
+    }
+}
+
+impl Failure {
+    /// Returns the scenario of a case; `None` if it is invalid.
+    pub(super) fn load(&self, case: &Case) -> Option<LoadedScenario> {
+        if !case.group_sizes.is_empty() {
+            let case = case.clone().without_absent_nodes(&self.plan);
+            return self.validate(&super::render::as_schedule(self, &case).ok()?);
+        }
+        // On the original nodes, the stored plan is used. Validation could reject the actual start times, at which
+        // faults may overlap that were scheduled one after the other.
+        let mut plan = self.scenario.clone();
+        for network in plan.networks_mut() {
+            if network.network_name == self.plan.network_name
+                && let Some(chaos) = &mut network.chaos
+            {
+                chaos.schedule.clone_from(&case.schedule);
+                // The faults must start at their times, as in the explicit schedule of the result.
+                chaos.margin = Ms(0);
+            }
+            if !case.with_steps {
+                remove_steps(network);
+            }
+        }
+        (!case.schedule.is_empty()).then(|| LoadedScenario {
+            plan,
+            text: self.text.clone(),
+            warnings: Diagnostics::default(),
+        })
+    }
+
+    /// Validates a scenario that was written from a case; `None` if it is invalid.
+    pub(super) fn validate(&self, text: &str) -> Option<LoadedScenario> {
+        let options = crate::run::options(self.plan.backend, None);
+        let runs = trialnet_scenario::load_all_text("the smallest scenario", text, &options);
+        runs.inspect_err(|problems| tracing::debug!("{problems}")).ok()?.pop()
+    }
+}
+
+impl Reducer for Failure {
+    type Case = Case;
+
+    fn plan(&self, case: &Case) -> Option<Plan> {
+        let scenario = self.load(case)?.plan;
+        let mut networks = scenario.networks().iter();
+        networks
+            .find(|plan| plan.network_name == self.plan.network_name)
+            .cloned()
+    }
+
+    fn count_parts(&self, case: &Case) -> usize {
+        case.schedule.len()
+    }
+
+    fn without_parts(&self, case: &Case, positions: Range<usize>) -> Case {
+        let mut smaller = case.clone();
+        smaller.schedule.drain(positions);
+        smaller
+    }
+
+    fn faults(&self, case: &Case) -> Vec<Fault> {
+        case.schedule.iter().map(|timed| timed.fault.clone()).collect()
+    }
+
+    fn with_fault(&self, case: &Case, fault: &Fault) -> Option<Case> {
+        let mut smaller = case.clone();
+        let timed = smaller.schedule.iter_mut().find(|timed| timed.fault.id == fault.id)?;
+        timed.fault = fault.clone();
+        Some(smaller)
+    }
+
+    /// Moves the first fault to [`EARLIEST_START`], and the others with it.
+    fn with_earlier_start(&self, case: &Case, id: &str) -> Option<Case> {
+        let first = case.schedule.first().filter(|timed| timed.fault.id == id)?;
+        let mut earlier = case.clone();
+        for timed in &mut earlier.schedule {
+            timed.at = timed.at.since(first.at.since(EARLIEST_START));
+        }
+        Some(earlier)
+    }
+
+    /// Applies only where validation ensures that a correct chain passes with fewer nodes. It does not for the original
+    /// steps, or for a schedule with `allow_halt`. Trialnet cannot remove a pod that it has not created.
+    fn with_group_size(&self, case: &Case, group: &str, size: usize) -> Option<Case> {
+        if case.with_steps || self.plan.chaos.as_ref()?.allow_halt || self.plan.has_attached_nodes() {
+            return None;
+        }
+        let mut smaller = case.clone();
+        smaller.group_sizes.insert(group.to_owned(), size);
+        Some(smaller)
+    }
+}
+
+/// Replaces the steps of a network with a short wait. Keeps the load that lasts for the whole run.
+fn remove_steps(plan: &mut Plan) {
+    plan.quorum = Vec::new();
+    plan.repeats = Vec::new();
+    let load = plan.whole_run_load().cloned();
+    plan.steps = vec![Step::new(0, Action::Wait(Ms::secs(1)))];
+    plan.steps.extend(load.map(|step| Step { index: 1, ..step }));
+}

@@ -1,0 +1,64 @@
+use super::*;
+use crate::load_all_text;
+use crate::validate::tests::options;
+
+fn edit(text: &str, change: impl FnOnce(&mut Document)) -> String {
+    let mut document: Document = text.parse().unwrap();
+    change(&mut document);
+    document.to_string()
+}
+
+#[test]
+fn edits_keep_the_comments() {
+    let text = "# top\n[network]\n# above\nversion = 'a' # beside\ngroups.v = { count = 4 } # group\n";
+    let edited = edit(text, |document| {
+        document.set(&["network", "version"], "b");
+        document.set(&["network", "groups", "v", "power"], 2);
+        document.set(&["network", "config", "a.b"], true);
+    });
+    let expected = "# top\n[network]\n# above\nversion = \"b\" # beside\ngroups.v = { count = 4, power = 2 } # group\n\
+                    config = { \"a.b\" = true }\n";
+    assert_eq!(edited, expected);
+}
+
+#[test]
+fn new_tables_and_steps_follow_the_text() {
+    let text = "[[steps]]\nwait = '1s'\n[network]\n[[steps]]\nwait = '2s'\n";
+    let edited = edit(text, |document| {
+        document.push_step("wait = '3s'");
+        document.set_default(&["timeouts", "run"], "1m");
+        document.set_default(&["timeouts", "run"], "2m");
+    });
+    let added = "\n[timeouts]\nrun = \"1m\"\n\n[[steps]]\nwait = '3s'\n";
+    assert_eq!(edited, format!("{text}{added}"));
+}
+
+#[test]
+fn reading_and_removing_create_no_table() {
+    let text = "[network]\nconfig.'a.b'.c = 1 # comment\n";
+    let edited = edit(text, |document| {
+        assert_eq!(document.get(&["network", "config", "a", "b.c"]), Some(1.into()));
+        assert_eq!(document.get(&["network", "configs"]), None);
+        document.remove(&["networks", "hub", "chaos"]);
+    });
+    assert_eq!(edited, text);
+}
+
+#[test]
+fn a_network_gets_its_own_copy_of_a_shared_table() {
+    let network = "{ chain = 'devnode', groups.validator.count = 4 }";
+    let text = format!(
+        "format = 2\nnetworks = {{ a = {network}, b = {network} }}\n[prepare]\n# why\nsenders = 7 # how many\n\
+         [[steps]]\nwait = '1s'\n"
+    );
+    let load = |text: &str| load_all_text("x", text, &options()).unwrap().remove(0).plan;
+    let scenario = load(&text);
+    let plan = &scenario.networks()[1];
+    let edited = load(&edit(&text, |document| {
+        document.unshare(plan, "prepare");
+        document.set_default(&own_path(plan, &["prepare", "senders"]), 1);
+        document.set(&["prepare", "senders"], 9);
+    }));
+    let senders = edited.networks().iter().map(|plan| plan.network.preparation.senders);
+    assert_eq!(senders.collect::<Vec<_>>(), [9, 7]);
+}
