@@ -148,7 +148,7 @@ pub mod chain {
         ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Ibc, Jailing, JobOutputs,
         MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC,
         Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
-        chain_id, parse_definition,
+        chain_id,
     };
     pub use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};

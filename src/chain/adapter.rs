@@ -30,12 +30,12 @@ pub trait Chain: Send + Sync {
     fn version(&self, name: &str) -> Option<Version>;
 
     /// Returns the components, ports, setup jobs and file templates of the network's nodes. Peers connect to the port
-    /// [`P2P`](crate::P2P). The default is [`ChainInfo::definition`]. Start from that to add what depends on the
-    /// network, because it includes the changes of a definition that extends the chain.
+    /// [`P2P`](crate::P2P). The default is [`Network::stored_definition`]: the chain's definition file, with the
+    /// changes of any definition that extends it. Start from that to add what depends on the network.
     ///
     /// If the definition names no `genesis` file, the chain's [`Configuration`] receives a scenario's `genesis`.
     fn definition(&self, network: &Network) -> Definition {
-        self.info().definition(network)
+        network.stored_definition().cloned().unwrap_or_default()
     }
 
     /// Computes further variables that depend only on the plan, as a JSON object. Unlike those of [`Self::variables`],

@@ -1,4 +1,4 @@
-//! The built-in chains. Only the registry and the samples use these modules; all other code takes a chain as an argument.
+//! The built-in chains. Only the registry uses these modules; all other code takes a chain as an argument.
 
 pub mod cometbft;
 pub(crate) mod cosmos;

@@ -1,7 +1,6 @@
 //! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
 pub(crate) mod accounts;
-pub(crate) mod file;
 pub(crate) mod genesis;
 mod jobs;
 mod overrides;

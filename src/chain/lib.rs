@@ -12,8 +12,8 @@ pub mod observe;
 mod registry;
 mod rlp;
 pub mod rpc;
-#[doc(hidden)]
-pub mod sample;
+#[cfg(test)]
+mod sample;
 pub mod saved_state;
 pub mod template;
 pub mod tx;
@@ -28,7 +28,6 @@ pub use adapter::info::{ChainInfo, NodeCost};
 pub use adapter::layout::{BEACON, NodeLayout, P2P, RPC};
 pub use adapter::{Chain, ChainVariables, JobOutputs};
 pub use definition::accounts::{describe_accounts, render_config_templates};
-pub use definition::file::parse_definition;
 pub use definition::genesis::import_genesis_template;
 pub use definition::path::PathError;
 pub use definition::render::{ChainError, HOME, chain_id};

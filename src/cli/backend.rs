@@ -135,7 +135,7 @@ pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_chain::sample::plan;
+    use trialnet_scenario::sample::plan;
 
     use super::*;
 

@@ -80,7 +80,7 @@ fn runs_only_default_version(plan: &Plan) -> bool {
     let network = &plan.network;
     let chain = chain_by_name(&network.chain);
     let default = chain.info().default_version;
-    network.stored_definition().is_none()
+    network.is_plain_adapter()
         && network.attach.is_none()
         && plan.explore.upgrades.is_empty()
         && plan.versions.len() == 1

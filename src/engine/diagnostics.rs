@@ -109,7 +109,7 @@ mod tests {
     use futures::future::BoxFuture;
     use trialnet_chain::rpc::Client;
     use trialnet_chain::rpc::endpoint::{Endpoint, NodeAccess};
-    use trialnet_chain::{BuiltinClient, RPC, chain_by_name, sample};
+    use trialnet_chain::{BuiltinClient, RPC, chain_by_name};
     use trialnet_model::definition::query::{Operation, Request};
     use trialnet_model::plan::command::{CommandLine, Exec, ExecOutput, Exit};
 
@@ -151,7 +151,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn every_request_leaves_its_result_or_its_error() {
-        let mut plan = sample::plan("devnode", 2, 0);
+        let mut plan = trialnet_scenario::sample::plan("devnode", 2, 0);
         for (name, request, pointer) in [
             ("text", echo("stack of {{ node.name }}"), ""),
             ("json", echo(r#"{"result": {"round": 3} }"#), "/result"),
@@ -161,7 +161,7 @@ mod tests {
                 request,
                 pointer: pointer.into(),
             };
-            let definition = plan.network.extension.get_or_insert_default();
+            let definition = plan.network.adapter_definition.as_mut().unwrap();
             definition.diagnostics.insert(name.into(), query);
         }
         let clients = [("validator-0", true), ("validator-1", false)].map(|(name, hangs)| {

@@ -313,7 +313,7 @@ mod tests {
     /// Simulates a record that another thread sends between the polls of the two channels.
     #[test]
     fn earlier_records_are_processed_before_a_query_or_shutdown() {
-        let plan = std::sync::Arc::new(trialnet_chain::sample::plan("devnode", 4, 0));
+        let plan = std::sync::Arc::new(trialnet_scenario::sample::plan("devnode", 4, 0));
         let mut received = 0;
         let mut sink = |event| received += usize::from(matches!(event, Event::Record(_)));
         let mut dispatcher = Dispatcher::new(&plan, Clock::start(), &mut sink, CancellationToken::new());

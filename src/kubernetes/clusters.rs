@@ -326,7 +326,7 @@ mod tests {
 
     /// Returns a network with one node in each of `contexts`. Cluster node faults target the first.
     fn network(name: &str, contexts: &[&str]) -> Plan {
-        let mut plan = trialnet_chain::sample::plan("devnode", contexts.len(), 0);
+        let mut plan = trialnet_scenario::sample::plan("devnode", contexts.len(), 0);
         plan.network_name = Some(name.to_owned());
         for (node, context) in plan.network.nodes.iter().zip(contexts) {
             plan.kubernetes

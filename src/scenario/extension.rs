@@ -1,4 +1,4 @@
-//! The rules for an extension: a definition that `extends` a chain which is written in Rust.
+//! The rules for the definition of a chain that is written in Rust, and for an extension: one that `extends` it.
 //!
 //! An extension changes how the nodes are set up and started. The Rust code still supplies the client, the keys, the
 //! genesis and the capabilities.
@@ -13,26 +13,37 @@ use crate::raw;
 use crate::source::Source;
 
 /// The keys of a definition that describe what the Rust code implements.
-const FIXED_KEYS: [&str; 8] = [
+const IMPLEMENTED_KEYS: [&str; 8] = [
     "client",
     "queries",
-    "consensus",
     "equal_votes",
     "empty_blocks",
+    "on_demand",
+    "may_lose_blocks",
     "validator_id",
-    "genesis",
     "genesis_delay",
 ];
+/// The keys on which the Rust code relies, so that only the chain's own file can set them.
+const FIXED_KEYS: [&str; 2] = ["consensus", "genesis"];
 
-/// Returns a problem for each key that the user's files set although the Rust code of `base` would ignore it.
+/// Returns a problem for each key that the Rust code of `base` would ignore.
 pub(crate) fn check_keys(keys: &raw::Definition, base: &dyn Chain, source: &Source) -> Vec<Problem> {
+    let name = base.info().name;
     let mut problems = Vec::new();
-    for (key, at) in keys.present.among(&FIXED_KEYS) {
-        if !source.is_builtin_at(at) {
-            let message = format!("a definition that extends `{}` cannot set `{key}`", base.info().name);
-            let problem = Problem::new(code::DEFINITION, at, message).label("built into this chain");
-            problems.push(problem.help("remove this key, or write a whole definition without `extends`"));
-        }
+    for (key, at) in keys.present.among(&[&IMPLEMENTED_KEYS[..], &FIXED_KEYS].concat()) {
+        let (message, help) = match source.is_builtin_at(at) {
+            true if FIXED_KEYS.contains(&key) => continue,
+            true => (
+                format!("`{name}` is written in Rust, so its definition cannot set `{key}`"),
+                "remove this key, or set `adapter.is_declarative`",
+            ),
+            false => (
+                format!("a definition that extends `{name}` cannot set `{key}`"),
+                "remove this key, or write a whole definition without `extends`",
+            ),
+        };
+        let problem = Problem::new(code::DEFINITION, at, message).label("built into this chain");
+        problems.push(problem.help(help));
     }
     problems
 }

@@ -8,6 +8,8 @@ pub mod explore;
 pub mod fault_text;
 pub mod quorum_analysis;
 pub mod reference;
+#[doc(hidden)]
+pub mod sample;
 pub mod script;
 
 mod chaos;

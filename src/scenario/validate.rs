@@ -3,7 +3,7 @@
 //! [`check_scenario`] runs the phases. Each reads the results of the earlier ones, returns its own, and adds problems
 //! to a [`Reporter`]. A phase continues after an error, so that all problems are reported at once.
 
-mod chain;
+pub(crate) mod chain;
 mod chaos;
 mod completeness;
 mod component;

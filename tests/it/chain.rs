@@ -5,13 +5,12 @@
 
 mod ethereum;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use indexmap::IndexMap;
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::observe::clock::Clock;
@@ -21,9 +20,7 @@ use trialnet_chain::{chain_by_name, render_network, validator_key};
 use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::record::Record;
-use trialnet_model::{
-    BackendKind, FORMAT, Invariants, Ms, Network, Node, NodeName, Persistence, Plan, Role, Start, Timeouts, Tx, TxBody,
-};
+use trialnet_model::{Ms, NodeName, Plan, Tx, TxBody};
 use trialnet_testutil::Relay;
 
 use crate::support::{exe, isolate, require_binary};
@@ -188,76 +185,16 @@ impl Drop for Net {
 }
 
 fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: Ms) -> Plan {
-    let definition = chain_by_name(chain);
-    let node = |(group, role, index, power): (&str, Role, usize, u64)| Node {
-        name: format!("{group}-{index}"),
-        group: group.into(),
-        role,
-        power,
-        version: version.into(),
-        config: BTreeMap::new(),
-        start: Start::Auto,
-        resources: trialnet_model::Resources::default(),
-        signs_as: None,
-        twin_of: None,
-        sync: trialnet_model::SyncMode::Blocks,
-    };
-    let validators = (0..validators).map(|index| ("validator", Role::Validator, index, 10));
-    let full = (0..full).map(|index| ("full", Role::Full, index, 0));
-    let nodes: Vec<Node> = validators.chain(full).map(node).collect();
-    Plan {
-        explore: trialnet_model::plan::explore::SearchSpace::default(),
-        format: FORMAT,
-        scenario: "real-programs".into(),
-        description: None,
-        seed: 7,
-        key_secret: None,
-        backend: BackendKind::Local,
-        kubernetes: trialnet_model::Kubernetes::default(),
-        network: Network {
-            chain: chain.to_owned(),
-            consensus: definition.info().consensus,
-            jails: false,
-            definition: None,
-            version: version.into(),
-            block_time,
-            initial_height: Some(1),
-            persistence: Persistence::Volume,
-            overrides: trialnet_model::plan::overrides::Overrides::default(),
-            app: None,
-            keys: trialnet_model::Keys::Seed,
-            attach: None,
-            config: BTreeMap::new(),
-            links: definition.topology(&nodes),
-            nodes,
-            ..Network::default()
-        },
-        versions: IndexMap::from([(version.to_owned(), definition.version(version).unwrap())]),
-        timeouts: Timeouts {
-            start: Ms::secs(60),
-            run: Ms::secs(600),
-            settle: Ms::secs(30),
-        },
-        invariants: Invariants {
-            assertions: false,
-            max_stall: Ms::secs(10),
-            max_lag: 5,
-            max_finality_stall: None,
-            disabled: BTreeSet::new(),
-            continue_on_failure: false,
-        },
-        steps: Vec::new(),
-        outcome: None,
-        sent_steps: 0,
-        repeats: Vec::new(),
-        services: Vec::new(),
-        quorum: Vec::new(),
-        matrix: indexmap::IndexMap::new(),
-        params: indexmap::IndexMap::new(),
-        saved_from: None,
-        network_name: None,
-        chaos: None,
+    let mut plan = trialnet_scenario::sample::plan(chain, validators, full);
+    plan.scenario = "real-programs".into();
+    plan.seed = 7;
+    plan.network.block_time = block_time;
+    plan.network.version = version.into();
+    for node in &mut plan.network.nodes {
+        node.version = version.into();
     }
+    plan.versions = [(version.to_owned(), chain_by_name(chain).version(version).unwrap())].into();
+    plan
 }
 
 /// Returns the path of the binary. Panics if it is a chain binary that is not on PATH.

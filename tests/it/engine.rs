@@ -40,6 +40,7 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{StepEnd, Verdict};
 use trialnet_model::*;
+use trialnet_scenario::sample::empty_network;
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 
 fn node(index: usize, start: Start) -> Node {
@@ -82,10 +83,6 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         backend: BackendKind::Memory,
         kubernetes: trialnet_model::Kubernetes::default(),
         network: Network {
-            chain: "devnode".to_owned(),
-            consensus: ConsensusModel::Bft,
-            jails: false,
-            definition: None,
             version: "0.1.0".to_owned(),
             block_time: Ms(50),
             initial_height: Some(1),
@@ -99,7 +96,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             links: (0..4)
                 .flat_map(|a| (0..4).filter(move |b| *b != a).map(move |b| (a, b)))
                 .collect(),
-            ..Network::default()
+            ..empty_network(trialnet_chain::chain_by_name("devnode"))
         },
         versions: [("0.1.0".to_owned(), Version::default())].into_iter().collect(),
         timeouts: Timeouts {
@@ -228,10 +225,11 @@ fn run_with(
 
 async fn run_with_chain(
     chain: &'static dyn trialnet_chain::Chain,
-    plan: Plan,
+    mut plan: Plan,
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> EndedRun {
+    plan.network.adapter_definition = empty_network(chain).adapter_definition;
     Box::pin(run_with_driver(trialnet_engine::run, chain, plan, tamper, during)).await
 }
 

@@ -3,11 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use trialnet_model::definition::Definition;
-use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{Ms, Network};
-
-use crate::definition::file::{DurationText, parse_definition, parse_toml};
+use trialnet_model::Ms;
 
 /// The name and constants of a chain.
 #[derive(Clone, Copy, Debug)]
@@ -16,13 +12,12 @@ pub struct ChainInfo {
     pub name: &'static str,
     /// A one-sentence description of the chain, shown in the JSON schema and the command line help.
     pub description: &'static str,
-    /// The text of the chain's definition file. Other definitions can extend a chain that has one.
+    /// The text of the chain's definition file, which validation reads like a user's. `None` only for the chain of the
+    /// definitions that extend no other.
     pub definition_file: Option<&'static str>,
-    /// Whether the definition file describes the whole chain, including its queries. Validation then reads it like a
-    /// scenario's own definition, into [`Network::definition`]. Otherwise the chain is written in Rust.
+    /// Whether the definition file describes the whole chain, including its queries. Otherwise the chain is written in
+    /// Rust.
     pub is_declarative: bool,
-    /// The consensus model to use if the scenario sets none.
-    pub consensus: ConsensusModel,
     /// The version to use if the scenario names none.
     pub default_version: &'static str,
     /// Describes the version names that `Chain::version` accepts, such as `0.38.*`. Used only in messages to the
@@ -31,8 +26,6 @@ pub struct ChainInfo {
     /// The names of the binaries whose version replaces the default one, if the scenario wants no particular version
     /// and the default is not installed. `Chain::version` must know `VERSION` or `NAME-VERSION`.
     pub programs: &'static [&'static str],
-    /// The block time to use if the scenario sets none.
-    pub default_block_time: Ms,
     /// The granularity of the block time: a scenario's `block_time` must be a multiple of this duration.
     pub block_time_step: Ms,
     /// The highest voting power of a node, if the chain's limit is lower than trialnet's.
@@ -74,7 +67,7 @@ pub struct ChainInfo {
     /// Whether a node answers queries and checks transactions correctly only after it has executed a block.
     pub needs_warm_up: bool,
     /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
-    /// nodes, as [`Network::discovery`] describes.
+    /// nodes, as [`Network::discovery`](trialnet_model::Network::discovery) describes.
     pub peer_exchange_key: Option<&'static str>,
     /// The configuration keys that `Chain::detect` always returns, so that templates can use them. They describe the
     /// chain instead of configuring a node, so they are also valid for attached pods.
@@ -91,19 +84,16 @@ pub struct NodeCost {
 }
 
 impl ChainInfo {
-    /// Creates a `ChainInfo` with defaults: an unknown consensus model, one block per second and no optional features.
-    #[must_use]
-    pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
+    /// Creates a `ChainInfo` without a definition file and optional features.
+    pub(crate) const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
         Self {
             name,
             description,
             definition_file: None,
             is_declarative: false,
-            consensus: ConsensusModel::Unknown,
             default_version,
             versions: &[],
             programs: &[],
-            default_block_time: Ms::secs(1),
             block_time_step: Ms(1),
             max_power: None,
             node_cost: NodeCost {
@@ -130,8 +120,8 @@ impl ChainInfo {
         }
     }
 
-    /// Reads the constants from the text of a definition file: from its `name`, `description`, `consensus` and
-    /// `block_time`, and from the table `[adapter]`, whose keys are the other fields except for `template`.
+    /// Reads the constants from the text of a definition file: from its `name` and `description`, and from the table
+    /// `[adapter]`, whose keys are the other fields except for `template`. Validation reads the rest of the file.
     ///
     /// The strings are never freed, so call this once for each chain, as in a `LazyLock`.
     ///
@@ -139,7 +129,8 @@ impl ChainInfo {
     /// If `text` has no `name`, or one of these keys is invalid.
     #[must_use]
     pub fn from_definition_file(text: &'static str) -> Self {
-        let file: &'static Constants = Box::leak(Box::new(parse_toml(text)));
+        let file = toml::from_str(text).unwrap_or_else(|error| panic!("invalid chain definition: {error}"));
+        let file: &'static Constants = Box::leak(Box::new(file));
         let adapter = &file.adapter;
         let defaults = Self::new(&file.name, &file.description, &adapter.default_version);
         let exit_hints = adapter
@@ -149,10 +140,8 @@ impl ChainInfo {
         Self {
             definition_file: Some(text),
             is_declarative: adapter.is_declarative,
-            consensus: file.consensus_model(),
             versions: leak_list(&adapter.versions),
             programs: leak_list(&adapter.programs),
-            default_block_time: file.block_time.map_or(defaults.default_block_time, |time| time.0),
             block_time_step: adapter.block_time_step.map_or(defaults.block_time_step, |step| step.0),
             max_power: adapter.max_power,
             node_cost: adapter.node_cost.as_ref().map_or(defaults.node_cost, |cost| NodeCost {
@@ -178,19 +167,6 @@ impl ChainInfo {
             ..defaults
         }
     }
-
-    /// Returns the definition that validation has stored in `network`, or else the one in [`Self::definition_file`].
-    ///
-    /// # Panics
-    /// As [`parse_definition`].
-    #[must_use]
-    pub fn definition(&self, network: &Network) -> Definition {
-        match (network.stored_definition(), self.definition_file) {
-            (Some(stored), _) => stored.clone(),
-            (None, Some(text)) if !self.is_declarative => parse_definition(text),
-            (None, _) => Definition::default(),
-        }
-    }
 }
 
 fn leak_list(texts: &'static [String]) -> &'static [&'static str] {
@@ -203,30 +179,8 @@ struct Constants {
     name: String,
     #[serde(default)]
     description: String,
-    consensus: Option<String>,
-    depth: Option<u64>,
-    slots_per_epoch: Option<u64>,
-    block_time: Option<DurationText>,
     #[serde(default)]
     adapter: AdapterTable,
-}
-
-impl Constants {
-    fn consensus_model(&self) -> ConsensusModel {
-        match self.consensus.as_deref() {
-            None | Some("none") => ConsensusModel::Unknown,
-            Some("bft") => ConsensusModel::Bft,
-            Some("clique") => ConsensusModel::Clique,
-            Some("raft") => ConsensusModel::Raft,
-            Some("longest-chain") => ConsensusModel::LongestChain {
-                depth: self.depth.expect("a longest-chain definition must have `depth`"),
-            },
-            Some("gasper") => ConsensusModel::Gasper {
-                slots_per_epoch: self.slots_per_epoch.unwrap_or(32),
-            },
-            Some(other) => panic!("invalid chain definition: unknown consensus model `{other}`"),
-        }
-    }
 }
 
 /// The table `[adapter]`. [`ChainInfo`] documents its keys.
@@ -263,4 +217,17 @@ struct AdapterTable {
 struct NodeCostTable {
     cpu_per_block: DurationText,
     memory_mb: u64,
+}
+
+/// A duration that is written as text, such as "200ms".
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "String")]
+struct DurationText(Ms);
+
+impl TryFrom<String> for DurationText {
+    type Error = humantime::DurationError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Ok(Self(humantime::parse_duration(&text)?.into()))
+    }
 }

@@ -86,12 +86,12 @@ const PPROF_KEY: &str = "rpc.pprof_laddr";
 /// The setup job in which a validator generates its own key.
 const KEY_JOB: &str = "key";
 
-/// The text of the definition file.
-pub(super) const DEFINITION: &str = include_str!("cometbft/definition.toml");
-
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("starter/cometbft.toml")),
-    ..ChainInfo::from_definition_file(DEFINITION)
+    ..ChainInfo::from_definition_file(concat!(
+        include_str!("cometbft/definition.toml"),
+        include_str!("cometbft/files.toml")
+    ))
 });
 
 impl Chain for Cometbft {
@@ -111,7 +111,7 @@ impl Chain for Cometbft {
     }
 
     fn definition(&self, network: &Network) -> Definition {
-        let mut definition = INFO.definition(network);
+        let mut definition = network.stored_definition().cloned().unwrap_or_default();
         add_optional_ports(&mut definition, network);
         if network.keys != Keys::InPlace {
             definition.jobs.retain(|job| job.name != KEY_JOB);
@@ -317,7 +317,7 @@ pub(super) fn add_optional_ports(definition: &mut Definition, network: &Network)
     }
 }
 
-/// Returns the variables of [`DEFINITION`] for the node with this index, except for `genesis`. `is_foreign`
+/// Returns the variables of `files.toml` for the node with this index, except for `genesis`. `is_foreign`
 /// selects the configuration keys that do not belong in `config.toml`.
 pub(super) fn core_variables(
     plan: &Plan,

@@ -61,7 +61,7 @@ use crate::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use crate::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
-    TrustOptions, ValidatorKey, chain_id, parse_definition,
+    TrustOptions, ValidatorKey, chain_id,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
@@ -88,7 +88,10 @@ const MALFORMED: [&str; 9] = [
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("starter/cosmos-sdk.toml")),
-    ..ChainInfo::from_definition_file(include_str!("cosmos/definition.toml"))
+    ..ChainInfo::from_definition_file(concat!(
+        include_str!("cosmos/definition.toml"),
+        include_str!("cometbft/files.toml")
+    ))
 });
 
 impl Chain for CosmosSdk {
@@ -115,11 +118,8 @@ impl Chain for CosmosSdk {
     }
 
     fn definition(&self, network: &Network) -> Definition {
-        let mut definition = INFO.definition(network);
+        let mut definition = network.stored_definition().cloned().unwrap_or_default();
         cometbft::add_optional_ports(&mut definition, network);
-        for (path, template) in parse_definition(cometbft::DEFINITION).files {
-            definition.files.entry(path).or_insert(template);
-        }
         definition
     }
 

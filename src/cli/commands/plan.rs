@@ -151,7 +151,7 @@ fn overview_rows(plan: &Plan) -> Vec<[String; 2]> {
         let image = prefixed(" from ", own.image.as_ref());
         rows.push(("app", format!("{program}{image} {}", app.args)));
     }
-    if let Some(definition) = network.stored_definition() {
+    if let Some(definition) = network.stored_definition().filter(|_| !network.is_plain_adapter()) {
         let components = definition.components.iter();
         rows.extend(components.map(|component| ("component", format!("{}: {}", component.name, component.args))));
         rows.push(("jobs", definition.jobs.iter().map(|job| &job.name).join(", ")));

@@ -163,8 +163,8 @@ fn shift_earlier(case: &Case) -> Option<Case> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_chain::sample::plan;
     use trialnet_model::{Targets, sample};
+    use trialnet_scenario::sample::plan;
 
     use super::*;
 

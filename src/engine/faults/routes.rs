@@ -37,7 +37,10 @@ impl FaultController {
     /// A port sends no data on any node, usually because it needs a `handshake`. Its links would always appear cut.
     pub(crate) async fn check_peer_ports(&self) -> Result<(), InfraError> {
         let mut impairments = self.plan.every_fault().flat_map(Fault::link_impairments);
-        if self.plan.has_packet_links() || impairments.all(|(_, impairment)| impairment.drops_packets()) {
+        if self.plan.network.is_plain_adapter()
+            || self.plan.has_packet_links()
+            || impairments.all(|(_, impairment)| impairment.drops_packets())
+        {
             return Ok(());
         }
         let live = self.update(|state| state.desired().live_links(all_links(&self.plan)));
@@ -127,7 +130,7 @@ impl RouteCheck {
                     ))
                 }
                 // The nodes of the built-in chains know only addresses that lead to the proxies.
-                Ok(None) if self.plan.network.stored_definition().is_none() => return Ok(()),
+                Ok(None) if self.plan.network.is_plain_adapter() => return Ok(()),
                 Ok(None) => {
                     return Err(ProbeFailure::inconclusive(
                         "cannot tell whether the nodes use the link proxies: that needs Linux with socket diagnostics",

@@ -73,6 +73,6 @@ impl<'a> Placement<'a> {
             || plan.kubernetes.observe == ObserveFrom::Cluster
             || plan.network.nodes.iter().any(|node| node.sync == SyncMode::State)
             // Without link proxies, a definition may dial any port.
-            || plan.has_packet_links() && plan.network.stored_definition().is_some()
+            || plan.has_packet_links() && !plan.network.is_plain_adapter()
     }
 }

@@ -34,13 +34,15 @@ pub struct Network {
     /// Explanations for the exit of a node, by a text that its last output contains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exit_hints: BTreeMap<String, String>,
-    /// The scenario's chain definition; `None` for a chain that is written in Rust, which supplies its own.
+    /// The definition that describes the whole chain, including its queries; `None` for a chain that is written in Rust.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
-    /// The scenario's definition if it extends a chain that is written in Rust, merged with that chain's file. The Rust
-    /// code still supplies the client, the keys and the genesis, so `definition` is `None`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extension: Option<Box<Definition>>,
+    /// The definition of a chain that is written in Rust, whose code supplies the client, the keys and the genesis.
+    #[serde(default, alias = "extension", skip_serializing_if = "Option::is_none")]
+    pub adapter_definition: Option<Box<Definition>>,
+    /// Whether the scenario's own definition extends the chain's file in `adapter_definition`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_extended: bool,
     /// The default version of the nodes; a key of [`Plan::versions`](crate::Plan::versions).
     pub version: String,
     /// The configured block interval.
@@ -122,10 +124,16 @@ impl Network {
         self.latency.as_ref().map_or(Ms(0), |delay| delay.impact().max_delay)
     }
 
-    /// Returns [`Self::definition`] or [`Self::extension`]; `None` for an unchanged chain that is written in Rust.
+    /// Returns [`Self::definition`] or [`Self::adapter_definition`]. A validated network has one of them.
     #[must_use]
     pub fn stored_definition(&self) -> Option<&Definition> {
-        self.definition.as_ref().or(self.extension.as_deref())
+        self.definition.as_ref().or(self.adapter_definition.as_deref())
+    }
+
+    /// Returns whether the chain is written in Rust and runs with its own definition file, unchanged.
+    #[must_use]
+    pub const fn is_plain_adapter(&self) -> bool {
+        self.definition.is_none() && !self.is_extended
     }
 
     /// Returns how the nodes of a chain definition are queried; `None` for a chain that is written in Rust.

@@ -10,7 +10,7 @@ use trialnet_chain::definition::{job_variables, placeholder_outputs};
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC, chain_by_name};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::query::BuiltinClient;
+use trialnet_model::definition::query::{BuiltinClient, Queries};
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
@@ -33,34 +33,25 @@ use crate::extension;
 use crate::raw::{self, At, Consensus, Named, OptionalKey as _};
 
 /// The result of the chain phase.
-pub(super) struct CheckedChain {
+pub(crate) struct CheckedChain {
     pub(super) adapter: &'static dyn Chain,
     /// A network without nodes that has the chain's definition and default settings.
-    pub(super) defaults: Network,
-    /// The keys of the chain's definition, if it has one. Its templates are checked when the nodes are known.
-    pub(super) keys: Option<Rc<raw::Definition>>,
+    pub(crate) defaults: Network,
+    /// The keys of the chain's definition. Its templates are checked when the nodes are known.
+    pub(super) keys: Rc<raw::Definition>,
     /// The versions that the definition of an extension gives its nodes, by name.
     pub(super) versions: Vec<(String, Version)>,
     /// Whether the definition has no error.
     pub(super) is_valid: bool,
 }
 
-/// The chain phase: finds the adapter of a network's `chain`, and validates its definition if it has one. Returns
-/// `None` if the chain is unknown.
-pub(super) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> Option<CheckedChain> {
+/// The chain phase: finds the adapter of a network's `chain`, and validates its definition. Returns `None` if the
+/// chain is unknown.
+pub(crate) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> Option<CheckedChain> {
     let chain = network.chain.as_ref()?;
     let known_errors = out.error_count();
     let (keys, base) = match &chain.value {
         raw::Chain::Adapter(adapter) => {
-            if !adapter.info().is_declarative {
-                return Some(CheckedChain {
-                    adapter: *adapter,
-                    defaults: chain_defaults(*adapter),
-                    keys: None,
-                    versions: Vec::new(),
-                    is_valid: true,
-                });
-            }
             let file = include_builtin(*adapter, out)?;
             (Rc::new(read_definition(file, out)?.0), Some(*adapter))
         }
@@ -98,24 +89,27 @@ pub(super) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
         definition.version().clone_into(&mut defaults.version);
         defaults.definition = Some(definition);
     } else {
-        versions = validate_extension(base, &keys, &mut definition, out);
+        versions = validate_adapter_definition(base, &keys, &mut definition, out);
         if let Some((name, _)) = versions.last() {
             defaults.version.clone_from(name);
         }
-        defaults.extension = Some(Box::new(definition));
+        // The Rust code supplies the client.
+        definition.queries = Queries::default();
+        defaults.adapter_definition = Some(Box::new(definition));
+        defaults.is_extended = !matches!(chain.value, raw::Chain::Adapter(_));
     }
     Some(CheckedChain {
         adapter: base,
         defaults,
-        keys: Some(keys),
+        keys,
         versions,
         is_valid: out.error_count() == known_errors,
     })
 }
 
-/// Validates a definition that extends `base`, a chain that is written in Rust. Moves the programs of the built-in
-/// components out of `definition`, and returns them as versions.
-fn validate_extension(
+/// Validates the definition of `base`, a chain that is written in Rust, or one that extends it. Moves the programs of
+/// the built-in components out of `definition`, and returns them as versions.
+fn validate_adapter_definition(
     base: &dyn Chain,
     keys: &raw::Definition,
     definition: &mut Definition,
@@ -137,16 +131,15 @@ fn validate_extension(
     versions
 }
 
-/// Returns a network without nodes that has the default settings of `chain`.
-fn chain_defaults(chain: &dyn Chain) -> Network {
+/// Returns a network without nodes that has the settings of `chain` before its definition applies.
+pub(crate) fn chain_defaults(chain: &dyn Chain) -> Network {
     let info = chain.info();
     let hints = info.exit_hints.iter();
     Network {
         chain: info.name.to_owned(),
-        consensus: info.consensus,
         jails: chain.capabilities().jailing.is_some(),
         exit_hints: hints.map(|(text, hint)| ((*text).into(), (*hint).into())).collect(),
-        block_time: info.default_block_time,
+        block_time: Ms::secs(1),
         version: info.default_version.to_owned(),
         initial_height: Some(1),
         ..Network::default()
@@ -451,6 +444,8 @@ pub(super) fn check_definition(
     let mut definition = network.stored_definition()?.clone();
     let (addresses, outputs) = match network.attach {
         Some(_) => (Addresses::default(), BTreeMap::new()),
+        // The chain's own templates are not the scenario's concern, and computing their variables is slow.
+        None if network.is_plain_adapter() => (placeholder_addresses(chain, plan), chain.placeholder_outputs(plan)),
         None => (
             placeholder_addresses(chain, plan),
             check_setup(net, chain, keys, &definition, at, out),
@@ -466,8 +461,8 @@ pub(super) fn check_definition(
             definition.diagnostics.insert(name.value.clone(), query);
         }
     }
-    if network.extension.is_some() {
-        check_extension_defaults(net, keys, out);
+    if network.adapter_definition.is_some() {
+        check_adapter_defaults(net, keys, out);
         return Some(definition);
     }
     let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), at, scope, out)?;
@@ -480,8 +475,8 @@ pub(super) fn check_definition(
     Some(Definition { queries, ..definition })
 }
 
-/// Checks the default version and `config` of an extension, which depend on the scenario's versions and nodes.
-fn check_extension_defaults(net: &CheckedNetwork, keys: &raw::Definition, out: &mut Reporter<'_>) {
+/// Checks the default version and `config` of a chain in Rust, which depend on the scenario's versions and nodes.
+fn check_adapter_defaults(net: &CheckedNetwork, keys: &raw::Definition, out: &mut Reporter<'_>) {
     let version = &net.plan.network.version;
     for (_, table) in keys.components.iter().flat_map(|tables| &tables.value.0) {
         if let Some(name) = table.version.as_ref().filter(|name| name.value == *version) {

@@ -61,7 +61,7 @@ pub(super) fn validate_network(
         plan: empty_plan(raw, chain, seed, out),
         chain: chain.map(|chain| chain.adapter),
         networks,
-        definition_keys: chain.and_then(|chain| chain.keys.clone()),
+        definition_keys: chain.map(|chain| chain.keys.clone()),
         ..CheckedNetwork::default()
     };
     let known_errors = out.error_count();
@@ -210,12 +210,11 @@ fn add_links_and_queries(
     out: &mut Reporter<'_>,
 ) {
     let nodes = &net.plan.network.nodes;
-    let unconnected = chain.keys.is_some() && net.plan.network.peer_ports.is_empty();
     net.plan.network.links = if net.plan.network.attach.is_some() {
         // The topology of attached pods is unknown, so assume a full mesh.
         let all = 0..nodes.len();
         all.flat_map(|a| (a + 1..nodes.len()).map(move |b| (a, b))).collect()
-    } else if unconnected {
+    } else if net.plan.network.peer_ports.is_empty() {
         Vec::new()
     } else {
         chain.adapter.topology(nodes)
@@ -224,15 +223,15 @@ fn add_links_and_queries(
         apply_topology(net, chain.adapter, groups, out);
     }
 
-    if let (Some(keys), Some(at)) = (&chain.keys, network.chain.key_span())
+    if let Some(at) = network.chain.key_span()
         && !net.plan.network.nodes.is_empty()
-        && let Some(definition) = check_definition(net, keys, at, out)
+        && let Some(definition) = check_definition(net, &chain.keys, at, out)
     {
-        if net.plan.network.extension.is_some() {
-            net.plan.network.extension = Some(Box::new(definition));
+        if net.plan.network.adapter_definition.is_some() {
+            net.plan.network.adapter_definition = Some(Box::new(definition));
         } else {
             net.plan.network.definition = Some(definition);
-            check_validator_id(net, keys, out);
+            check_validator_id(net, &chain.keys, out);
         }
     }
 }

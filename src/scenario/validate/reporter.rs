@@ -24,7 +24,7 @@ pub(crate) struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(source: &'a Source, options: &'a Options) -> Self {
+    pub(crate) fn new(source: &'a Source, options: &'a Options) -> Self {
         Self {
             source,
             options,
@@ -129,7 +129,7 @@ impl<'a> Reporter<'a> {
         self.errors.len()
     }
 
-    pub(super) fn has_errors(&self) -> bool {
+    pub(crate) fn has_errors(&self) -> bool {
         !self.errors.is_empty()
     }
 
@@ -142,7 +142,7 @@ impl<'a> Reporter<'a> {
     }
 
     /// Returns the errors, followed by the warnings.
-    pub(super) fn into_problems(mut self) -> Vec<Problem> {
+    pub(crate) fn into_problems(mut self) -> Vec<Problem> {
         self.errors.append(&mut self.warnings);
         self.errors
     }

@@ -98,7 +98,7 @@ async fn packet_rules_act_on_any_route() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_port_is_reported_before_a_link_fault() {
     let with_port = |mut plan: Plan| {
-        plan.network.peer_ports = vec!["p2p".to_owned()];
+        plan.network.is_extended = true;
         plan
     };
     let isolating = with_port(link_fault_plan(sample::ISOLATE));

@@ -1,11 +1,10 @@
 //! A toy chain in a single file, which shows that a new chain needs only a `Chain`.
 
+use std::sync::LazyLock;
+
 use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
 use trialnet_chain::tx::workload::Workload;
-use trialnet_chain::{
-    Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions, parse_definition,
-};
-use trialnet_model::definition::Definition;
+use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions};
 use trialnet_model::definition::spec::NodeSpec;
 
 use super::*;
@@ -13,14 +12,13 @@ use super::*;
 /// A chain whose nodes form a ring; each node dials the next.
 pub(super) struct Toy;
 
-static INFO: ChainInfo = ChainInfo {
-    consensus: ConsensusModel::Bft,
-    default_block_time: Ms(100),
-    needs_binary: false,
-    ..ChainInfo::new("toy", "A ring of nodes.", "wooden")
-};
+static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo::from_definition_file(DEFINITION));
 
 const DEFINITION: &str = r#"
+format = 2
+name = "toy"
+consensus = "bft"
+adapter = { default_version = "wooden", needs_binary = false }
 files.next = "{{ peers[0].dial.p2p }}"
 
 [components.toy]
@@ -35,10 +33,6 @@ impl Chain for Toy {
 
     fn version(&self, name: &str) -> Option<Version> {
         (name == "wooden").then(Version::default)
-    }
-
-    fn definition(&self, _network: &Network) -> Definition {
-        parse_definition(DEFINITION)
     }
 
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
@@ -106,7 +100,7 @@ async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
         ),
     ]);
     plan.network.links = Toy.topology(&plan.network.nodes);
-    plan.network.block_time = INFO.default_block_time;
+    plan.network.block_time = Ms(100);
     run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await
 }
 

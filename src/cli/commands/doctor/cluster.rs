@@ -338,9 +338,16 @@ mod tests {
         pods: 10,
     };
 
+    fn sample_plan() -> Plan {
+        let mut plan = trialnet_report::sample::plan();
+        let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+        plan.network.adapter_definition = trialnet_scenario::sample::empty_network(chain).adapter_definition;
+        plan
+    }
+
     #[test]
     fn suitable_cluster_passes_all_checks() {
-        let plan = trialnet_report::sample::plan();
+        let plan = sample_plan();
         let checks: Vec<Check> = describe_permissions(&[])
             .into_iter()
             .chain(check_kube_nodes(
@@ -378,7 +385,7 @@ mod tests {
                 .unwrap(),
             verb,
         };
-        let plan = trialnet_report::sample::plan();
+        let plan = sample_plan();
         let small = ResourceAmount { cpu: 60, ..CAPACITY };
         let checks: Vec<Check> = [missing("statefulsets.apps", "patch"), missing("nodes", "list")]
             .into_iter()
@@ -399,7 +406,7 @@ mod tests {
 
     #[test]
     fn pod_must_fit_on_one_kube_node() {
-        let mut plan = trialnet_report::sample::plan();
+        let mut plan = sample_plan();
         plan.network.nodes.truncate(1);
         plan.network.nodes[0].resources.cpu = Some("1500m".into());
         let two = vec![
@@ -412,7 +419,7 @@ mod tests {
 
     #[test]
     fn in_cluster_observer_counts_toward_capacity() {
-        let mut plan = trialnet_report::sample::plan();
+        let mut plan = sample_plan();
         let nodes = plan.network.nodes.len();
         assert_eq!(plan_requests(&plan).len(), nodes);
         plan.kubernetes.observe = ObserveFrom::Cluster;

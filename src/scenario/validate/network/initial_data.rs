@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
-        let plan = trialnet_chain::sample::plan("devnode", 1, 0);
+        let plan = crate::sample::plan("devnode", 1, 0);
         let chain = trialnet_chain::chain_by_name("devnode");
         assert_eq!(find_difference(&plan, &plan, chain), None);
 
