@@ -10,7 +10,6 @@ pub mod definition;
 mod keys;
 pub mod observe;
 mod registry;
-mod rlp;
 pub mod rpc;
 #[cfg(test)]
 mod sample;

@@ -1,9 +1,8 @@
 //! The end of a run: the closing audit, the shutdown of the nodes, and the diagnosis of a failure.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use futures::future::{OptionFuture, join_all};
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 use trialnet_chain::observe::clock::Clock;
@@ -14,10 +13,10 @@ use trialnet_model::record::{AuditRequest, Phase, Record};
 use trialnet_model::{Ms, NodeName, STOP_GRACE};
 
 use crate::backend::ProcessOp;
+use crate::follow::recheck::recheck_commits;
 use crate::network::Network;
 use crate::prepare::validators;
-use crate::probe::poll_until;
-use crate::steps::{LOOKUP_TIMEOUT, Loads, MissingTxs};
+use crate::steps::Loads;
 
 /// How many nodes the audit reads at once. Each gets one batch of requests at a time.
 const CONCURRENT_NODES: usize = 32;
@@ -104,86 +103,8 @@ impl<'a> ClosingAudit<'a> {
     /// Asks every node again for the transactions that it has reported as committed.
     pub(crate) async fn audit_transactions(&self) {
         self.loads.audit_checked().await;
-        join_all(self.network.rpc.keys().map(|node| self.audit_transactions_of(node))).await;
+        join_all(self.network.rpc.keys().map(|node| recheck_commits(self.network, node))).await;
     }
-
-    async fn audit_transactions_of(&self, node: &NodeName) {
-        let name = node.clone();
-        if self
-            .network
-            .engine
-            .query(move |judge| judge.view().has_exited(&name))
-            .await
-        {
-            return;
-        }
-        let mut commits = self.network.txs.commits_of(node);
-        for (id, of_load) in self.loads.commits_of(node) {
-            commits.extend(of_load.into_iter().map(|(hash, height)| (id.clone(), hash, height)));
-        }
-        for (id, recheck) in self.recheck_commits(node, commits).await {
-            self.network.engine.record(Record::CommitsRechecked {
-                id,
-                node: node.clone(),
-                confirmed: recheck.confirmed,
-                lost: recheck.lost.into_iter().rev().collect(),
-                pruned: recheck.pruned,
-                unanswered: recheck.unanswered,
-            });
-        }
-    }
-
-    /// Asks `node` again for these commits, given as (step ID, hash, height). Returns the results by step ID.
-    async fn recheck_commits(
-        &self,
-        node: &NodeName,
-        mut commits: Vec<(String, String, u64)>,
-    ) -> BTreeMap<String, Recheck> {
-        let rpc = &self.network.rpc[node];
-        // Newest first, so that an index that expires meanwhile still lacks only the oldest transactions.
-        commits.sort_by_key(|(.., height)| Reverse(*height));
-        let mut results: BTreeMap<String, Recheck> = BTreeMap::new();
-        let mut missing = Vec::new();
-        let mut oldest_indexed = u64::MAX;
-        let mut is_answering = true;
-        for (id, hash, height) in commits {
-            let result = results.entry(id.clone()).or_default();
-            let lookup = is_answering.then(|| poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)));
-            match OptionFuture::from(lookup).await {
-                Some(Ok(Some(tx))) if tx.height == height => {
-                    result.confirmed += 1;
-                    oldest_indexed = height;
-                }
-                Some(Ok(Some(_))) => result.lost.push((hash, height)),
-                Some(Ok(None)) => missing.push((id, hash, height)),
-                Some(Err(_)) | None => {
-                    result.unanswered += 1;
-                    is_answering = false;
-                }
-            }
-        }
-        let mut missing_txs = MissingTxs::new(self.network, node);
-        missing_txs.oldest_indexed = oldest_indexed;
-        for (id, hash, height) in missing {
-            let result = results.entry(id).or_default();
-            match missing_txs.is_lost(&hash, height).await {
-                Some(true) => result.lost.push((hash, height)),
-                Some(false) => result.pruned += 1,
-                None => result.unanswered += 1,
-            }
-        }
-        results
-    }
-}
-
-/// The results of looking up the transactions of one step again on one node.
-#[derive(Default)]
-struct Recheck {
-    confirmed: u64,
-    /// The hash and the former height of each lost transaction.
-    lost: Vec<(String, u64)>,
-    pruned: u64,
-    unanswered: u64,
 }
 
 /// Stops the nodes with SIGTERM, and then the services that they may need, so that the judge sees their exit

@@ -30,11 +30,11 @@ use crate::dispatcher::{EngineHandle, bug};
 use crate::download::download_binaries;
 use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
+use crate::follow::signers::start_following_signers;
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::saved_state;
-use crate::signers::start_following_signers;
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
 use crate::{Cancel, Control, Inspector, Keep, diagnostics};
 

@@ -13,6 +13,7 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName};
 
 use crate::environment::Environment;
+use crate::follow::txs::Commit;
 use crate::network::Network;
 
 const POLL_INTERVAL: Ms = Ms(500);
@@ -123,9 +124,9 @@ pub(crate) async fn follow_packet(
 async fn read_packet(network: &Network, environment: &Environment, id: &str) -> Result<(Reading, String), RpcError> {
     let (node, source_rpc) = find_highest_node(network).await?;
     let commits = network.txs.commits_of(&node);
-    let commit = commits.into_iter().find(|(step, ..)| step == id);
+    let commit = commits.into_iter().find(|commit| commit.id == id);
     let transfer = network.plan.transfers().find(|(step, _)| *step == id);
-    let (Some((_, hash, _)), Some((_, transfer))) = (commit, transfer) else {
+    let (Some(Commit { hash, .. }), Some((_, transfer))) = (commit, transfer) else {
         let reason = "the transfer is not committed";
         return Ok((Reading::Missing(reason.to_owned()), reason.to_owned()));
     };

@@ -16,6 +16,7 @@ pub mod download;
 mod driver;
 mod environment;
 mod faults;
+mod follow;
 mod ibc;
 mod inspect;
 mod logs;
@@ -25,9 +26,8 @@ mod outputs;
 mod prepare;
 mod probe;
 mod saved_state;
-mod sent_txs;
-mod signers;
 mod steps;
+mod tx_results;
 
 use std::sync::Arc;
 

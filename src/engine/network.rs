@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
@@ -22,10 +21,10 @@ use crate::access;
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
+use crate::follow::txs::TxTracker;
 use crate::logs::{Logs, record_assertions};
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
-use crate::sent_txs::SentTxs;
 
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);
@@ -43,9 +42,7 @@ pub(crate) struct Network {
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
-    pub(crate) txs: Arc<SentTxs>,
-    /// The height up to which the nodes' transaction indexes have been shown to have expired.
-    pub(crate) expired_index: Arc<AtomicU64>,
+    pub(crate) txs: Arc<TxTracker>,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
 }
@@ -119,7 +116,6 @@ impl Network {
             rpc,
             logs: Arc::new(logs),
             txs: Arc::default(),
-            expired_index: Arc::default(),
             over,
         })
     }

@@ -1,12 +1,12 @@
 //! The first message (auth) of RLPx, Ethereum's P2P protocol. A node sends nothing until it receives this message.
 
+use alloy_rlp::Encodable;
 use pbkdf2::hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::KeySeed;
 
 use crate::keys::Purpose;
 use crate::keys::secp256k1::{Key, apply_aes_ctr, keccak};
-use crate::rlp::{bytes, list, number};
 
 /// The RLPx protocol version in the auth message.
 const VERSION: u64 = 4;
@@ -26,14 +26,9 @@ pub(crate) fn auth(seed: KeySeed, node: &str) -> Vec<u8> {
     secret.iter_mut().zip(nonce).for_each(|(byte, other)| *byte ^= other);
     let (r, s, odd) = session.sign(&secret);
     let signature = [&r[..], &s, &[u8::from(odd)]].concat();
-    let fields = [
-        bytes(&signature),
-        bytes(&initiator.point()),
-        bytes(&nonce),
-        number(VERSION),
-    ]
-    .concat();
-    let message = [list(&fields), vec![0; PADDING]].concat();
+    let (signature, public_key) = (signature.as_slice(), initiator.point());
+    let fields: Vec<&dyn Encodable> = vec![&signature, &public_key, &nonce, &VERSION];
+    let message = [alloy_rlp::encode(fields), vec![0; PADDING]].concat();
     encrypt(&ephemeral, &target, nonce, message)
 }
 

@@ -5,7 +5,6 @@
 //! node, so a node that does not respond delays only its own share.
 
 mod blocks;
-mod sample;
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,10 +21,10 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms};
 
 use self::blocks::{Uncommitted, start_counting_commits};
-use self::sample::LoadTracker;
-use super::tx_results::report_if_malformed;
 use super::workload::CheckedLoad;
+use crate::follow::load_txs::LoadSample;
 use crate::network::Network;
+use crate::tx_results::report_if_malformed;
 
 /// How late a transaction may be sent. A later one is skipped, so that a slow period is not followed by a flood.
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -48,14 +47,14 @@ struct Generator<'a> {
     ended: CancellationToken,
     counts: Mutex<LoadCounts>,
     uncommitted: Arc<Uncommitted>,
-    tracker: LoadTracker,
+    sample: LoadSample,
 }
 
-/// Sends the loads of a network, and remembers their sampled commits for the closing audit.
+/// Sends the loads of a network.
 #[derive(Default)]
 pub(crate) struct Loads {
     /// The commit-polling state of each load that has started.
-    trackers: Mutex<Vec<LoadTracker>>,
+    samples: Mutex<Vec<LoadSample>>,
     /// The checked loads that have started and are not audited yet.
     checked: Mutex<Vec<Arc<CheckedLoad>>>,
     /// Cancelled by [`Self::end_all`].
@@ -89,10 +88,10 @@ impl Loads {
             end: OnceLock::new(),
             ended: CancellationToken::new(),
             counts: Mutex::default(),
-            tracker: LoadTracker::new(&network.plan, load, uncommitted.first_inclusion.clone()),
+            sample: LoadSample::new(&network.plan, load, uncommitted.first_inclusion.clone()),
             uncommitted,
         };
-        lock(&self.trackers).push(generator.tracker.clone());
+        lock(&self.samples).push(generator.sample.clone());
         let record_periodically = async {
             while network.over.run_until_cancelled(sleep(RECORD_INTERVAL)).await.is_some() {
                 generator.record_counts();
@@ -115,19 +114,12 @@ impl Loads {
         }
     }
 
-    /// Returns the ID of each load, with the hashes and heights of its transactions that `node` has reported as
-    /// committed.
-    pub(crate) fn commits_of(&self, node: &str) -> Vec<(String, Vec<(String, u64)>)> {
-        let trackers = lock(&self.trackers);
-        trackers.iter().filter_map(|tracker| tracker.commits_of(node)).collect()
-    }
-
     /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped looking.
     pub(crate) async fn wait_for_first_commits(&self, timeout: Ms) {
-        let loads = lock(&self.trackers).clone();
+        let loads = lock(&self.samples).clone();
         let known = async {
-            for tracker in loads {
-                tracker.wait_for_first_commit().await;
+            for sample in loads {
+                sample.wait_for_first_commit().await;
             }
         };
         let _known = tokio::time::timeout(timeout.duration(), known).await;
@@ -203,7 +195,7 @@ impl Generator<'_> {
             Ok(hash) => {
                 counts.accepted += 1;
                 self.uncommitted.insert(&hash, due);
-                self.tracker.track_if_sampled(self.network, target, hash, due);
+                self.sample.track_if_sampled(self.network, target, hash, due);
             }
             Err(error) => {
                 let (cause, reason) = error.to_failure();

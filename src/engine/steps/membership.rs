@@ -20,8 +20,8 @@ use trialnet_model::{Ms, NodeName};
 
 use super::failure::StepFailure;
 use super::revisions::Revisions;
-use super::tx_results::{SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
 use crate::network::Network;
+use crate::tx_results::{SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
 /// the request, and one that restarted has forgotten it.

@@ -22,9 +22,9 @@ use crate::backend::Deployer;
 use crate::control::{AcceptedStep, Request};
 use crate::dispatcher::bug;
 use crate::download::download_binaries;
+use crate::follow::signers::start_following_signers;
 use crate::network::Network;
 use crate::prepare::{observer_config, tested_query};
-use crate::signers::start_following_signers;
 
 /// Serves the requests of a [`Control`](crate::Control). Dropping it aborts the steps that still run.
 pub(crate) struct SentSteps {

@@ -1,43 +1,28 @@
-//! Sends single transactions, polls until they are committed, and reads account balances.
+//! Sends single transactions, and reads account balances.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use tokio::time::Instant;
-use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{Balances, ChainError, HOME, parse_messages, tx_bytes};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::Exit;
 use trialnet_model::quorum::effects;
-use trialnet_model::record::{BalancesResult, Record, RpcFailure, TxEvent};
-use trialnet_model::{Condition, Expect, Messages, Ms, Node, NodeName, Plan, Tx, TxBody};
+use trialnet_model::record::{BalancesResult, Record, TxEvent};
+use trialnet_model::{Condition, Expect, Messages, Node, NodeName, Plan, Tx, TxBody};
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
-use super::missing_txs::MissingTxs;
 use super::revisions::Revisions;
-use super::tx_results::{
-    LOOKUP_TIMEOUT, POLL_INTERVAL, SendError, is_final, is_malformed, record_tx_failure, send_and_detect_hang,
-    send_when_synced, with_advice, with_current_fees,
-};
 use crate::backend::unsupported;
 use crate::environment::Environment;
+use crate::follow::step_txs::{record_tx, refresh_tx, start_tracking};
 use crate::network::{Network, RPC_TIMEOUT};
-
-/// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
-/// for asking whether it has finalized one.
-const RECHECK_INTERVAL: Ms = Ms::secs(2);
-
-/// Returns whether an error shows that a query is wrong, as opposed to a node being down or lacking the data.
-fn is_unusable(error: &RpcError) -> bool {
-    match error {
-        RpcError::Failed { cause, .. } => matches!(cause, RpcFailure::NotSent | RpcFailure::InvalidResponse),
-        RpcError::Refused { code, .. } => *code == METHOD_NOT_FOUND,
-        RpcError::NotFinal(_) => false,
-    }
-}
+use crate::tx_results::{
+    POLL_INTERVAL, SendError, is_malformed, send_and_detect_hang, send_when_synced, with_advice, with_current_fees,
+};
 
 /// Encodes, signs and sends the transactions of `tx` steps.
 pub(super) struct Transactions {
@@ -94,20 +79,7 @@ impl Transactions {
         if let TxBody::Power { validator, power } = &tx.body {
             self.validators.set_pending_power(validator, *power);
         }
-        record_tx(
-            network,
-            &tx.id,
-            TxEvent::Accepted {
-                node,
-                hash: hash.clone(),
-            },
-        );
-        // One task per node, so that a node that does not respond delays no other.
-        for (node, rpc) in network.clients_without_twins() {
-            let node = node.clone();
-            let rpc = rpc.clone();
-            network.spawn(track_tx(Arc::clone(network), tx.id.clone(), hash.clone(), node, rpc));
-        }
+        start_tracking(network, &tx.id, node, &hash);
         Ok(())
     }
 
@@ -199,103 +171,6 @@ fn refused(tx: &Tx, refusal: Refusal) -> StepFailure {
     StepFailure::unmet(FindingCode::ExpectTxRefused, describe_acceptance(tx), refusal)
 }
 
-fn record_tx(network: &Network, id: &str, event: TxEvent) {
-    network.txs.update(id, &event);
-    let id = id.to_owned();
-    network.engine.record(Record::Tx { id, event });
-}
-
-/// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
-async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeName, rpc: Rpc) {
-    let has_own_lookup = network
-        .plan
-        .network
-        .queries()
-        .is_some_and(|queries| queries.tx.is_some());
-    let record_lookup = |error| {
-        let node = node.clone();
-        record_tx(&network, &id, TxEvent::Lookup { node, error });
-    };
-    let mut committed = None;
-    // When the process that last found the transaction was started.
-    let mut found_by = None;
-    let read_process_start = || {
-        let node = node.clone();
-        network.engine.query(move |judge| judge.view().process_started(&node))
-    };
-    let mut unusable_since = None;
-    let mut is_failing = false;
-    loop {
-        let node = node.clone();
-        if network.plan.network.consensus.can_diverge()
-            && network.engine.query(|judge| judge.view().may_be_separated()).await
-        {
-            if committed.is_none() {
-                is_failing = true;
-                let error = Some("no block is final while the network may be split; heal it first".to_owned());
-                record_lookup(error);
-            }
-            network
-                .engine
-                .wait_for(|judge| (!judge.view().may_be_separated()).then_some(()))
-                .await;
-        }
-        let process = read_process_start().await;
-        let found = rpc.tx(&hash).await;
-        if matches!(found, Ok(Some(_))) {
-            found_by = process;
-        }
-        // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
-        let unusable = found
-            .as_ref()
-            .err()
-            .filter(|error| has_own_lookup && is_unusable(error));
-        unusable_since = unusable.map(|_| unusable_since.unwrap_or_else(Instant::now));
-        if let Some((error, since)) = unusable.zip(unusable_since)
-            && since.elapsed() > LOOKUP_TIMEOUT.duration()
-        {
-            let failure = InfraError::new(InfraCode::Rpc, format!("cannot look up the transaction {id}: {error}"));
-            let help = "correct `tx` in the definition's `[queries]`";
-            return network.engine.record(failure.on_node(node).with_help(help));
-        }
-        // A lookup that fails does not show that the transaction is uncommitted.
-        let error = found
-            .as_ref()
-            .err()
-            .filter(|error| !matches!(error, RpcError::NotFinal(_)))
-            .map(RpcError::to_string);
-        if error.is_some() != is_failing {
-            is_failing = error.is_some();
-            record_lookup(error);
-        }
-        match found {
-            Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && is_final(&network, &tx) => {
-                committed = Some(height);
-                record_tx_failure(&network, &id, &tx);
-                record_tx(&network, &id, TxEvent::Committed { node, height, code });
-            }
-            // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-            Ok(None) if let Some(height) = committed => {
-                let mut missing = MissingTxs::new(&network, &node);
-                missing.has_kept_running = found_by == read_process_start().await;
-                match missing.is_lost(&hash, height).await {
-                    Some(true) => {
-                        committed = None;
-                        record_tx(&network, &id, TxEvent::Lost { node });
-                    }
-                    // The node will not find it again. The closing audit examines it once more.
-                    Some(false) => return,
-                    None => {}
-                }
-            }
-            _ => {}
-        }
-        let is_imminent = committed.is_none() && !network.plan.network.reports_finalized();
-        let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
-        tokio::time::sleep(wait.duration()).await;
-    }
-}
-
 /// Polls the nodes for the data that an `expect.tx`, `expect.balances` or `expect.evidence` step needs and the
 /// observer does not collect. Never resolves, because the judge decides when the step ends.
 pub(super) async fn poll_for_expectation(network: &Network, step: usize, expect: &Expect) -> Infallible {
@@ -320,25 +195,6 @@ pub(super) async fn poll_for_expectation(network: &Network, step: usize, expect:
         join_all(network.rpc.iter().map(|(node, rpc)| refresh_tx(network, of, node, rpc))).await;
     }
     std::future::pending().await
-}
-
-/// Asks a node again whether it has committed the transaction `id` after each restart of the node, and records the
-/// commit if so. Never resolves.
-async fn refresh_tx(network: &Network, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
-    loop {
-        let tx = (id.to_owned(), node.clone());
-        if let Some(hash) = network
-            .engine
-            .query(move |judge| judge.view().stale_tx(&tx.0, &tx.1))
-            .await
-            && let Ok(Some(tx @ Committed { height, code, .. })) = rpc.tx(&hash).await
-            && is_final(network, &tx)
-        {
-            let node = node.clone();
-            record_tx(network, id, TxEvent::Committed { node, height, code });
-        }
-        tokio::time::sleep(POLL_INTERVAL.duration()).await;
-    }
 }
 
 /// On a chain that jails validators, polls the nodes in turn until one reports `validator` as tombstoned.

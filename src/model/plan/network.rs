@@ -34,7 +34,7 @@ pub struct Network {
     /// Explanations for the exit of a node, by a text that its last output contains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exit_hints: BTreeMap<String, String>,
-    /// The definition that describes the whole chain, including its queries; `None` for a chain that is written in Rust.
+    /// The definition of the whole chain, including its queries; `None` for a chain that is written in Rust.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
     /// The definition of a chain that is written in Rust, whose code supplies the client, the keys and the genesis.

@@ -1,7 +1,8 @@
 //! Builds and signs transfers, contract deployments and contract calls from accounts that the genesis funds.
 
+use alloy_rlp::Encodable;
+
 use crate::keys::secp256k1::{Key, keccak};
-use crate::rlp::{big_number, bytes, list, number};
 
 /// The gas price of a legacy transaction in wei: 100 times the first block's base fee, which may rise.
 const GAS_PRICE: u64 = 100_000_000_000;
@@ -51,45 +52,49 @@ impl Transaction<'_> {
         if self.is_legacy {
             return self.sign_legacy(key, GAS_PRICE, gas, value);
         }
-        let (fees, access_list) = ([PRIORITY_FEE, MAX_TOTAL_FEE / gas], list(&[]));
-        let unsigned = [
-            number(self.chain_id),
-            self.encode_fields(&fees, gas, value),
-            access_list,
-        ]
-        .concat();
-        let typed = |fields: &[u8]| [vec![DYNAMIC_FEE_TYPE], list(fields)].concat();
-        let (r, s, odd) = key.sign(&keccak(&typed(&unsigned)));
-        typed(&[unsigned, number(odd.into()), big_number(&r), big_number(&s)].concat())
-    }
-
-    /// Encodes the fields that both types of transaction have, from the nonce to the data.
-    fn encode_fields(&self, fees: &[u64], gas: u64, value: u64) -> Vec<u8> {
-        let fees = fees.iter().copied().flat_map(number).collect();
-        let to = bytes(self.to.as_ref().map_or(&[][..], |to| &to[..]));
-        [
-            number(self.nonce),
-            fees,
-            number(gas),
-            to,
-            number(value),
-            bytes(self.data),
-        ]
-        .concat()
+        let (max_fee, to, access_list) = (MAX_TOTAL_FEE / gas, self.recipient(), Vec::<u64>::new());
+        let fields: &[&dyn Encodable] = &[
+            &self.chain_id,
+            &self.nonce,
+            &PRIORITY_FEE,
+            &max_fee,
+            &gas,
+            &to,
+            &value,
+            &self.data,
+            &access_list,
+        ];
+        let typed = |list| [vec![DYNAMIC_FEE_TYPE], list].concat();
+        let (r, s, odd) = key.sign(&keccak(&typed(encode_list(fields, &[]))));
+        typed(encode_list(fields, &[&odd, &strip_zeros(&r), &strip_zeros(&s)]))
     }
 
     fn sign_legacy(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
-        let head = self.encode_fields(&[price], gas, value);
-        let unsigned = [head.clone(), number(self.chain_id), number(0), number(0)].concat();
-        let (r, s, odd) = key.sign(&keccak(&list(&unsigned)));
+        let fields: &[&dyn Encodable] = &[&self.nonce, &price, &gas, &self.recipient(), &value, &self.data];
+        let (r, s, odd) = key.sign(&keccak(&encode_list(fields, &[&self.chain_id, &0_u64, &0_u64])));
         let v = 2 * self.chain_id + 35 + u64::from(odd);
-        list(&[head, number(v), big_number(&r), big_number(&s)].concat())
+        encode_list(fields, &[&v, &strip_zeros(&r), &strip_zeros(&s)])
     }
+
+    /// Returns the recipient's address, which is empty for a deployment.
+    fn recipient(&self) -> &[u8] {
+        self.to.as_ref().map_or(&[], |to| to)
+    }
+}
+
+/// Encodes `fields` and then `suffix` as one RLP list.
+fn encode_list(fields: &[&dyn Encodable], suffix: &[&dyn Encodable]) -> Vec<u8> {
+    alloy_rlp::encode([fields, suffix].concat())
+}
+
+/// Removes the leading zeros of a big-endian number, as RLP requires.
+fn strip_zeros(number: &[u8]) -> &[u8] {
+    &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
 
 /// Returns the address of the contract that `account` deploys with its first transaction (nonce 0).
 pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
-    let hash = keccak(&list(&[bytes(account), number(0)].concat()));
+    let hash = keccak(&encode_list(&[account, &0_u64], &[]));
     hash[12..].try_into().expect("20 of 32 bytes")
 }
 

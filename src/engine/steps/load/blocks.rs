@@ -1,25 +1,23 @@
 //! Counts the commits of a load's transactions by reading every block.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
 use trialnet_chain::observe::history::read_block_txs;
-use trialnet_chain::rpc::{BlockTxs, METHOD_NOT_FOUND, Rpc, RpcError};
-use trialnet_judge::Judge;
+use trialnet_chain::rpc::{BlockTxs, Rpc};
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{BlockResults, Latencies};
 use trialnet_model::sync::lock;
 
+use crate::follow::blocks::{BlockFollower, NewBlocks, ReadError};
 use crate::network::{Network, RPC_TIMEOUT};
-use crate::steps::tx_results::{POLL_INTERVAL, digest};
+use crate::tx_results::{POLL_INTERVAL, digest};
 
 /// How long an accepted transaction is remembered, because nodes may drop it silently.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -120,40 +118,25 @@ pub(super) async fn start_counting_commits(network: &Arc<Network>, id: &str) -> 
         is_closed: false.into(),
         first_inclusion: CancellationToken::new(),
     });
-    // The times are taken apart from the reading, so that a slow request does not add to the latencies.
-    let (sender, heights) = mpsc::unbounded_channel();
-    let mut queue = HeightQueue {
-        last: network.quorum_height().await,
-        sender,
+    let reader = TxReader {
+        // A full block takes long to read, and asking further nodes meanwhile would add to their load.
+        follower: BlockFollower::start(network, RPC_TIMEOUT).await,
+        hashes: BTreeMap::new(),
+        had_results: true,
     };
-    network.spawn(network.engine.wait_for(move |judge: &Judge| {
-        queue.extend_to(judge.view().quorum_height());
-        queue.sender.is_closed().then_some(())
-    }));
     network.spawn(count_commits(
         Arc::clone(network),
         id.to_owned(),
         Arc::clone(&uncommitted),
-        heights,
+        reader,
     ));
     uncommitted
 }
 
-async fn count_commits(
-    network: Arc<Network>,
-    id: String,
-    uncommitted: Arc<Uncommitted>,
-    mut heights: mpsc::UnboundedReceiver<(RangeInclusive<u64>, Instant)>,
-) {
-    let nodes = network.clients_without_twins().map(|(_, rpc)| rpc.clone()).collect();
-    let mut reader = BlockReader {
-        nodes,
-        hashes: BTreeMap::new(),
-        had_results: true,
-    };
+async fn count_commits(network: Arc<Network>, id: String, uncommitted: Arc<Uncommitted>, mut reader: TxReader) {
     let mut results = BlockResults::default();
-    'reading: while let Some((range, committed)) = heights.recv().await {
-        for height in range.clone() {
+    'reading: while let Some(NewBlocks { heights, committed }) = reader.follower.next().await {
+        for height in heights.clone() {
             if uncommitted.is_drained() {
                 break 'reading;
             }
@@ -162,7 +145,7 @@ async fn count_commits(
             };
             let latencies = uncommitted.remove(&txs, committed, &mut results).await;
             let has_own_txs = latencies.count() + results.failed > 0;
-            if has_own_txs || height == *range.end() {
+            if has_own_txs || height == *heights.end() {
                 network.engine.record(Record::LoadBlock {
                     id: id.clone(),
                     height,
@@ -181,32 +164,16 @@ async fn count_commits(
     *lock(&uncommitted.due) = None;
 }
 
-/// Queues the heights to read, with the time at which they were committed.
-struct HeightQueue {
-    last: u64,
-    sender: mpsc::UnboundedSender<(RangeInclusive<u64>, Instant)>,
-}
-
-impl HeightQueue {
-    /// Adds the new heights up to `height` as one entry, because the nodes may report any height.
-    fn extend_to(&mut self, height: u64) {
-        if self.last < height && self.sender.send((self.last + 1..=height, Instant::now())).is_ok() {
-            self.last = height;
-        }
-    }
-}
-
-/// Reads the transactions of successive blocks from any node that has them.
-struct BlockReader {
-    /// The nodes, starting with the one that responded last.
-    nodes: Vec<Rpc>,
+/// Reads the transactions of successive blocks, with their results.
+struct TxReader {
+    follower: BlockFollower,
     /// The hashes of the blocks that were read last, by height.
     hashes: BTreeMap<u64, String>,
     /// Whether the last results could be read. Retrying on nodes that discard them would make the reader fall behind.
     had_results: bool,
 }
 
-impl BlockReader {
+impl TxReader {
     /// Returns the transactions of the block at `height`, and of its ancestors that have replaced blocks read earlier.
     /// Returns `None` if the chain cannot list them.
     async fn read_new_txs(&mut self, height: u64) -> Option<Vec<Included>> {
@@ -236,54 +203,32 @@ impl BlockReader {
             return Some(Vec::new());
         }
         let attempts = if self.had_results { RESULT_ATTEMPTS } else { 1 };
+        let request = |rpc: Rpc| async move { rpc.tx_results(height, block).await };
+        self.had_results = false;
         for attempt in 0..attempts {
             if attempt > 0 {
-                self.nodes.rotate_left(1);
                 sleep(POLL_INTERVAL.duration()).await;
             }
-            match self.nodes.first()?.tx_results(height, block).await {
+            match self.follower.read(height, request).await {
                 Ok(results) if results.len() == block.txs.len() => {
                     self.had_results = true;
                     return Some(results);
                 }
-                Ok(_)
-                | Err(RpcError::Refused {
-                    code: METHOD_NOT_FOUND, ..
-                }) => break,
-                Err(error) => tracing::debug!("cannot read the results of block {height}: {error}"),
+                Ok(_) | Err(ReadError::Unsupported) => break,
+                Err(ReadError::Unavailable) => {}
             }
         }
-        self.had_results = false;
         None
     }
 
     async fn read_block(&mut self, height: u64) -> Option<BlockTxs> {
+        let request = |rpc: Rpc| async move { read_block_txs(&rpc, height).await };
         loop {
-            match read_block_txs(self.nodes.first()?, height).await {
+            match self.follower.read(height, request).await {
                 Ok(block) => return Some(block),
-                Err(RpcError::Refused {
-                    code: METHOD_NOT_FOUND, ..
-                }) => return None,
-                Err(error) => tracing::debug!("cannot read the transactions of block {height}: {error}"),
+                Err(ReadError::Unsupported) => return None,
+                Err(ReadError::Unavailable) => sleep(POLL_INTERVAL.duration()).await,
             }
-            self.nodes.rotate_left(1);
-            sleep(POLL_INTERVAL.duration()).await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_jump_in_height_takes_one_entry() {
-        let (sender, mut heights) = mpsc::unbounded_channel();
-        let mut queue = HeightQueue { last: 4, sender };
-        for height in [4, 100_000, 5, 100_000] {
-            queue.extend_to(height);
-        }
-        assert_eq!(heights.try_recv().unwrap().0, 5..=100_000);
-        assert!(heights.is_empty());
     }
 }

@@ -16,7 +16,7 @@ use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Toke
 use super::client::{Client, Shared};
 use crate::network::Network;
 use crate::probe::poll_until;
-use crate::steps::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
+use crate::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
 
 /// The most keys that are read from one node at once.
 const CONCURRENT_READS: usize = 8;

@@ -14,7 +14,7 @@ use trialnet_model::{Load, NodeName};
 
 use crate::network::Network;
 use crate::probe::poll_until;
-use crate::steps::tx_results::{
+use crate::tx_results::{
     LOOKUP_TIMEOUT, commits_on_send, is_final, is_rejection, read_final_height, with_current_fees,
 };
 

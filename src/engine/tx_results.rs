@@ -14,46 +14,46 @@ use trialnet_model::record::{Record, RpcFailure, TxEvent};
 use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval for asking a node whether it has committed a transaction.
-pub(super) const POLL_INTERVAL: Ms = Ms(100);
+pub(crate) const POLL_INTERVAL: Ms = Ms(100);
 /// How long the responses to a chain definition's transaction lookup may be unusable before the run fails.
 pub(crate) const LOOKUP_TIMEOUT: Ms = Ms::secs(3);
 
 /// Returns whether a transaction's block has enough confirmations that it can no longer be replaced.
-pub(super) fn is_final(network: &Network, tx: &Committed) -> bool {
+pub(crate) fn is_final(network: &Network, tx: &Committed) -> bool {
     tx.confirmations >= effects::finality_depth(&network.plan)
 }
 
 /// Shortens a transaction hash, regardless of its case and prefix.
-pub(super) fn digest(hash: &str) -> u64 {
+pub(crate) fn digest(hash: &str) -> u64 {
     trialnet_model::hash64(hash.trim_start_matches("0x").to_ascii_uppercase())
 }
 
 /// Returns the height of a node's latest final block.
-pub(super) async fn read_final_height(network: &Network, rpc: &Rpc) -> Result<u64, RpcError> {
+pub(crate) async fn read_final_height(network: &Network, rpc: &Rpc) -> Result<u64, RpcError> {
     let depth = effects::finality_depth(&network.plan);
     let status = rpc.status().await?;
     Ok(status.finalized.unwrap_or(status.height.saturating_sub(depth)))
 }
 
 /// Returns whether a node responds to a transaction only after its commit.
-pub(super) fn commits_on_send(network: &Network) -> bool {
+pub(crate) fn commits_on_send(network: &Network) -> bool {
     network.plan.network.queries().is_some_and(Queries::commits_on_send)
 }
 
 /// Returns whether a node's error proves that it has not accepted a transaction. A node that waits for the commit also
 /// returns an error when that wait times out.
-pub(super) fn is_rejection(network: &Network, error: &RpcError) -> bool {
+pub(crate) fn is_rejection(network: &Network, error: &RpcError) -> bool {
     matches!(error, RpcError::Refused { .. }) && !commits_on_send(network)
 }
 
 /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
 /// trialnet built the transaction wrongly.
-pub(super) fn is_malformed(network: &Network, log: &str) -> bool {
+pub(crate) fn is_malformed(network: &Network, log: &str) -> bool {
     (network.chain.capabilities().transactions).is_some_and(|transactions| transactions.is_malformed(log))
 }
 
 /// Returns `log` after the chain's advice on it, if any. A summary may cut a long log short.
-pub(super) fn with_advice(network: &Network, log: &str) -> String {
+pub(crate) fn with_advice(network: &Network, log: &str) -> String {
     let advice = network
         .chain
         .capabilities()
@@ -63,7 +63,7 @@ pub(super) fn with_advice(network: &Network, log: &str) -> String {
 }
 
 /// Returns the network's plan with the fees that the node behind `rpc` requires now.
-pub(super) async fn with_current_fees<'a>(network: &'a Network, rpc: &'a Rpc) -> Result<Cow<'a, Plan>, RpcError> {
+pub(crate) async fn with_current_fees<'a>(network: &'a Network, rpc: &'a Rpc) -> Result<Cow<'a, Plan>, RpcError> {
     match network.chain.capabilities().transactions {
         Some(transactions) => transactions.with_current_fees(&network.plan, rpc).await,
         None => Ok(Cow::Borrowed(&network.plan)),
@@ -71,7 +71,7 @@ pub(super) async fn with_current_fees<'a>(network: &'a Network, rpc: &'a Rpc) ->
 }
 
 /// Records an infrastructure error if `log` shows that trialnet built a transaction of the step `id` wrongly.
-pub(super) fn report_if_malformed(network: &Network, id: &str, log: &str) {
+pub(crate) fn report_if_malformed(network: &Network, id: &str, log: &str) {
     if is_malformed(network, log) {
         let message = format!(
             "trialnet built an invalid transaction for {id}: {}",
@@ -82,7 +82,7 @@ pub(super) fn report_if_malformed(network: &Network, id: &str, log: &str) {
 }
 
 /// Records why a transaction of the step `id` failed in its block, if it did.
-pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
+pub(crate) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
     if tx.code == 0 {
         return;
     }
@@ -96,7 +96,7 @@ pub(super) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
 }
 
 /// The reason why an attempt to send a transaction has returned no hash.
-pub(super) enum SendError<E> {
+pub(crate) enum SendError<E> {
     /// The transaction could not be built, so nothing was sent.
     Build(E),
     /// The request to the node has failed.
@@ -107,7 +107,7 @@ pub(super) enum SendError<E> {
 
 /// Sends a transaction and returns its hash. If that takes long, also requests the node's height, to tell a node that
 /// blocks transactions from one that trialnet cannot reach.
-pub(super) async fn send_and_detect_hang<E>(
+pub(crate) async fn send_and_detect_hang<E>(
     network: &Network,
     rpc: &Rpc,
     bytes: &[u8],
@@ -134,7 +134,7 @@ pub(super) async fn send_and_detect_hang<E>(
 ///
 /// # Errors
 /// The last error of `send`.
-pub(super) async fn send_when_synced<E, F>(
+pub(crate) async fn send_when_synced<E, F>(
     network: &Network,
     rpc: &Rpc,
     send: impl Fn() -> F,
@@ -157,7 +157,7 @@ where
 }
 
 /// Resolves when a node reports that the transaction `hash` has failed in a block.
-pub(super) async fn wait_for_failure(rpc: &Rpc, hash: &str) -> Committed {
+pub(crate) async fn wait_for_failure(rpc: &Rpc, hash: &str) -> Committed {
     loop {
         match rpc.tx(hash).await {
             Ok(Some(tx)) if tx.code != 0 => return tx,

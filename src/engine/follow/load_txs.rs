@@ -16,8 +16,9 @@ use trialnet_model::record::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
 
+use super::txs::Commit;
 use crate::network::Network;
-use crate::steps::tx_results::{POLL_INTERVAL, is_final, record_tx_failure};
+use crate::tx_results::{POLL_INTERVAL, is_final, record_tx_failure};
 
 /// How many of a load's transactions are polled at once.
 const MAX_TRACKED: u16 = 256;
@@ -34,12 +35,9 @@ const FAILURES_IN_A_ROW: u32 = 3;
 /// How many transactions per second are tracked if a fault discards writes. Only a tracked one can be found lost.
 const TRACKED_FOR_DURABILITY: f64 = 50.0;
 
-/// The hash and height of each transaction that a node has reported as committed, by node.
-type Commits = BTreeMap<NodeName, Vec<(String, u64)>>;
-
 /// The state of polling for the commits of one load's transactions.
 #[derive(Clone)]
-pub(super) struct LoadTracker {
+pub(crate) struct LoadSample {
     load: Arc<Load>,
     sampler: Arc<Mutex<Sampler>>,
     /// Limits how many transactions are polled for their commit at once; each holds one permit.
@@ -51,12 +49,10 @@ pub(super) struct LoadTracker {
     first_inclusion: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
-    /// The commits to look up again at the end of the run.
-    commits: Arc<Mutex<Commits>>,
 }
 
-impl LoadTracker {
-    pub(super) fn new(plan: &Plan, load: &Load, first_inclusion: CancellationToken) -> Self {
+impl LoadSample {
+    pub(crate) fn new(plan: &Plan, load: &Load, first_inclusion: CancellationToken) -> Self {
         let discards_writes = plan.every_fault().any(|fault| fault.impact().discards_writes);
         let tracked_rate = if discards_writes {
             TRACKED_FOR_DURABILITY
@@ -76,18 +72,11 @@ impl LoadTracker {
             first_commit: CancellationToken::new(),
             first_inclusion,
             failures: Arc::default(),
-            commits: Arc::default(),
         }
     }
 
-    /// Returns the load's ID, with the hashes and heights of its transactions that `node` has reported as committed.
-    pub(super) fn commits_of(&self, node: &str) -> Option<(String, Vec<(String, u64)>)> {
-        let commits = lock(&self.commits).get(node)?.clone();
-        Some((self.load.id.clone(), commits))
-    }
-
     /// Waits until one of the load's transactions is seen committed, or none is looked for any more.
-    pub(super) async fn wait_for_first_commit(&self) {
+    pub(crate) async fn wait_for_first_commit(&self) {
         let none_tracked = self.slots.acquire_many(MAX_TRACKED.into());
         let finished = join(none_tracked, self.first_inclusion.cancelled());
         drop(self.first_commit.run_until_cancelled(finished).await);
@@ -95,17 +84,17 @@ impl LoadTracker {
 
     /// Starts polling for a transaction that was `due` at this time, if it belongs to the sample. `target` is the index
     /// in [`Load::nodes`] of the node that has accepted it.
-    pub(super) fn track_if_sampled(&self, network: &Arc<Network>, target: usize, hash: String, due: Instant) {
+    pub(crate) fn track_if_sampled(&self, network: &Arc<Network>, target: usize, hash: String, due: Instant) {
         if lock(&self.sampler).select(target)
             && network.plan.network.queries().is_none_or(Queries::can_find_tx)
             && let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned()
         {
             let tracking = {
-                let tracker = self.clone();
+                let sample = self.clone();
                 let network = Arc::clone(network);
                 async move {
-                    let node = &tracker.load.nodes[target];
-                    tracker.track_load_tx(&network, &hash, node, due).await;
+                    let node = &sample.load.nodes[target];
+                    sample.track_load_tx(&network, &hash, node, due).await;
                     drop(slot);
                 }
             };
@@ -150,11 +139,9 @@ impl LoadTracker {
                 // A transaction that failed in execution does not count.
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
-                    network.engine.record(Record::Committed { id, after });
-                    lock(&self.commits)
-                        .entry(node.clone())
-                        .or_default()
-                        .push((hash.to_owned(), tx.height));
+                    network.engine.record(Record::Committed { id: id.clone(), after });
+                    let (hash, height) = (hash.to_owned(), tx.height);
+                    network.txs.add_load_commit(node, Commit { id, hash, height });
                     self.first_commit.cancel();
                     self.failures.store(0, Ordering::Relaxed);
                     return;

@@ -1,27 +1,99 @@
-//! Decides whether a node that no longer finds a committed transaction has lost it, or only its index entry.
+//! Asks a node again for the transactions that it has reported as committed, and decides whether it has lost those that
+//! it no longer finds, or only their index entries.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use tokio::time::{Instant, sleep};
 use trialnet_chain::observe::history::{find_pruning_boundary, is_absence, serves};
 use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
-use trialnet_model::record::Query;
+use trialnet_model::record::{Query, Record};
 
-use super::tx_results::{LOOKUP_TIMEOUT, digest, read_final_height};
+use super::txs::Commit;
 use crate::network::Network;
+use crate::probe::poll_until;
+use crate::tx_results::{LOOKUP_TIMEOUT, digest, read_final_height};
+
+/// Looks up every commit that `node` has reported, unless the node has exited. Records the results of each step.
+pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
+    let name = node.clone();
+    if network.engine.query(move |judge| judge.view().has_exited(&name)).await {
+        return;
+    }
+    for (id, recheck) in look_up_commits(network, node).await {
+        network.engine.record(Record::CommitsRechecked {
+            id,
+            node: node.clone(),
+            confirmed: recheck.confirmed,
+            lost: recheck.lost.into_iter().rev().collect(),
+            pruned: recheck.pruned,
+            unanswered: recheck.unanswered,
+        });
+    }
+}
+
+/// The results of looking up the transactions of one step again on one node.
+#[derive(Default)]
+struct Recheck {
+    confirmed: u64,
+    /// The hash and the former height of each lost transaction.
+    lost: Vec<(String, u64)>,
+    pruned: u64,
+    unanswered: u64,
+}
+
+/// Asks `node` again for its commits. Returns the results by step ID.
+async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String, Recheck> {
+    let rpc = &network.rpc[node];
+    let mut commits = network.txs.commits_of(node);
+    // Newest first, so that an index that expires meanwhile still lacks only the oldest transactions.
+    commits.sort_by_key(|commit| Reverse(commit.height));
+    let mut results: BTreeMap<String, Recheck> = BTreeMap::new();
+    let mut missing = Vec::new();
+    let mut oldest_indexed = u64::MAX;
+    let mut is_answering = true;
+    for Commit { id, hash, height } in commits {
+        let result = results.entry(id.clone()).or_default();
+        let lookup = is_answering.then(|| poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)));
+        match OptionFuture::from(lookup).await {
+            Some(Ok(Some(tx))) if tx.height == height => {
+                result.confirmed += 1;
+                oldest_indexed = height;
+            }
+            Some(Ok(Some(_))) => result.lost.push((hash, height)),
+            Some(Ok(None)) => missing.push((id, hash, height)),
+            Some(Err(_)) | None => {
+                result.unanswered += 1;
+                is_answering = false;
+            }
+        }
+    }
+    let mut missing_txs = MissingTxs::new(network, node);
+    missing_txs.oldest_indexed = oldest_indexed;
+    for (id, hash, height) in missing {
+        let result = results.entry(id).or_default();
+        match missing_txs.is_lost(&hash, height).await {
+            Some(true) => result.lost.push((hash, height)),
+            Some(false) => result.pruned += 1,
+            None => result.unanswered += 1,
+        }
+    }
+    results
+}
 
 /// Examines the transactions that one node has reported as committed and no longer finds.
-pub(crate) struct MissingTxs<'a> {
+pub(super) struct MissingTxs<'a> {
     network: &'a Network,
     node: &'a NodeName,
     rpc: &'a Rpc,
     /// The height of the oldest transaction that the node is known to find.
-    pub(crate) oldest_indexed: u64,
+    oldest_indexed: u64,
     /// Whether the node's current process is known to have found the transaction.
-    pub(crate) has_kept_running: bool,
+    pub(super) has_kept_running: bool,
     /// The height below which the node has been shown to have pruned its blocks.
     pruned_below: u64,
     /// The time by which the index entries of the other nodes must have expired too.
@@ -29,7 +101,7 @@ pub(crate) struct MissingTxs<'a> {
 }
 
 impl<'a> MissingTxs<'a> {
-    pub(crate) fn new(network: &'a Network, node: &'a NodeName) -> Self {
+    pub(super) fn new(network: &'a Network, node: &'a NodeName) -> Self {
         Self {
             network,
             node,
@@ -42,7 +114,7 @@ impl<'a> MissingTxs<'a> {
     }
 
     /// Returns whether the node has lost the transaction `hash` of the block at `height`; `None` if that is unknown.
-    pub(crate) async fn is_lost(&mut self, hash: &str, height: u64) -> Option<bool> {
+    pub(super) async fn is_lost(&mut self, hash: &str, height: u64) -> Option<bool> {
         if height >= self.pruned_below {
             // The search begins at the first block, so that a hole at `height` does not count as pruning.
             let first = self.network.plan.network.initial_height.unwrap_or(1);
@@ -63,7 +135,7 @@ impl<'a> MissingTxs<'a> {
             }) => {
                 let has_expired = self.has_expired(hash, height).await?;
                 if has_expired {
-                    self.network.expired_index.fetch_max(height, Ordering::Relaxed);
+                    self.network.txs.expired_index.fetch_max(height, Ordering::Relaxed);
                 }
                 Some(!has_expired)
             }
@@ -89,7 +161,7 @@ impl<'a> MissingTxs<'a> {
         if self.oldest_indexed < height || !serves(self.rpc, Query::Headers, height).await? {
             return Some(false);
         }
-        if height <= self.network.expired_index.load(Ordering::Relaxed) {
+        if height <= self.network.txs.expired_index.load(Ordering::Relaxed) {
             return Some(true);
         }
         let node = self.node.clone();

@@ -1,0 +1,158 @@
+//! Polls every node for the transaction of a `tx` step.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::record::{Record, RpcFailure, TxEvent};
+use trialnet_model::{Ms, NodeName};
+
+use super::recheck::MissingTxs;
+use crate::network::Network;
+use crate::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, record_tx_failure};
+
+/// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
+/// for asking whether it has finalized one.
+const RECHECK_INTERVAL: Ms = Ms::secs(2);
+
+/// Returns whether an error shows that a query is wrong, as opposed to a node being down or lacking the data.
+fn is_unusable(error: &RpcError) -> bool {
+    match error {
+        RpcError::Failed { cause, .. } => matches!(cause, RpcFailure::NotSent | RpcFailure::InvalidResponse),
+        RpcError::Refused { code, .. } => *code == METHOD_NOT_FOUND,
+        RpcError::NotFinal(_) => false,
+    }
+}
+
+/// Records an event of the transaction of the step `id`.
+pub(crate) fn record_tx(network: &Network, id: &str, event: TxEvent) {
+    network.txs.update(id, &event);
+    let id = id.to_owned();
+    network.engine.record(Record::Tx { id, event });
+}
+
+/// Records that `node` has accepted the transaction of the step `id`, and starts polling every node for its commit.
+pub(crate) fn start_tracking(network: &Arc<Network>, id: &str, node: NodeName, hash: &str) {
+    let accepted = TxEvent::Accepted {
+        node,
+        hash: hash.to_owned(),
+    };
+    record_tx(network, id, accepted);
+    // One task per node, so that a node that does not respond delays no other.
+    for (node, rpc) in network.clients_without_twins() {
+        let (id, hash) = (id.to_owned(), hash.to_owned());
+        network.spawn(track_tx(Arc::clone(network), id, hash, node.clone(), rpc.clone()));
+    }
+}
+
+/// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
+async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeName, rpc: Rpc) {
+    let has_own_lookup = network
+        .plan
+        .network
+        .queries()
+        .is_some_and(|queries| queries.tx.is_some());
+    let record_lookup = |error| {
+        let node = node.clone();
+        record_tx(&network, &id, TxEvent::Lookup { node, error });
+    };
+    let mut committed = None;
+    // When the process that last found the transaction was started.
+    let mut found_by = None;
+    let read_process_start = || {
+        let node = node.clone();
+        network.engine.query(move |judge| judge.view().process_started(&node))
+    };
+    let mut unusable_since = None;
+    let mut is_failing = false;
+    loop {
+        let node = node.clone();
+        if network.plan.network.consensus.can_diverge()
+            && network.engine.query(|judge| judge.view().may_be_separated()).await
+        {
+            if committed.is_none() {
+                is_failing = true;
+                let error = Some("no block is final while the network may be split; heal it first".to_owned());
+                record_lookup(error);
+            }
+            network
+                .engine
+                .wait_for(|judge| (!judge.view().may_be_separated()).then_some(()))
+                .await;
+        }
+        let process = read_process_start().await;
+        let found = rpc.tx(&hash).await;
+        if matches!(found, Ok(Some(_))) {
+            found_by = process;
+        }
+        // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
+        let unusable = found
+            .as_ref()
+            .err()
+            .filter(|error| has_own_lookup && is_unusable(error));
+        unusable_since = unusable.map(|_| unusable_since.unwrap_or_else(Instant::now));
+        if let Some((error, since)) = unusable.zip(unusable_since)
+            && since.elapsed() > LOOKUP_TIMEOUT.duration()
+        {
+            let failure = InfraError::new(InfraCode::Rpc, format!("cannot look up the transaction {id}: {error}"));
+            let help = "correct `tx` in the definition's `[queries]`";
+            return network.engine.record(failure.on_node(node).with_help(help));
+        }
+        // A lookup that fails does not show that the transaction is uncommitted.
+        let error = found
+            .as_ref()
+            .err()
+            .filter(|error| !matches!(error, RpcError::NotFinal(_)))
+            .map(RpcError::to_string);
+        if error.is_some() != is_failing {
+            is_failing = error.is_some();
+            record_lookup(error);
+        }
+        match found {
+            Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && is_final(&network, &tx) => {
+                committed = Some(height);
+                record_tx_failure(&network, &id, &tx);
+                record_tx(&network, &id, TxEvent::Committed { node, height, code });
+            }
+            // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
+            Ok(None) if let Some(height) = committed => {
+                let mut missing = MissingTxs::new(&network, &node);
+                missing.has_kept_running = found_by == read_process_start().await;
+                match missing.is_lost(&hash, height).await {
+                    Some(true) => {
+                        committed = None;
+                        record_tx(&network, &id, TxEvent::Lost { node });
+                    }
+                    // The node will not find it again. The closing audit examines it once more.
+                    Some(false) => return,
+                    None => {}
+                }
+            }
+            _ => {}
+        }
+        let is_imminent = committed.is_none() && !network.plan.network.reports_finalized();
+        let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
+        tokio::time::sleep(wait.duration()).await;
+    }
+}
+
+/// Asks a node again whether it has committed the transaction `id` after each restart of the node, and records the
+/// commit if so. Never resolves.
+pub(crate) async fn refresh_tx(network: &Network, id: &str, node: &NodeName, rpc: &Rpc) -> Infallible {
+    loop {
+        let tx = (id.to_owned(), node.clone());
+        if let Some(hash) = network
+            .engine
+            .query(move |judge| judge.view().stale_tx(&tx.0, &tx.1))
+            .await
+            && let Ok(Some(tx @ Committed { height, code, .. })) = rpc.tx(&hash).await
+            && is_final(network, &tx)
+        {
+            let node = node.clone();
+            record_tx(network, id, TxEvent::Committed { node, height, code });
+        }
+        tokio::time::sleep(POLL_INTERVAL.duration()).await;
+    }
+}
