@@ -1,4 +1,4 @@
-//! Creates the backend for a plan.
+//! Connects each [`BackendKind`] to its crate.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,12 +10,13 @@ use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
+use trialnet_model::fault::Mechanism;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::effects::nets_of;
 use trialnet_model::record::Record;
 use trialnet_model::{
-    Action, BackendKind, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction, Removal,
-    ScenarioPlan, Start, quorum,
+    Action, BackendKind, Capability, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction,
+    Removal, ScenarioPlan, Start, quorum,
 };
 
 use crate::run::{RunOptions, lease};
@@ -32,18 +33,31 @@ pub(crate) fn create_deployer(
     records: UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
     let (plan, run_id) = (&scenario.networks()[position], &run_ids[position]);
-    if plan.backend != BackendKind::Kubernetes {
-        let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
-        local.scenario = plan.title();
-        local.fuse_nodes = plan.fuse_nodes();
-        return Arc::new(Local::new(local, records));
+    match plan.backend {
+        // The simulated backend is not part of the product. Its tests pass it to the engine themselves.
+        BackendKind::Local | BackendKind::Memory => {
+            let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
+            local.scenario = plan.title();
+            local.fuse_nodes = plan.fuse_nodes();
+            Arc::new(Local::new(local, records))
+        }
+        BackendKind::Kubernetes => {
+            let options = KubernetesOptions {
+                related_runs: run_ids.to_vec(),
+                created_cluster: created_cluster.clone(),
+                ..kubernetes_options(plan, run_id, run_dir, options)
+            };
+            trialnet_kubernetes::create_deployer(scenario, plan, options, records)
+        }
     }
-    let options = KubernetesOptions {
-        related_runs: run_ids.to_vec(),
-        created_cluster: created_cluster.clone(),
-        ..kubernetes_options(plan, run_id, run_dir, options)
-    };
-    trialnet_kubernetes::create_deployer(scenario, plan, options, records)
+}
+
+/// Returns how a backend implements `mechanism`; `None` if it does not.
+pub(crate) const fn describe_mechanism(backend: BackendKind, mechanism: Mechanism) -> Option<&'static str> {
+    match backend {
+        BackendKind::Local | BackendKind::Memory => trialnet_local::describe_mechanism(mechanism),
+        BackendKind::Kubernetes => Some(trialnet_kubernetes::capabilities::describe_mechanism(mechanism)),
+    }
 }
 
 /// Returns the settings of the Kubernetes backend for a run with one network.
@@ -87,8 +101,9 @@ pub(crate) fn used_features(plan: &Plan) -> BTreeSet<Feature> {
         .steps
         .iter()
         .any(|step| matches!(step.action, Action::Evict { .. }));
-    let has_own_pods =
-        plan.network.attach.is_none() && plan.target_names().any(|node| !plan.kubernetes.is_deployed(node));
+    let has_own_pods = plan
+        .target_names()
+        .any(|node| plan.node_has(node, Capability::KnownSpec));
     let others = [
         (Feature::Eviction, evicts),
         (Feature::NetworkPolicy, plan.kubernetes.isolation != Isolation::None),

@@ -6,7 +6,7 @@
 use toml_edit::DocumentMut;
 use trialnet_agent::binary::{find_binary, find_program, read_version};
 use trialnet_chain::{Chain, chain_by_name};
-use trialnet_model::Plan;
+use trialnet_model::{Capability, Plan};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text};
 
 /// Returns the default version of `chain` if its binary is on PATH, or else the built-in version that one of its
@@ -81,7 +81,7 @@ fn runs_only_default_version(plan: &Plan) -> bool {
     let chain = chain_by_name(&network.chain);
     let default = chain.info().default_version;
     network.stored_definition().is_none()
-        && network.attach.is_none()
+        && plan.network_has(Capability::StartedByRun)
         && plan.explore.upgrades.is_empty()
         && plan.versions.len() == 1
         && plan.versions.get(default) == chain.version(default).as_ref()

@@ -7,7 +7,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_program;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::definition::spec::Program;
-use trialnet_model::{BackendKind, Kubernetes, Plan, ScenarioPlan, env};
+use trialnet_model::{BackendKind, Capability, Kubernetes, Plan, ScenarioPlan, env};
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
@@ -55,9 +55,9 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
 /// Returns the name of a scenario file's test. The tests of a `[matrix]` add the name of their run.
 fn test_name(file: &Path, backend: BackendKind) -> String {
     let path = file.with_extension("").display().to_string().replace('\\', "/");
-    match backend {
-        BackendKind::Kubernetes => format!("kubernetes::{path}"),
-        BackendKind::Local | BackendKind::Memory => path,
+    match backend == BackendKind::default() {
+        true => path,
+        false => format!("{}::{path}", backend.as_str()),
     }
 }
 
@@ -85,14 +85,15 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
         }
         Err(diagnostics) => diagnostics.render(trialnet_scenario::RenderStyle::PLAIN),
     };
-    let (other, needs) = match backend {
-        BackendKind::Kubernetes => (BackendKind::Local, "needs local"),
-        BackendKind::Local | BackendKind::Memory => (BackendKind::Kubernetes, "needs kubernetes"),
-    };
-    let valid_on_other = !is_valid_alone && run::load_all(file, other, seed).is_ok();
-    let kind = if valid_on_other { needs } else { "" };
+    let mut others = BackendKind::selectable().filter(|other| !is_valid_alone && *other != backend);
+    let valid_on = others.find(|other| run::load_all(file, *other, seed).is_ok());
+    let kind = valid_on.map(|other| format!("needs {}", other.as_str()));
     let invalid = Trial::test(path, move || Err(Failed::from(diagnostics)));
-    vec![invalid.with_kind(kind).with_ignored_flag(valid_on_other)]
+    vec![
+        invalid
+            .with_ignored_flag(kind.is_some())
+            .with_kind(kind.unwrap_or_default()),
+    ]
 }
 
 /// Returns whether to mark a scenario's test as ignored, and a label for what this host lacks, such as
@@ -101,7 +102,7 @@ fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
     if let Some(binary) = plan.networks().iter().find_map(missing_binary) {
         return (!env::requires("chains"), format!("needs {binary}"));
     }
-    if backend == BackendKind::Kubernetes && !has_cluster() {
+    if backend.has(Capability::Pod) && !has_cluster() {
         return (!env::requires("cluster"), "needs a cluster".to_owned());
     }
     // Targeting cluster nodes requires a multi-node cluster.

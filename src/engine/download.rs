@@ -16,7 +16,7 @@ use trialnet_model::definition::spec::Program;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::files::progress::Progress;
 use trialnet_model::plan::binary::Download;
-use trialnet_model::{BackendKind, Plan, env};
+use trialnet_model::{Capability, Plan, env};
 
 use crate::prepare::run_blocking;
 
@@ -34,8 +34,7 @@ const PARTIAL: &str = ".partial-";
 pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), InfraError> {
     let programs = chain.plan_programs(plan).into_iter().flat_map(|(_, programs)| programs);
     for (_, program) in programs.flatten().collect::<Vec<_>>() {
-        let is_replaced =
-            |name: &str| plan.backend == BackendKind::Kubernetes && plan.kubernetes.images.contains_key(name);
+        let is_replaced = |name: &str| plan.network_has(Capability::Pod) && plan.kubernetes.images.contains_key(name);
         if let Program::Chain {
             download: Some(download),
             table,

@@ -21,7 +21,7 @@ use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::Query;
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Attach, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
+use trialnet_model::{Action, Capability, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
@@ -123,8 +123,8 @@ impl RenderInputs {
 
 /// Reserves addresses, runs the chain's setup jobs, and generates each node's files. Starts no node.
 pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deployer) -> Result<Prepared, InfraError> {
-    if let Some(attach) = &plan.network.attach {
-        return prepare_attached(plan, chain, deployer, attach).await;
+    if !plan.network_has(Capability::StartedByRun) {
+        return prepare_existing_nodes(plan, chain, deployer).await;
     }
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -190,26 +190,13 @@ async fn run_jobs(
     }
 }
 
-/// Builds placeholder specs for existing pods that the run attaches to. The specs contain only the RPC port.
-async fn prepare_attached(
+/// Builds placeholder specs for nodes that were started before the run. The specs contain only the RPC port.
+async fn prepare_existing_nodes(
     plan: &Plan,
     chain: &dyn Chain,
     deployer: &dyn Deployer,
-    attach: &Attach,
 ) -> Result<Prepared, InfraError> {
-    let mut requests = node_requests(plan, chain);
-    for request in &mut requests {
-        request.volumes.clear();
-        for port in &mut request.ports {
-            let given = attach.ports.get(&*port.name).copied();
-            port.number = attach
-                .rpc_port
-                .filter(|_| port.name == RPC)
-                .or(given)
-                .unwrap_or(port.number);
-        }
-    }
-    deployer.reserve(&requests, &[]).await?;
+    deployer.reserve(&node_requests(plan, chain), &[]).await?;
     let spec = |node: &trialnet_model::Node| NodeSpec {
         name: node.name.clone(),
         components: vec![Component {

@@ -18,8 +18,9 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use k8s_openapi::api::core::v1;
 use tokio::sync::mpsc;
+use trialnet_chain::RPC;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait, unsupported};
-use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Port};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::kubernetes::labels;
@@ -148,13 +149,18 @@ impl Deployer for Attached {
         let pods = api.list(Some(&self.attach.namespace), &self.attach.selector).await?;
         let pods = (pods.into_iter().map(|pod| watch::convert_pod(pod, None))).filter(Pod::is_live);
         let nodes = requests.iter().map(|request| request.node.clone()).collect_vec();
+        let number = |port: &Port| {
+            let rpc = self.attach.rpc_port.filter(|_| port.name == RPC);
+            let given = self.attach.ports.get(&*port.name).copied();
+            rpc.or(given).unwrap_or(port.number)
+        };
         let of_node = |request: &NodeRequest| NodeAddresses {
             ip: Ipv4Addr::UNSPECIFIED.into(),
             host: String::new(),
             ports: request
                 .ports
                 .iter()
-                .map(|port| (port.name.to_string(), port.number))
+                .map(|port| (port.name.to_string(), number(port)))
                 .collect(),
             advertised: BTreeMap::new(),
             volumes: BTreeMap::new(),

@@ -8,6 +8,7 @@ mod deploy;
 #[cfg(target_os = "linux")]
 mod disks;
 mod home;
+mod mechanism;
 mod ops;
 mod probe;
 mod throughput;
@@ -35,6 +36,8 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
+
+pub use self::mechanism::describe_mechanism;
 
 /// The local supervisor's name in messages.
 const SUPERVISOR: &str = "local supervisor";

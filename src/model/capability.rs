@@ -2,13 +2,16 @@
 //!
 //! A node's [`NodeKind`] determines its capabilities. Each primitive, step and setting declares its [`Need`]s, and
 //! [`NodeKind::check`] compares the two. Sessions, several networks and several clusters change no capability.
+//!
+//! Code outside the backends never tests the kind of a node or backend. It asks [`Plan::node_has`] and
+//! [`Plan::network_has`], or reads the [`BackendProperties`].
 
+mod backend;
 pub mod need;
 
+pub use self::backend::{BackendKind, BackendProperties};
 use crate::plan::command::Place;
-use crate::{
-    Action, BackendKind, Disruption, Fault, FaultDuration, Impairment, NodeName, Plan, ProcessAction, VolumeCondition,
-};
+use crate::{Action, Disruption, Fault, FaultDuration, Impairment, NodeName, Plan, ProcessAction, VolumeCondition};
 
 /// A property of a node on which some features depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,6 +28,10 @@ pub enum Capability {
     Pod,
     /// The scenario sets the limits of the node's memory and volume.
     KnownLimits,
+    /// Trialnet defines how the node runs: its containers, environment, peers and probes, and what replaces it.
+    KnownSpec,
+    /// The run starts the node, at the scenario's version. The node has no history that trialnet does not know.
+    StartedByRun,
     /// Trialnet generates the node's genesis, keys and configuration.
     GeneratedFiles,
     /// The node's namespace or directory belongs to the run, and is removed with it.
@@ -46,6 +53,8 @@ impl Capability {
             Self::OwnClusterNode => "a dedicated cluster node",
             Self::Pod => "a pod",
             Self::KnownLimits => "known resource limits",
+            Self::KnownSpec => "a spec that trialnet defines",
+            Self::StartedByRun => "a start during the run",
             Self::GeneratedFiles => "generated node files",
             Self::OwnNamespace => "the run's own namespace",
             Self::Linux => "Linux",
@@ -84,10 +93,8 @@ impl std::fmt::Display for UnmetNeed {
 /// The way in which a node is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeKind {
-    /// A process of the local backend.
-    LocalProcess,
-    /// A pod that trialnet defines.
-    OwnPod,
+    /// A process or pod that this backend defines.
+    Own(BackendKind),
     /// A pod that the user's objects define, in a group with `deploy`.
     DeployedPod,
     /// Like a deployed pod, but its objects exist before the run.
@@ -95,42 +102,42 @@ pub enum NodeKind {
 }
 
 impl NodeKind {
-    /// Returns the kind of the nodes that a backend creates by default. The simulated backend simulates pods.
-    #[must_use]
-    pub const fn of_backend(backend: BackendKind) -> Self {
-        match backend {
-            BackendKind::Local => Self::LocalProcess,
-            BackendKind::Kubernetes | BackendKind::Memory => Self::OwnPod,
-        }
-    }
-
     /// Returns why such a node lacks `capability`; `None` if it has it.
     #[must_use]
-    pub const fn explain_lack(self, capability: Capability) -> Option<&'static str> {
+    pub fn explain_lack(self, capability: Capability) -> Option<&'static str> {
         match (self, capability) {
-            (Self::LocalProcess, Capability::NodeAgent) => Some("local nodes share the host's network and file system"),
-            (Self::LocalProcess, Capability::OwnClusterNode | Capability::Pod) => {
-                Some("local nodes are processes, not pods")
-            }
-            (Self::LocalProcess, Capability::KnownLimits) => Some("local nodes share the host's memory and disk"),
-            (Self::LocalProcess, Capability::Linux | Capability::LinuxX86) if !cfg!(target_os = "linux") => {
-                Some("this host does not run Linux")
-            }
-            (Self::LocalProcess, Capability::LinuxX86) if !cfg!(target_arch = "x86_64") => {
-                Some("this host's CPU is not x86-64")
-            }
-            (Self::DeployedPod, Capability::Supervisor) => {
-                Some("the kubelet starts and restarts the processes of your pods")
-            }
-            (Self::DeployedPod, Capability::LinkProxies) => Some("your pods dial their peers directly"),
-            (Self::DeployedPod, Capability::OwnClusterNode) => Some("your objects decide where their pods run"),
-            (Self::DeployedPod, Capability::KnownLimits) => Some("your objects set their pods' limits and volumes"),
+            (Self::Own(backend), _) => (backend.properties().explain_lack)(capability),
+            (Self::AttachedPod, Capability::StartedByRun) => Some("attached pods were started before the run"),
             (Self::AttachedPod, Capability::GeneratedFiles) => {
                 Some("attached pods got their genesis, keys and configuration before the run")
             }
             (Self::AttachedPod, Capability::OwnNamespace) => Some("the namespace of attached pods outlives the run"),
-            (Self::AttachedPod, _) => Self::DeployedPod.explain_lack(capability),
-            (Self::LocalProcess | Self::OwnPod | Self::DeployedPod, _) => None,
+            (Self::DeployedPod | Self::AttachedPod, _) => explain_user_pod_lack(capability),
+        }
+    }
+
+    /// Returns whether such a node has `capability`.
+    #[must_use]
+    pub fn has(self, capability: Capability) -> bool {
+        self.explain_lack(capability).is_none()
+    }
+
+    /// Describes the choice that makes nodes of this kind. Completes "not supported …".
+    #[must_use]
+    pub fn describe(self) -> String {
+        match self {
+            Self::Own(backend) => format!("on the {} backend", backend.as_str()),
+            Self::DeployedPod => "with `deploy`".to_owned(),
+            Self::AttachedPod => "with `attach`".to_owned(),
+        }
+    }
+
+    /// Returns a backend on which such a node would meet every need; `None` if the backend makes no difference.
+    #[must_use]
+    pub const fn more_capable_backend(self) -> Option<BackendKind> {
+        match self {
+            Self::Own(_) => Some(BackendKind::MOST_CAPABLE),
+            Self::DeployedPod | Self::AttachedPod => None,
         }
     }
 
@@ -148,13 +155,31 @@ impl NodeKind {
     }
 }
 
+/// Returns why a pod that the user's objects define lacks `capability`; `None` if it has it.
+const fn explain_user_pod_lack(capability: Capability) -> Option<&'static str> {
+    match capability {
+        Capability::Supervisor => Some("the kubelet starts and restarts the processes of your pods"),
+        Capability::LinkProxies => Some("your pods dial their peers directly"),
+        Capability::OwnClusterNode => Some("your objects decide where their pods run"),
+        Capability::KnownLimits => Some("your objects set their pods' limits and volumes"),
+        Capability::KnownSpec => Some("your objects define their pods"),
+        Capability::NodeAgent
+        | Capability::Pod
+        | Capability::StartedByRun
+        | Capability::GeneratedFiles
+        | Capability::OwnNamespace
+        | Capability::Linux
+        | Capability::LinuxX86 => None,
+    }
+}
+
 impl Plan {
     /// Returns the kind of the nodes and services that are not in a group with `deploy`.
     #[must_use]
     pub const fn default_node_kind(&self) -> NodeKind {
         match self.network.attach {
             Some(_) => NodeKind::AttachedPod,
-            None => NodeKind::of_backend(self.backend),
+            None => NodeKind::Own(self.backend),
         }
     }
 
@@ -165,6 +190,24 @@ impl Plan {
             true => NodeKind::DeployedPod,
             false => self.default_node_kind(),
         }
+    }
+
+    /// Returns whether a node or service has `capability`.
+    #[must_use]
+    pub fn node_has(&self, node: &str, capability: Capability) -> bool {
+        self.node_kind(node).has(capability)
+    }
+
+    /// Returns whether the network as a whole has `capability`. The nodes of a group with `deploy` may still lack it.
+    #[must_use]
+    pub fn network_has(&self, capability: Capability) -> bool {
+        self.default_node_kind().has(capability)
+    }
+
+    /// Returns whether every node and service has `capability`.
+    #[must_use]
+    pub fn all_nodes_have(&self, capability: Capability) -> bool {
+        self.network_has(capability) && (self.kubernetes.deployed.is_empty() || NodeKind::DeployedPod.has(capability))
     }
 }
 

@@ -67,7 +67,7 @@ pub struct EnvError {
     name: &'static str,
     value: String,
     /// A description of the valid values.
-    expected: &'static str,
+    expected: String,
 }
 
 /// Returns an environment variable's value; `None` if it is unset, empty or not UTF-8.
@@ -99,9 +99,9 @@ pub fn requires(prerequisite: &str) -> bool {
 /// Returns the backend for scenario tests from [`BACKEND`]; local if unset.
 ///
 /// # Errors
-/// If the value is neither `local` nor `kubernetes`.
+/// If the value is not the name of a backend.
 pub fn backend() -> Result<BackendKind, EnvError> {
-    var(BACKEND).map_or(Ok(BackendKind::Local), parse_backend)
+    var(BACKEND).map_or(Ok(BackendKind::default()), parse_backend)
 }
 
 /// Returns the filter for trialnet's own log from [`LOG`], if set.
@@ -164,15 +164,15 @@ fn list_contains(list: &str, prerequisite: &str) -> bool {
 }
 
 fn parse_backend(value: String) -> Result<BackendKind, EnvError> {
-    match value.as_str() {
-        "local" => Ok(BackendKind::Local),
-        "kubernetes" => Ok(BackendKind::Kubernetes),
-        _ => Err(EnvError {
+    let found = BackendKind::selectable().find(|backend| backend.as_str() == value);
+    found.ok_or_else(|| {
+        let names: Vec<&str> = BackendKind::selectable().map(BackendKind::as_str).collect();
+        EnvError {
             name: BACKEND,
             value,
-            expected: "local or kubernetes",
-        }),
-    }
+            expected: names.join(" or "),
+        }
+    })
 }
 
 fn seconds(name: &'static str) -> Result<Option<Ms>, EnvError> {
@@ -185,7 +185,7 @@ fn parse_seconds(name: &'static str, value: String) -> Result<Ms, EnvError> {
         _ => Err(EnvError {
             name,
             value,
-            expected: "a whole number of seconds from 1 to 86400",
+            expected: "a whole number of seconds from 1 to 86400".to_owned(),
         }),
     }
 }
@@ -194,7 +194,7 @@ fn parse_seed(value: String) -> Result<u64, EnvError> {
     value.trim().parse().map_err(|_| EnvError {
         name: SEED,
         value,
-        expected: "a whole number from 0 to 18446744073709551615",
+        expected: "a whole number from 0 to 18446744073709551615".to_owned(),
     })
 }
 

@@ -10,6 +10,7 @@ pub mod dns;
 #[warn(clippy::wildcard_enum_match_arm)]
 mod impact;
 pub mod link;
+mod mechanism;
 pub mod misbehave;
 pub mod timeline;
 pub mod volume;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::disruption::*;
 pub use self::impact::Impact;
+pub use self::mechanism::Mechanism;
 use crate::plan::upgrade::Proposal;
 use crate::{Ms, NodeName};
 

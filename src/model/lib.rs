@@ -25,6 +25,7 @@ mod keyword;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
+pub use capability::{BackendKind, Capability};
 pub use duration::Ms;
 pub use fault::{
     Chaos, Disruption, Fault, FaultDuration, Fill, Impact, Impairment, KubeNodeAction, LinkSet, OnRestart, Outage,
@@ -41,7 +42,7 @@ pub use plan::network::*;
 pub use plan::networks::ScenarioPlan;
 pub use plan::step::*;
 pub use plan::{
-    BLOCKED_DRAIN_TIME, BackendKind, DRAIN_TIMEOUT, FORMAT, LEADER_TIMEOUT, MAX_API_OUTAGE, OUTAGE_TIMEOUT, Outcome,
+    BLOCKED_DRAIN_TIME, DRAIN_TIMEOUT, FORMAT, LEADER_TIMEOUT, MAX_API_OUTAGE, OUTAGE_TIMEOUT, Outcome,
     PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, STOP_GRACE, StepQuorum, TWIN_SYNC_TIMEOUT, Timeouts,
 };
 

@@ -24,10 +24,11 @@ use std::collections::BTreeSet;
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
+use crate::capability::Capability;
 use crate::{
-    Action, AgentRequirements, Chaos, Disruption, Fault, FaultDuration, Impairment, Invariants, KubeNodeAction,
-    Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, Tx, TxBody, Version,
-    VolumeCondition, verdict,
+    Action, AgentRequirements, BackendKind, Chaos, Disruption, Fault, FaultDuration, Impairment, Invariants,
+    KubeNodeAction, Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, Tx, TxBody,
+    Version, VolumeCondition, verdict,
 };
 
 /// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
@@ -99,19 +100,6 @@ pub struct Plan {
     /// The values of the scenario's parameters by name, without the secret ones.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub params: IndexMap<String, serde_json::Value>,
-}
-
-/// The backend that runs the network.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum BackendKind {
-    /// Plain processes on the host.
-    #[default]
-    Local,
-    /// Pods in a namespace of a cluster.
-    Kubernetes,
-    /// A simulated backend without real nodes, for trialnet's own tests.
-    Memory,
 }
 
 /// The timeouts of a run.
@@ -399,7 +387,7 @@ impl Plan {
     /// Kubernetes recreates removed pods and restarts dead containers. Nothing restarts a local process automatically.
     #[must_use]
     pub fn auto_restarts(&self, fault: &Fault) -> bool {
-        let pods = fault.impact().removes_pods || self.backend == BackendKind::Kubernetes;
+        let pods = fault.impact().removes_pods || self.backend.properties().restarts_processes;
         fault.duration == FaultDuration::UntilKubeletRestart && pods
     }
 
@@ -428,10 +416,14 @@ impl Plan {
             ..AgentRequirements::default()
         };
         let disruptions = self.every_fault().flat_map(|fault| {
-            let attached = fault.targets.nodes().iter().any(|node| self.is_attached(node));
-            fault.disruptions().iter().map(move |disruption| (disruption, attached))
+            let mut targets = fault.targets.nodes().iter();
+            let unsupervised = targets.any(|node| !self.node_has(node, Capability::Supervisor));
+            fault
+                .disruptions()
+                .iter()
+                .map(move |disruption| (disruption, unsupervised))
         });
-        for (disruption, attached) in disruptions {
+        for (disruption, unsupervised) in disruptions {
             match *disruption {
                 Disruption::Link(_, impairment) => {
                     needs.packets |= impairment.drops_packets() || self.has_packet_links();
@@ -443,10 +435,10 @@ impl Plan {
                     }
                 }
                 Disruption::Process(action) => {
-                    needs.pauses |= attached && action == ProcessAction::Pause;
-                    needs.kills |= attached && action == ProcessAction::Kill;
+                    needs.pauses |= unsupervised && action == ProcessAction::Pause;
+                    needs.kills |= unsupervised && action == ProcessAction::Kill;
                 }
-                Disruption::Stress { .. } => needs.stresses |= attached,
+                Disruption::Stress { .. } => needs.stresses |= unsupervised,
                 Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
                 Disruption::DiskIo(_) | Disruption::DiscardWrites { .. } => needs.disks = true,
                 Disruption::Dns(_) => needs.delays = true,
@@ -487,7 +479,7 @@ impl Plan {
     /// Returns whether link faults are applied to packets by the node agent, instead of by TCP proxies.
     #[must_use]
     pub fn has_packet_links(&self) -> bool {
-        self.network.attach.is_some() || self.kubernetes.link_faults == LinkFaults::Packets
+        !self.network_has(Capability::LinkProxies) || self.kubernetes.link_faults == LinkFaults::Packets
     }
 
     /// Returns the pairs of node indices on which link faults can act: the configured peers or, if faults are applied

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use itertools::Itertools;
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, BackendKind, Condition, Ms, Plan, Provider, Role, Step, Window};
+use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window};
 
 use crate::describe::{
     count, describe_condition, describe_step, elapsed, format_node_names, format_seconds, prefixed, wrap,
@@ -105,7 +105,10 @@ pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>
     let of_version = |version: &String| {
         let number = nodes.iter().filter(|node| node.version == *version).count();
         // The version of attached pods is not the scenario's choice.
-        let version = prefixed(" ", Some(version).filter(|_| plan.network.attach.is_none()));
+        let version = prefixed(
+            " ",
+            Some(version).filter(|_| plan.network_has(Capability::StartedByRun)),
+        );
         format!("{number} × {}{version}", plan.network.chain_name())
     };
     let programs = nodes
@@ -116,10 +119,9 @@ pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>
         .join(", ");
     let validators = nodes.iter().filter(|node| node.role == Role::Validator).count();
     let roles = (validators < nodes.len()).then(|| format!("({})", count(validators, "validator")));
-    let place = match (plan.backend, provider) {
-        (BackendKind::Local | BackendKind::Memory, _) => "this host",
-        (BackendKind::Kubernetes, None | Some(Provider::Existing)) => "Kubernetes",
-        (BackendKind::Kubernetes, Some(provider)) => provider.as_str(),
+    let place = match provider {
+        None | Some(Provider::Existing) => plan.backend.properties().place,
+        Some(provider) => provider.as_str(),
     };
     let ready = prefixed(", ready in ", ready.map(|time| format_seconds(time.0)));
     format!("{}: {programs}{} on {place}{ready}", plan.title(), prefixed(" ", roles))

@@ -228,8 +228,8 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
     let only = prefixed(" --only ", (!plan.matrix.is_empty()).then_some(&plan.scenario));
     // A matrix seed is part of the run's name.
     let seed = prefixed(" --seed ", (!plan.matrix.contains_key("seed")).then_some(report.seed));
-    let in_cluster = report.backend == BackendKind::Kubernetes;
-    let backend = if in_cluster { " --backend kubernetes" } else { "" };
+    let backend = Some(report.backend).filter(|backend| *backend != BackendKind::default());
+    let backend = prefixed(" --backend ", backend.map(BackendKind::as_str));
     let settings = prefixed(" --cluster-file ", plan.kubernetes.cluster_file.as_deref().map(quote));
     let namespace = prefixed(" --namespace ", plan.kubernetes.namespace.as_ref());
     let mut params = Vec::new();

@@ -8,7 +8,7 @@ use trialnet_model::record::{
     FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
+use trialnet_model::{Capability, Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
 
 use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
 use crate::step_lines::label;
@@ -123,8 +123,9 @@ impl View {
             Record::Ready => self.ready = Some(*at),
             Record::Cluster { provider } => {
                 self.provider.get_or_insert(*provider);
-                self.is_loading_images = *provider != Provider::Existing && self.plan.network.attach.is_none();
-                for node in self.nodes.values_mut().filter(|_| self.plan.network.attach.is_none()) {
+                let starts_nodes = self.plan.network_has(Capability::StartedByRun);
+                self.is_loading_images = *provider != Provider::Existing && starts_nodes;
+                for node in self.nodes.values_mut().filter(|_| starts_nodes) {
                     node.pod_wait
                         .get_or_insert_with(|| "waiting for the pod to be created".to_owned());
                 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
-use trialnet_model::{Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
+use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 
 use crate::fault_draft::FaultDraft;
 use crate::fault_type::FaultType;
@@ -69,7 +69,7 @@ impl ScheduleParams {
     /// Returns the interval at which all faults fit with any seed, even if the budget allows only one at a time.
     pub(super) fn sustainable_interval(&self, plan: &Plan) -> Ms {
         let longest = |(kind, _): &(&str, u64)| match *kind {
-            "kill" if plan.has_attached_nodes() => KUBELET_RESTART_TIME,
+            "kill" if !plan.all_nodes_have(Capability::Supervisor) => KUBELET_RESTART_TIME,
             "restart" => RESTART_TIME,
             // Faults of other kinds run during a twin.
             "twin" if self.kinds.len() == 1 => self.fault_duration.1 * TWIN_DURATION_FACTOR,
@@ -111,8 +111,8 @@ impl Drawn {
         let kind = FaultType::find(if name == ONE_WAY { "partition" } else { name }).expect("the kind is a fault");
         let mut drafts = FaultDraft::all_of(kind);
         let mut draft = drafts[0].clone();
-        // Trialnet cannot keep a process down in an attached pod.
-        let kubelet_restarts = name == "kill" && plan.has_attached_nodes();
+        // Only the supervisor can keep a process down.
+        let kubelet_restarts = name == "kill" && !plan.all_nodes_have(Capability::Supervisor);
         match name {
             _ if kubelet_restarts => draft = draft.with("restart", "kubelet"),
             "delay" => draft = draft.with("latency", write_duration(latency)),

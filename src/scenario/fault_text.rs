@@ -20,7 +20,7 @@ groups.validator = { role = "validator", count = 4, resources = { memory_limit =
 
 const EXAMPLE_OPTIONS: Options = Options {
     seed: Some(1),
-    backend: BackendKind::Kubernetes,
+    backend: BackendKind::MOST_CAPABLE,
 };
 
 /// Returns each example of every fault type, as the TOML of a step's action and the fault that it causes.

@@ -5,6 +5,7 @@
 //! are reported at once; the quorum analysis requires valid timeouts, network and steps.
 
 pub mod explore;
+pub mod fault_catalog;
 pub mod fault_text;
 pub mod quorum_analysis;
 pub mod reference;
@@ -296,8 +297,7 @@ pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
     let is_valid = |base: &Path, backend| load_all(base, &Options { seed: Some(0), backend }).is_ok();
     let is_incomplete = |base: &PathBuf| {
         read(base).is_some_and(|keys| !keys.contains_key("name"))
-            && !is_valid(base, BackendKind::Local)
-            && !is_valid(base, BackendKind::Kubernetes)
+            && !BackendKind::selectable().any(|backend| is_valid(base, backend))
     };
     paths.filter(is_incomplete).collect()
 }

@@ -17,7 +17,7 @@ fn scenario(action: &str, kind: NodeKind, has_clusters: bool, has_networks: bool
         network += "persistence = 'memory'\n";
     }
     network += match kind {
-        NodeKind::LocalProcess | NodeKind::OwnPod => "groups.validator.resources.memory_limit = '512Mi'\n",
+        NodeKind::Own(_) => "groups.validator.resources.memory_limit = '512Mi'\n",
         NodeKind::DeployedPod => "groups.validator.selector = 'app=node'\ngroups.validator.deploy.chart = 'a/b'\n",
         NodeKind::AttachedPod => "attach = { namespace = 'chain', selector = 'app=node' }\n",
     };
@@ -40,7 +40,11 @@ fn a_fault_is_refused_only_for_a_capability_that_its_targets_lack() {
         seed: Some(1),
         backend: BackendKind::Kubernetes,
     };
-    let kinds = [NodeKind::OwnPod, NodeKind::DeployedPod, NodeKind::AttachedPod];
+    let kinds = [
+        NodeKind::Own(options.backend),
+        NodeKind::DeployedPod,
+        NodeKind::AttachedPod,
+    ];
     for (action, fault) in fault_text::examples() {
         for (kind, has_clusters, has_networks) in iproduct!(kinds, [false, true], [false, true]) {
             if has_clusters && kind == NodeKind::AttachedPod {

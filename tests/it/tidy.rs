@@ -156,6 +156,34 @@ fn only_the_chain_crate_distinguishes_real_chains() {
     assert!(names.is_empty(), "ask the chain adapter instead: {names:?}");
 }
 
+#[test]
+fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
+    let names_kind = r"BackendKind::[A-Z][a-z]|NodeKind::\w+Pod|is_deployed\(|\.attach\s*\.is_(some|none)\(";
+    let names_kind = regex::Regex::new(names_kind).unwrap();
+    // Unlike an exhaustive `match`, a comparison still compiles after a backend is added.
+    let compares_backend = regex::Regex::new(r"[=!]= BackendKind::[A-Z]|matches!\([^)]*BackendKind::").unwrap();
+    let mut found = Vec::new();
+    for (name, text) in product_sources() {
+        let forbidden = match name.split('/').next().unwrap() {
+            // These files build the plans of tests, and derive the kind of nodes from a scenario's keys.
+            _ if ["chain/sample.rs", "report/sample.rs", "scenario/validate/needs.rs"].contains(&name.as_str()) => {
+                &compares_backend
+            }
+            "judge" | "engine" | "scenario" | "report" | "chain" => &names_kind,
+            _ => &compares_backend,
+        };
+        found.extend(
+            forbidden
+                .find_iter(&text)
+                .map(|code| format!("{name}: {}", code.as_str())),
+        );
+    }
+    assert!(
+        found.is_empty(),
+        "ask for a `Capability` or for `BackendKind::properties` instead: {found:#?}"
+    );
+}
+
 /// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
 const KUBERNETES_LAYERS: [&[&str]; 10] = [
     &["command", "container_engine", "kubeconfig", "local_cluster", "provider"],

@@ -6,7 +6,7 @@ use trialnet_model::definition::spec::Program;
 use trialnet_model::definition::{Component, Definition, Executable, Job};
 use trialnet_model::plan::binary::split_version;
 use trialnet_model::plan::service::Service;
-use trialnet_model::{BackendKind, Node, Plan};
+use trialnet_model::{Capability, Node, Plan};
 
 use crate::template::Variables;
 use crate::{Chain, ChainError};
@@ -27,7 +27,8 @@ impl dyn Chain + '_ {
         });
         let mut versions = BTreeSet::new();
         let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
-        let nodes = nodes.filter(|node| plan.network.attach.is_none() && versions.insert(node.version.clone()));
+        let nodes =
+            nodes.filter(|node| plan.network_has(Capability::StartedByRun) && versions.insert(node.version.clone()));
         let of_nodes = nodes.map(|node| (node.version.clone(), self.programs(plan, &node)));
         let services =
             (plan.services.iter()).map(|service| (format!("service {}", service.name), service_program(service)));
@@ -86,7 +87,7 @@ pub(super) fn resolve_component(
     } else {
         format!("`[versions.\"{}\"]`", resolved.version)
     };
-    let has_image = resolved.executable.image.is_some() && plan.backend == BackendKind::Kubernetes;
+    let has_image = resolved.executable.image.is_some() && plan.backend.properties().runs_images;
     if is_node_version && !chain.info().needs_binary && resolved.executable.binary.is_none() && !has_image {
         return Ok((resolved, Program::Trialnet));
     }

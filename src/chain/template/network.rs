@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json, json};
 use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::service::Service;
-use trialnet_model::{Node, Plan};
+use trialnet_model::{Capability, Node, Plan};
 
 use super::{List, PLACEHOLDER, Table, TemplateError, Variables, from_json, libp2p, tls};
 use crate::definition::render::{NETWORK_ID, network_id};
@@ -158,7 +158,7 @@ impl<'a> NetworkVariables<'a> {
 /// placeholder.
 fn describe_config(chain: &dyn Chain, plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
     let detected = chain.info().detected_keys.iter();
-    let detected = detected.filter(|_| plan.network.attach.is_none());
+    let detected = detected.filter(|_| plan.network_has(Capability::GeneratedFiles));
     let placeholders = detected.map(|key| ((*key).to_owned(), Json::from(PLACEHOLDER)));
     placeholders
         .chain(plan.network.config.clone())

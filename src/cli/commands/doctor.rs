@@ -51,13 +51,13 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
     let plans: Vec<_> = (runs.iter().flat_map(|(_, run)| run.plan.networks()))
         .cloned()
         .collect();
-    let mut checks = host::checks(args.backend);
+    let mut checks = host::checks(args.backend.into());
     match crate::run::download_binaries(&plans, cancel).await {
         None => return Ok(exit::INTERRUPTED),
         Some(downloaded) => checks.extend(downloaded.err().map(|error| Check::error("download", &error))),
     }
     let mut runs_host_binaries = true;
-    if args.backend == Backend::Kubernetes {
+    if args.backend.uses_cluster() {
         let checked = match plans.is_empty() {
             true => load.load_example(ui)?.networks().to_vec(),
             false => plans.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
-use trialnet_model::Ms;
+use trialnet_model::{Capability, Ms};
 use trialnet_report::describe::table;
 use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_scenario::explore::Generator;
@@ -140,7 +140,7 @@ fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generato
         .load
         .load_for_session(&args.base, args.backend.into(), None, context.ui)?;
     let has_device = || std::fs::File::options().write(true).open("/dev/fuse").is_ok();
-    let has_fuse = args.backend == Backend::Kubernetes || args.pods.is_none() && has_device();
+    let has_fuse = scenario.plan.backend().has(Capability::NodeAgent) || args.pods.is_none() && has_device();
     Generator::new(&scenario, has_fuse).map_err(|reason| {
         CommandError::new(
             exit::SCENARIO_INVALID,

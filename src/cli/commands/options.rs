@@ -1,27 +1,39 @@
 //! The arguments that select a backend and a cluster.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
+use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum, ValueHint};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::{BackendKind, Provider, env};
+use trialnet_model::{BackendKind, Capability, Provider, env};
 
 /// A backend that can be chosen on the command line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(super) enum Backend {
-    /// Processes on this host.
-    #[default]
-    Local,
-    /// Pods in a namespace of a Kubernetes cluster.
-    Kubernetes,
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Backend(BackendKind);
+
+impl ValueEnum for Backend {
+    fn value_variants<'a>() -> &'a [Self] {
+        static ALL: LazyLock<Vec<Backend>> = LazyLock::new(|| BackendKind::selectable().map(Backend).collect());
+        &ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        let (_, description) = BackendKind::VARIANTS.iter().find(|(backend, _)| *backend == self.0)?;
+        Some(PossibleValue::new(self.0.as_str()).help(description.trim().trim_end_matches('.')))
+    }
 }
 
 impl From<Backend> for BackendKind {
     fn from(backend: Backend) -> Self {
-        match backend {
-            Backend::Local => Self::Local,
-            Backend::Kubernetes => Self::Kubernetes,
-        }
+        backend.0
+    }
+}
+
+impl Backend {
+    /// Returns whether the nodes run in a Kubernetes cluster, so that the options for a cluster apply.
+    pub(super) fn uses_cluster(self) -> bool {
+        self.0.has(Capability::Pod)
     }
 }
 

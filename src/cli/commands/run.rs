@@ -407,8 +407,8 @@ async fn ensure_named_cluster(
     context: Context<'_>,
 ) -> Result<()> {
     let flags = &mut options.cluster;
-    let (Backend::Kubernetes, true, Some(name), Some((_, run))) =
-        (args.backend, flags.create, &flags.cluster, runs.first())
+    let (true, true, Some(name), Some((_, run))) =
+        (args.backend.uses_cluster(), flags.create, &flags.cluster, runs.first())
     else {
         return Ok(());
     };
@@ -433,7 +433,7 @@ fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
 
 /// Returns the options that all runs of this `trialnet run` command share. Fails if `--keep` is used with Kubernetes.
 fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
-    if args.backend == Backend::Kubernetes && args.keep != Keep::Never {
+    if args.backend.uses_cluster() && args.keep != Keep::Never {
         let message = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
         let help = "use `--hold on-failure` to keep a network for inspection";
         return Err(CommandError::usage(message).with_help(help));

@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
+use trialnet_model::Capability;
 use trialnet_report::describe::count;
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::paint;
@@ -59,7 +60,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         tries: args.tries.get(),
         repeat: args.repeat.get(),
         // Concurrent runs would inject faults into the same attached pods.
-        jobs: if failure.plan.network.attach.is_some() {
+        jobs: if !failure.plan.network_has(Capability::StartedByRun) {
             1
         } else {
             args.jobs.get()

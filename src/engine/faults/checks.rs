@@ -10,7 +10,7 @@ use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::link::{Handshakes, LinkId, PacketShape, TYPICAL_MTU, rate_queue};
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{
-    BackendKind, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
+    Capability, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
     ProcessAction, Stress, VolumeCondition,
 };
 
@@ -461,7 +461,7 @@ impl NodeCheck {
 /// Returns whether the backend measures loss and throughput with TCP streams instead of datagrams. Such a probe cannot
 /// run on a link that is cut.
 pub(super) fn probes_streams(plan: &Plan) -> bool {
-    plan.backend == BackendKind::Local
+    !plan.network_has(Capability::NodeAgent)
 }
 
 impl FaultController {

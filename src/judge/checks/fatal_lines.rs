@@ -11,7 +11,7 @@ use trialnet_model::record::assertions;
 use trialnet_model::record::crash::FATAL_LINE_LABEL;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Condition, Invariant, LogPattern, Ms, Window};
+use trialnet_model::{Capability, Condition, Invariant, LogPattern, Ms, Window};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, FindingEntry, Symptom};
@@ -113,8 +113,8 @@ impl FatalLines {
         let applies = |tracked: &FaultTrack| {
             let impact = tracked.impact();
             // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
-            let may_hold_lock =
-                impact.removes_pods && (!impact.one_shot || view.run.plan().is_attached(view.nodes[i].name()));
+            let has_known_spec = || view.run.plan().node_has(view.nodes[i].name(), Capability::KnownSpec);
+            let may_hold_lock = impact.removes_pods && (!impact.one_shot || !has_known_spec());
             let is_dependency =
                 has_several || may_hold_lock || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
             // A fault that explains a node which it does not target acts on a service that the node requires.

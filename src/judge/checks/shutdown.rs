@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{Invariant, Ms, STOP_GRACE};
+use trialnet_model::{Capability, Invariant, Ms, STOP_GRACE};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
@@ -45,7 +45,7 @@ impl Check for Shutdown {
         };
         let is_teardown = view.run.closed().is_some();
         // An aborted run removes its network in no particular order, and with faults in place.
-        if view.run.plan().is_attached(node) || is_teardown && view.run.auditing().is_none() {
+        if !view.run.plan().node_has(node, Capability::Supervisor) || is_teardown && view.run.auditing().is_none() {
             return;
         }
         match event {
@@ -97,7 +97,7 @@ impl Check for Shutdown {
         let running = self.running_nodes(view);
         let grace_ended = view.run.closed().unwrap_or(view.run.now()) + STOP_GRACE;
         let obligation = |i: NodeId| {
-            if view.run.plan().is_attached(view.nodes[i].name()) {
+            if !view.run.plan().node_has(view.nodes[i].name(), Capability::Supervisor) {
                 Obligation::waived("trialnet does not supervise these pods")
             } else if let Some(reason) = view.faults.why_left_down(&view.nodes, i) {
                 Obligation::Waived(reason)

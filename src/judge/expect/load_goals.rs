@@ -3,7 +3,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
-use trialnet_model::{BackendKind, Condition, Ms};
+use trialnet_model::{Condition, Ms};
 
 use crate::excuses::starvation::Starvation;
 use crate::expect::conditions::define;
@@ -58,7 +58,7 @@ impl Rule for LoadRule {
             // A low latency under less load than requested proves nothing.
             _ if is_met => matches!(goal, LoadGoal::Latency(..)) && !load.is_accepted(from, to),
             Some(Limit::Trialnet) => true,
-            Some(Limit::SlowResponses) => view.run.plan().backend == BackendKind::Kubernetes,
+            Some(Limit::SlowResponses) => view.run.plan().backend.properties().forwards_ports,
             _ => false,
         };
         Some(if is_short {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{Ms, Node};
+use trialnet_model::{Capability, Ms, Node};
 
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
@@ -130,7 +130,7 @@ fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch>
 /// may differ by 1%.
 fn compare_attached_powers(run: &Run, reporter: NodeId, reported: &BTreeMap<String, u64>) -> Option<PowerMismatch> {
     let network = &run.plan().network;
-    if network.attach.is_none() || network.has_external_validators() {
+    if run.plan().network_has(Capability::GeneratedFiles) || network.has_external_validators() {
         return None;
     }
     let voting = |powers: &mut dyn Iterator<Item = u64>| {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
-use trialnet_model::{Ms, Targets, quorum};
+use trialnet_model::{Capability, Ms, Targets, quorum};
 
 use crate::effects::{Side, block_time_under_delay, effects_of, grant_quorum, sides};
 use crate::overrules::{find_declared_halt, find_declared_quorum};
@@ -200,7 +200,7 @@ impl Calculator<'_> {
             node.answers().max_peers() < Some(peers.count() as u64)
         };
         let mut started = self.nodes.chain_nodes().iter().filter(|node| node.started());
-        started.any(|node| self.run.plan().is_attached(node.name()) && lacks_links(node))
+        started.any(|node| !self.run.plan().node_has(node.name(), Capability::KnownSpec) && lacks_links(node))
     }
 
     /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.

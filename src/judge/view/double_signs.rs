@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::NodeName;
+use trialnet_model::{Capability, NodeName};
 
 use crate::text::join_list;
 use crate::view::chain::Chain;
@@ -39,7 +39,7 @@ impl DoubleSigns {
         let network = &run.plan().network;
         // Attached pods have a history from before the run.
         let is_history = run.ready().is_none() || signed_height < run.ready_height();
-        if network.attach.is_some() && is_history || network.has_external_validators() {
+        if !run.plan().network_has(Capability::StartedByRun) && is_history || network.has_external_validators() {
             return None;
         }
         let node = nodes.id_of(validator).map(|i| nodes[i].key_holder());

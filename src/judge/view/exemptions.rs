@@ -2,7 +2,7 @@
 //!
 //! Every answer names its cause, which the [`Ledger`](crate::ledger::Ledger) adds up for the report.
 
-use trialnet_model::{Action, Invariant, Ms, Step};
+use trialnet_model::{Action, Capability, Invariant, Ms, Step};
 
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
@@ -69,12 +69,12 @@ impl Exemptions<'_> {
     /// Kubernetes may carry out an eviction that a step expects it to refuse, and may kill an attached pod whose
     /// liveness probe fails under a pause.
     fn of_kubernetes_restart(&self, i: NodeId) -> Option<Exemption> {
-        let is_attached = || self.run.plan().is_attached(self.nodes[i].name());
+        let may_have_probe = || !self.run.plan().node_has(self.nodes[i].name(), Capability::KnownSpec);
         let pauses = |tracked: &FaultTrack| {
             tracked.impact().pauses && tracked.may_be_in_effect(self.run.now()) && tracked.explains(i, self.run.now())
         };
         self.of_eviction(i)
-            .or_else(|| self.find(|tracked| pauses(tracked) && is_attached()))
+            .or_else(|| self.find(|tracked| pauses(tracked) && may_have_probe()))
     }
 
     fn of_eviction(&self, i: NodeId) -> Option<Exemption> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trialnet_model::codes::InfraCode;
 use trialnet_model::plan::membership::Membership;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::{Action, Expect, Invariant, Ms, Plan, Step};
+use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Plan, Step};
 
 /// The plan, when each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
@@ -147,7 +147,9 @@ impl Run {
     /// Whether `code` reports a pod deletion that the scenario tolerates. A scenario tolerates pod deletions if it
     /// has attached pods and disables the `restarts` invariant.
     fn accepts_deletion(&self, code: InfraCode) -> bool {
-        code == InfraCode::PodDeleted && self.plan.has_attached_nodes() && self.is_disabled(Invariant::Restarts)
+        code == InfraCode::PodDeleted
+            && !self.plan.all_nodes_have(Capability::KnownSpec)
+            && self.is_disabled(Invariant::Restarts)
     }
 
     pub(crate) fn is_disabled(&self, invariant: Invariant) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::fault::Mechanism;
 use trialnet_model::{Kubernetes, Provider};
 
 use super::kube_nodes::check_running;
@@ -32,6 +33,92 @@ pub struct ClusterCapabilities {
     pub outages: Result<String, InfraError>,
     /// Whether the API server can be paused: `Ok` with details, or `Err` with the reason.
     pub api_outages: Result<String, InfraError>,
+}
+
+impl ClusterCapabilities {
+    /// Returns the capability that `mechanism` requires; `None` if every cluster supports it.
+    #[must_use]
+    pub const fn required_by(&self, mechanism: Mechanism) -> Option<&Result<String, InfraError>> {
+        match mechanism {
+            Mechanism::RateLimit
+            | Mechanism::PacketRules
+            | Mechanism::PacketQueue
+            | Mechanism::Remount
+            | Mechanism::Fuse => Some(&self.agents),
+            Mechanism::Drain | Mechanism::Cordon => Some(&self.drains),
+            Mechanism::ClusterNodeOutage => Some(&self.outages),
+            Mechanism::ApiOutage => Some(&self.api_outages),
+            Mechanism::Portable(_)
+            | Mechanism::Signals
+            | Mechanism::LinkRules
+            | Mechanism::Stressor
+            | Mechanism::VolumeFill
+            | Mechanism::FileEdit
+            | Mechanism::Wipe
+            | Mechanism::Snapshot
+            | Mechanism::PodRemoval
+            | Mechanism::BlockedEviction => None,
+        }
+    }
+}
+
+/// Returns how the Kubernetes backend implements `mechanism`.
+#[must_use]
+pub const fn describe_mechanism(mechanism: Mechanism) -> &'static str {
+    match mechanism {
+        Mechanism::Portable(description) => description,
+        Mechanism::Signals => "the supervisor (PID 1 of each container) sends signals to the node",
+        Mechanism::LinkRules => {
+            "a TCP proxy on each link, run by the supervisor of the pod that opens the connection; needs no \
+             privileges"
+        }
+        Mechanism::PacketRules | Mechanism::RateLimit => {
+            "nf_tables rules in the pods' network namespaces, set by the node agent (a privileged DaemonSet), which \
+             tests them before the run; the kernel removes rules that trialnet stops renewing"
+        }
+        Mechanism::PacketQueue => {
+            "the node agent (a privileged DaemonSet) delays or rewrites packets in a netfilter queue of the receiving \
+             pod, until trialnet stops renewing the fault"
+        }
+        Mechanism::Stressor => {
+            "the supervisor starts a process in each container that consumes CPU or memory within the container's \
+             limits; that process exits with the supervisor"
+        }
+        Mechanism::VolumeFill => {
+            "the supervisor starts a process in each container that fills the memory-backed volume with an unlinked \
+             file; the space is freed when that process exits"
+        }
+        Mechanism::Remount => {
+            "the node agent (a privileged DaemonSet) remounts the stopped node's first volume read-only; if trialnet \
+             stops renewing the fault, the supervisor terminates the container"
+        }
+        Mechanism::Fuse => {
+            "a FUSE file system over the node's volume, served by the node agent (a privileged DaemonSet)"
+        }
+        Mechanism::FileEdit => "the supervisor modifies files in the pod's volume while the node is stopped",
+        Mechanism::Wipe => {
+            "the supervisor deletes the stopped node's data from the pod's volume, or the data is deleted with the \
+             pod"
+        }
+        Mechanism::Snapshot => "the supervisor copies a stopped node's data within the pod's volume",
+        Mechanism::PodRemoval => "the API server removes the pod; the StatefulSet creates a new one",
+        Mechanism::BlockedEviction => "the API server enforces the disruption budget; no pod is evicted",
+        Mechanism::Drain => {
+            "the API server cordons the cluster node and evicts pods as the disruption budget allows; a process on \
+             this host uncordons the node if trialnet stops renewing the fault"
+        }
+        Mechanism::Cordon => {
+            "the API server cordons the cluster node; a process on this host uncordons it if trialnet stops renewing \
+             the fault"
+        }
+        Mechanism::ClusterNodeOutage => {
+            "docker kills or pauses the container of a kind cluster node; a process on this host restores it if \
+             trialnet stops renewing the fault"
+        }
+        Mechanism::ApiOutage => {
+            "docker runs a shell on a kind control plane that pauses the API server and resumes it after the duration"
+        }
+    }
 }
 
 /// Detects which faults the cluster that `flags` select supports. Returns `None` if `flags` select no cluster and the

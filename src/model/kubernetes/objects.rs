@@ -120,19 +120,6 @@ pub struct ComponentImage {
 }
 
 impl Plan {
-    /// Returns whether a node runs in a pod that trialnet has not built, so that it has no supervisor: the network is
-    /// attached, or the node belongs to a [`DeployedGroup`].
-    #[must_use]
-    pub fn is_attached(&self, node: &str) -> bool {
-        self.network.attach.is_some() || self.kubernetes.is_deployed(node)
-    }
-
-    /// Returns whether [`Self::is_attached`] holds for any node.
-    #[must_use]
-    pub const fn has_attached_nodes(&self) -> bool {
-        self.network.attach.is_some() || !self.kubernetes.deployed.is_empty()
-    }
-
     /// Returns the state of a deployed group before the first step.
     #[must_use]
     pub fn initial_state(&self, group: &DeployedGroup) -> GroupState {

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use toml_edit::{DocumentMut, InlineTable, Item, TableLike, value};
-use trialnet_model::Plan;
 use trialnet_model::plan::explore::{Candidate, SearchSpace, Setting};
 use trialnet_model::verdict::Finding;
+use trialnet_model::{Capability, Plan};
 
 use super::rules;
 use crate::quorum_analysis::analyze_plan;
@@ -32,7 +32,7 @@ impl Base {
         if scenario.plan.is_combined() {
             return Err("it has `[networks]`, and a candidate has one network".to_owned());
         }
-        if plan.network.attach.is_some() {
+        if !plan.network_has(Capability::StartedByRun) {
             return Err("it attaches to existing pods, and each candidate must start its own network".to_owned());
         }
         let text = text_of_run(&scenario.text, &plan).unwrap_or_else(|| scenario.text.clone());

@@ -1,5 +1,7 @@
 //! The `kill` fault.
 
+use trialnet_model::Capability;
+
 use super::prelude::*;
 use crate::diag::Span;
 use crate::validate::network::kubernetes::check_object_name;
@@ -118,7 +120,7 @@ impl Kill {
 /// one. Returns `None` if there is no such component.
 fn is_whole_node(step: &FaultStep<'_>, name: &At<String>, out: &mut Reporter<'_>) -> Option<bool> {
     // The container names of attached pods are only known at run time.
-    if step.net.plan.has_attached_nodes() {
+    if !step.net.plan.all_nodes_have(Capability::KnownSpec) {
         check_object_name(name, 63, out);
         return Some(false);
     }

@@ -5,7 +5,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::{
-    Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
+    Action, Bounds, Capability, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
 };
 
 use super::outages::Outage;
@@ -110,7 +110,7 @@ impl<'a> Analyzer<'a> {
     /// Returns whether blocks can be assumed to arrive every `block_time`. This requires a known consensus model, and
     /// nodes that trialnet configures itself (no attached pods).
     pub(super) fn has_known_block_time(&self) -> bool {
-        self.model_known && self.plan.network.attach.is_none()
+        self.model_known && self.plan.network_has(Capability::GeneratedFiles)
     }
 
     /// Warns of an expectation of more blocks than the chain can produce in time.

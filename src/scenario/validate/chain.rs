@@ -14,7 +14,7 @@ use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
-use trialnet_model::{App, FORMAT, Ms, Network, RpcData, Version};
+use trialnet_model::{App, Capability, FORMAT, Ms, Network, RpcData, Version};
 
 use self::extends::{include_builtin, read_definition};
 use self::query::{RequestScope, validate_queries, validate_query};
@@ -23,7 +23,7 @@ use super::component::{
     validate_component, validate_executable,
 };
 use super::format::report_other_format;
-use super::needs::require_query;
+use super::needs::{most_restricted_kind, require_query};
 use super::network::versions::{check_combined_config, check_config, check_version};
 use super::phase_results::CheckedNetwork;
 use super::reporter::Reporter;
@@ -90,7 +90,8 @@ pub(super) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
     let components = validate_components(keys.components.as_ref()?, out);
     let base = base.unwrap_or_else(|| chain_by_name(Definition::CHAIN));
     let mut defaults = definition_defaults(base, &keys, out);
-    let mut definition = validate_definition(&keys, components, network.attach.is_some(), out);
+    let runs_jobs = most_restricted_kind(network, out).has(Capability::GeneratedFiles);
+    let mut definition = validate_definition(&keys, components, runs_jobs, out);
     let peer_ports = definition.ports().filter(|(_, port)| port.peer);
     defaults.peer_ports = peer_ports.map(|(name, _)| name.clone()).collect();
     let mut versions = Vec::new();
@@ -178,7 +179,7 @@ fn definition_defaults(base: &'static dyn Chain, keys: &raw::Definition, out: &m
 fn validate_definition(
     keys: &raw::Definition,
     components: Vec<Component>,
-    is_attached: bool,
+    runs_jobs: bool,
     out: &mut Reporter<'_>,
 ) -> Definition {
     if let Some(name) = &keys.name {
@@ -191,7 +192,7 @@ fn validate_definition(
     let mut jobs = Vec::new();
     for job in keys.jobs.iter().flat_map(|jobs| &jobs.value) {
         check_job_genesis(job, keys, out);
-        let job = validate_job(job, &components, &jobs, is_attached, out);
+        let job = validate_job(job, &components, &jobs, runs_jobs, out);
         jobs.push(job);
     }
     let delay = out.duration_in_range(&keys.genesis_delay, Ms(0), Ms::secs(3600));
@@ -316,7 +317,7 @@ fn validate_job(
     job: &At<raw::Job>,
     components: &[Component],
     earlier: &[Job],
-    is_attached: bool,
+    runs_jobs: bool,
     out: &mut Reporter<'_>,
 ) -> Job {
     if let Some(name) = &job.name
@@ -327,7 +328,7 @@ fn validate_job(
         out.report(code::BAD_NAME, &name.at, message, "duplicate", "choose another name");
     }
     let executable = validate_executable(&job.executable, out);
-    if executable.is_set() && !is_attached {
+    if executable.is_set() && runs_jobs {
         require_executable(code::DEFINITION, &executable, "this job", &job.key, out);
     }
     let component = job.component.as_ref().and_then(|name| {
@@ -430,7 +431,7 @@ fn check_version_components(
     }
     for component in components {
         let resolved = component.at_version(&net.plan, name);
-        if resolved.executable != component.executable && net.plan.network.attach.is_none() {
+        if resolved.executable != component.executable && net.plan.network_has(Capability::StartedByRun) {
             let subject = format!("component `{}` at version \"{name}\"", component.name);
             require_executable(code::DEFINITION, &resolved.executable, &subject, &name.at, out);
         }
@@ -449,9 +450,9 @@ pub(super) fn check_definition(
     let plan = &net.plan;
     let network = &plan.network;
     let mut definition = network.stored_definition()?.clone();
-    let (addresses, outputs) = match network.attach {
-        Some(_) => (Addresses::default(), BTreeMap::new()),
-        None => (
+    let (addresses, outputs) = match plan.network_has(Capability::GeneratedFiles) {
+        false => (Addresses::default(), BTreeMap::new()),
+        true => (
             placeholder_addresses(chain, plan),
             check_setup(net, chain, keys, &definition, at, out),
         ),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Chaos, Fault, FaultDuration, Ms, Plan, ScheduledFault, Targets};
+use trialnet_model::{Action, Capability, Chaos, Fault, FaultDuration, Ms, Plan, ScheduledFault, Targets};
 
 use super::network::twins::{chaos_twin_validators, require_key_files, require_unsafe_double_sign};
 use super::phase_results::{CheckedNetwork, Nodes};
@@ -201,7 +201,7 @@ fn warn_of_missing_faults(
             draw.margin,
             write_duration(sustainable)
         )
-    } else if plan.has_attached_nodes() {
+    } else if !plan.all_nodes_have(Capability::Supervisor) {
         format!("an attached pod is killed at most {MAX_KUBELET_RESTARTS} times; shorten `duration`, or add `kinds`")
     } else {
         "increase `every` or `budget`".to_owned()
@@ -340,7 +340,8 @@ fn weighted_kinds(
     for kind in known {
         let given = raw.weight_of(kind);
         // The kubelet may take minutes to restart the container of an attached pod.
-        let opt_in = !chaos::DEFAULT_KINDS.contains(&kind) || ctx.plan.has_attached_nodes() && kind == "kill";
+        let opt_in =
+            !chaos::DEFAULT_KINDS.contains(&kind) || !ctx.plan.all_nodes_have(Capability::Supervisor) && kind == "kill";
         let weight = match given {
             Some(weight) => out.number_in_range(weight, "weight", 0, 1_000_000)?,
             None => u64::from(raw.kinds.is_none() && !opt_in),
@@ -500,7 +501,9 @@ fn require_schedule_support(
     let ends = match fault.duration {
         FaultDuration::For(_) | FaultDuration::Immediate => true,
         // Kubernetes restarts the container of an attached pod.
-        FaultDuration::UntilKubeletRestart => fault.impact().keeps_dead && net.plan.has_attached_nodes(),
+        FaultDuration::UntilKubeletRestart => {
+            fault.impact().keeps_dead && !net.plan.all_nodes_have(Capability::Supervisor)
+        }
         FaultDuration::UntilHealed => false,
     };
     if parsed.shared.present.has("regions") {

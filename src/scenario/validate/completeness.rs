@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Condition, Start, Step, Window};
+use trialnet_model::{Action, Capability, Condition, Start, Step, Window};
 
 use super::phase_results::CheckedNetwork;
 use super::reporter::Reporter;
@@ -70,7 +70,7 @@ fn check_never_started(
 
 /// Warns of `never` expectations on a version that no node can report, which is probably a typo.
 fn check_never_versions(net: &CheckedNetwork, timeline: &Timeline, spans: &[Span], out: &mut Reporter<'_>) {
-    if net.plan.network.attach.is_some() || may_misbehave(net) {
+    if !net.plan.network_has(Capability::StartedByRun) || may_misbehave(net) {
         return;
     }
     let reported: Option<Vec<BTreeSet<String>>> = (0..net.plan.network.nodes.len())

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use trialnet_chain::template::Variables;
 use trialnet_chain::{P2P, RPC};
+use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, Handshake, Port};
 use trialnet_model::plan::binary::Download;
-use trialnet_model::{BackendKind, Corrupt};
 
 use super::reporter::Reporter;
 use super::template::check_template;
@@ -16,7 +16,7 @@ use crate::diag::Span;
 use crate::raw::{self, At, FileContent, Named, OptionalKey as _};
 use crate::source::Source;
 
-/// The help for a program that has an image but no binary, on the local backend.
+/// The help for a program that has an image but no binary, on a backend that runs no images.
 pub(super) const IMAGE_ONLY_HELP: &str = "to run the image with Docker and kind, add \
     `--backend kubernetes --create --cluster trialnet` to `trialnet run`; \
      later runs reuse that cluster. To run it as a local process, set `binary`";
@@ -124,7 +124,7 @@ pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>
     out.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
     // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
     let has_image = (keys.image.as_ref()).is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
-    let uses_image = has_image && out.options.backend == BackendKind::Kubernetes;
+    let uses_image = has_image && out.options.backend.properties().runs_images;
     let download = validate_download(keys, out).filter(|_| !uses_image);
     let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
         // A name without a slash is looked up on PATH.
@@ -195,9 +195,13 @@ pub(super) fn require_executable(
     at: &Span,
     out: &mut Reporter<'_>,
 ) {
+    let backend = out.options.backend.properties();
     let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
-        (None, Some(_), _) if out.options.backend == BackendKind::Local => (
-            format!("{subject} has only an image, which the local backend cannot run"),
+        (None, Some(_), _) if !backend.runs_images => (
+            format!(
+                "{subject} has only an image, which the {} backend cannot run",
+                backend.title
+            ),
             IMAGE_ONLY_HELP,
         ),
         (None, Some(_), None) => (

@@ -1,6 +1,6 @@
 //! Rejects the features that the nodes or a defined chain cannot provide.
 
-use trialnet_model::capability::{Need, need};
+use trialnet_model::capability::{Need, NodeKind, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{NodeName, RpcData};
 
@@ -14,6 +14,18 @@ const CONFIGURATION_KEYS: [&str; 13] = [
     "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
     "deploy",
 ];
+
+/// Returns the kind of the nodes of `network` that have the fewest capabilities. For keys that precede the nodes.
+pub(super) fn most_restricted_kind(network: &raw::Network, out: &Reporter<'_>) -> NodeKind {
+    let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
+    if network.attach.is_some() {
+        NodeKind::AttachedPod
+    } else if groups.any(|(_, group)| group.deploy.is_some()) {
+        NodeKind::DeployedPod
+    } else {
+        NodeKind::Own(out.options.backend)
+    }
+}
 
 /// Rejects the `feature` at `at`, which concerns the whole network, unless the network meets `need`.
 pub(super) fn require_of_network(

@@ -17,7 +17,7 @@ pub(crate) mod versions;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{App, BackendKind, FORMAT, Keys, Node, Plan, Role, Start, SyncMode};
+use trialnet_model::{App, BackendKind, Capability, FORMAT, Keys, Node, Plan, Role, Start, SyncMode};
 
 use self::deploy::add_deployed_groups;
 use self::kubernetes::{
@@ -42,9 +42,6 @@ use super::reporter::Reporter;
 use super::values::{DEFAULT_POWER, MAX_POWER, MAX_SCENARIO_NAME};
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Config, Named, OptionalKey as _, Power};
-
-/// Maximum number of nodes on the local backend, which gives each node its own loopback address in one /24.
-const MAX_LOCAL_NODES: u64 = 254;
 
 /// The number of loopback addresses that a pod has for its link proxies, one for each node.
 const MAX_NODES: u64 = 64_000;
@@ -211,7 +208,7 @@ fn add_links_and_queries(
 ) {
     let nodes = &net.plan.network.nodes;
     let unconnected = chain.keys.is_some() && net.plan.network.peer_ports.is_empty();
-    net.plan.network.links = if net.plan.network.attach.is_some() {
+    net.plan.network.links = if !net.plan.network_has(Capability::GeneratedFiles) {
         // The topology of attached pods is unknown, so assume a full mesh.
         let all = 0..nodes.len();
         all.flat_map(|a| (a + 1..nodes.len()).map(move |b| (a, b))).collect()
@@ -301,18 +298,14 @@ fn add_groups(
     let nodes = &net.plan.network.nodes;
     let total = nodes.len() as u64;
     let at = &groups.key;
+    let backend = net.plan.backend.properties();
     if groups.0.is_empty() {
         let help = "add `validators = 4` to `[network]`";
         out.report(code::NO_NODES, at, "the network has no node groups", "no groups", help);
-    } else if total > MAX_LOCAL_NODES && net.plan.backend != BackendKind::Kubernetes {
-        let message = format!("the local backend runs at most {MAX_LOCAL_NODES} nodes, found {total}");
-        out.report(
-            code::OUT_OF_RANGE,
-            at,
-            message,
-            "too many nodes",
-            "use `--backend kubernetes`",
-        );
+    } else if let Some(max) = backend.max_nodes.filter(|max| total > *max) {
+        let message = format!("the {} backend runs at most {max} nodes, found {total}", backend.title);
+        let help = format!("use `--backend {}`", BackendKind::MOST_CAPABLE.as_str());
+        out.report(code::OUT_OF_RANGE, at, message, "too many nodes", help);
         net.nodes_known = false;
     } else if total > MAX_NODES {
         net.nodes_known = false;
@@ -404,7 +397,7 @@ fn validate_group(
             config: config.clone(),
             start: start
                 .value()
-                .filter(|_| net.plan.network.attach.is_none())
+                .filter(|_| net.plan.network_has(Capability::StartedByRun))
                 .unwrap_or(Start::Auto),
             resources: resources.clone(),
             signs_as: None,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use trialnet_chain::Chain;
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
+use trialnet_model::capability::NodeKind;
 use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
 
 use crate::diag::{Span, list};
@@ -33,6 +34,8 @@ pub(super) struct NetworkSummary {
     pub(super) variables: Option<Variables>,
     /// See [`Plan::first_context`].
     pub(super) first_context: Option<String>,
+    /// See [`Plan::default_node_kind`].
+    pub(super) node_kind: NodeKind,
     pub(super) attach: Option<Attach>,
     pub(super) has_ibc: bool,
     /// The names of the network's accounts.

@@ -87,7 +87,7 @@ impl<'a> Reporter<'a> {
 
     /// Rejects the `feature` at `at` unless the backend's own nodes meet `need`. For settings that precede the nodes.
     pub(crate) fn require_of_backend(&mut self, need: Need, feature: &str, at: &Span) -> Option<()> {
-        self.require_of_kind(NodeKind::of_backend(self.options.backend), &[need], feature, at)
+        self.require_of_kind(NodeKind::Own(self.options.backend), &[need], feature, at)
     }
 
     /// Rejects the `feature` at `at` unless nodes of this `kind` meet its `needs`. `feature` begins the message.
@@ -95,14 +95,12 @@ impl<'a> Reporter<'a> {
         let Err(unmet) = kind.check(needs) else {
             return Some(());
         };
-        let (label, other_backend) = match kind {
-            NodeKind::LocalProcess => ("not supported on the local backend", ", or pass `--backend kubernetes`"),
-            NodeKind::OwnPod => ("not supported on the kubernetes backend", ", or pass `--backend local`"),
-            NodeKind::DeployedPod => ("not supported with `deploy`", ""),
-            NodeKind::AttachedPod => ("not supported with `attach`", ""),
+        let label = format!("not supported {}", kind.describe());
+        let help = match kind.more_capable_backend() {
+            Some(other) => format!("{}, or pass `--backend {}`", unmet.need.alternative, other.as_str()),
+            None => unmet.need.alternative.to_owned(),
         };
-        let help = format!("{}{other_backend}", unmet.need.alternative);
-        self.reject(code::UNSUPPORTED, at, format!("{feature} {unmet}"), label, help)
+        self.reject(code::UNSUPPORTED, at, format!("{feature} {unmet}"), &label, help)
     }
 
     /// Records `problem` as a warning, which does not keep the scenario from running.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Invariants, Ms, Outcome, Timeouts};
+use trialnet_model::{Capability, Invariants, Ms, Outcome, Timeouts};
 
 use super::network::kubernetes::validate_observe;
 use super::phase_results::{CheckedNetwork, CheckedSettings};
@@ -93,7 +93,7 @@ fn validate_invariants(net: &CheckedNetwork, raw: Option<&At<raw::Invariants>>, 
     if let Some(key) = raw
         .assertions
         .key_span()
-        .filter(|_| invariants.assertions && net.plan.network.attach.is_some())
+        .filter(|_| invariants.assertions && !net.plan.network_has(Capability::StartedByRun))
     {
         let message = "trialnet does not start the processes of attached pods, so it cannot collect their assertions";
         out.report(

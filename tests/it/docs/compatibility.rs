@@ -3,12 +3,13 @@
 use std::fmt::Write as _;
 
 use itertools::Itertools as _;
+use trialnet_model::BackendKind;
 use trialnet_model::capability::{Need, NodeKind, need};
 use trialnet_scenario::fault_text;
 
 const KINDS: [(NodeKind, &str); 4] = [
-    (NodeKind::LocalProcess, "local process"),
-    (NodeKind::OwnPod, "trialnet's pod"),
+    (NodeKind::Own(BackendKind::Local), "local process"),
+    (NodeKind::Own(BackendKind::Kubernetes), "trialnet's pod"),
     (NodeKind::DeployedPod, "[`deploy`](../manifests.md)"),
     (NodeKind::AttachedPod, "[`attach`](../attach.md)"),
 ];

@@ -59,11 +59,11 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
         return None;
     }
     let arch = Platform::assume(Provider::Kind).arch;
-    let in_pod = backend == BackendKind::Kubernetes;
+    let in_container = backend.properties().runs_images;
     let binary = binary.as_deref().filter(|_| runs_host_binaries);
     let found = binary.map(|binary| find_program(binary, download.as_deref()));
     let (path, missing) = match found {
-        Some(Ok(path)) if in_pod && (is_foreign(&path, &arch) || image.is_some() && is_script(&path)) => {
+        Some(Ok(path)) if in_container && (is_foreign(&path, &arch) || image.is_some() && is_script(&path)) => {
             (None, format!("{} is not a Linux binary for {arch}", path.display()))
         }
         Some(Ok(path)) => (Some(path), String::new()),
@@ -72,7 +72,7 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
     };
     Some(match (path, image) {
         (Some(path), _) => Check::pass(name, path.to_string_lossy()),
-        _ if !in_pod => Check::fail(name, missing, hint),
+        _ if !in_container => Check::fail(name, missing, hint),
         (None, Some(image)) => Check::pass(
             name,
             format!("image {image}, which the cluster must have or be able to pull"),

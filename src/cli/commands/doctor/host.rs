@@ -2,14 +2,16 @@
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
 use trialnet_agent::registry::{self, GcReport};
+use trialnet_model::BackendKind;
 
-use super::{Backend, Check};
+use super::Check;
 
 /// The approximate number of open files that a local network of 100 nodes needs.
 const MIN_OPEN_FILES: rlim_t = 4096;
 
-pub(super) fn checks(backend: Backend) -> Vec<Check> {
-    let loopback = (backend == Backend::Local).then(check_loopback);
+pub(super) fn checks(backend: BackendKind) -> Vec<Check> {
+    // A container has a network of its own.
+    let loopback = (!backend.properties().runs_images).then(check_loopback);
     let others = [check_registry(), check_open_files(), check_leftovers()];
     loopback.into_iter().chain(others).collect()
 }

@@ -1,6 +1,6 @@
 //! Estimates whether a scenario's networks fit on this host. `docs/sizing.md` has the measurements behind it.
 
-use trialnet_model::{BackendKind, Plan, Provider, ScenarioPlan};
+use trialnet_model::{Capability, Plan, Provider, ScenarioPlan};
 
 /// The kubelet's default `maxPods` of 110, less the pods of Kubernetes itself.
 const PODS_PER_KUBE_NODE: usize = 100;
@@ -26,9 +26,9 @@ impl Host {
 /// Returns a warning for each resource that is likely to run short. A cluster is assumed to run on this host, unless
 /// the scenario says otherwise.
 pub(super) fn check(plan: &ScenarioPlan, host: Host) -> Vec<String> {
-    let in_pods = plan.backend() == BackendKind::Kubernetes;
+    let in_pods = plan.backend().has(Capability::Pod);
     let is_on_host = |plan: &&Plan| {
-        plan.network.attach.is_none() && !(in_pods && plan.kubernetes.provider == Some(Provider::Existing))
+        plan.network_has(Capability::StartedByRun) && !(in_pods && plan.kubernetes.provider == Some(Provider::Existing))
     };
     let (mut nodes, mut cpus, mut memory) = (0, 0.0, 0);
     for Plan { network, .. } in plan.networks().iter().filter(is_on_host) {
@@ -66,6 +66,8 @@ pub(super) fn check(plan: &ScenarioPlan, host: Host) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::BackendKind;
+
     use trialnet_model::ObserveFrom;
 
     use super::*;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rangemap::RangeInclusiveSet;
-use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{AuditRequest, Header, Query};
+use trialnet_model::{Capability, Invariant};
 
 use crate::check::CheckId;
 use crate::checks::agreement::conflicts::Conflicts;
@@ -68,11 +68,10 @@ pub(super) struct Audit {
 /// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
 /// that is the first height that a quorum was observed at.
 pub(super) fn first_height(view: &View) -> u64 {
-    let network = &view.run.plan().network;
-    let is_new =
-        network.attach.is_none() && !network.has_external_validators() && view.chain.lowest_header() == Some(1);
+    let plan = view.run.plan();
+    let is_new = plan.network_has(Capability::StartedByRun) && view.chain.lowest_header() == Some(1);
     let observed = if is_new { 1 } else { view.chain.first_quorum_height() };
-    network.initial_height.unwrap_or(observed).max(1)
+    plan.network.initial_height.unwrap_or(observed).max(1)
 }
 
 /// Returns the highest final height for which node `i` can serve `query` now. A block is stored before it is executed,

@@ -8,7 +8,7 @@ use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::data::{DataDirectory, SavedHashes};
-use trialnet_model::{Node, NodeName, Persistence, Plan};
+use trialnet_model::{Capability, Node, NodeName, Persistence, Plan};
 
 use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
@@ -82,7 +82,10 @@ fn to_absolute(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
 }
 
 fn has_own_volumes(plan: &Plan, at: &Span, out: &mut Reporter<'_>) -> bool {
-    let (message, help) = if plan.target_names().any(|name| plan.is_attached(name)) {
+    let (message, help) = if plan
+        .target_names()
+        .any(|name| !plan.node_has(name, Capability::Supervisor))
+    {
         (
             "`data` needs trialnet's supervisor, which your own pods do not have",
             "remove `data`",

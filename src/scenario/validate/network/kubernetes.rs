@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use trialnet_model::capability::{NodeKind, need};
+use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::labels;
 use trialnet_model::{
-    Action, Attach, AttachGroup, BackendKind, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName,
-    ObserveFrom, PullSecret, Resources,
+    Action, Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
+    PullSecret, Resources,
 };
 
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::validate::chain::query::{describe_query_needing_host, find_port};
+use crate::validate::needs::most_restricted_kind;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
@@ -22,6 +23,9 @@ use crate::validate::steps::timeline::Timeline;
 
 /// The largest network that is observed from the host by default.
 const MAX_OBSERVED_FROM_HOST: usize = 20;
+
+/// The needs of a feature that adds pods which connect to the nodes.
+const HELPER_POD_NEEDS: &[Need] = &[need::CLUSTER, need::STABLE_ADDRESSES];
 
 /// Validates `[backend.kubernetes]`.
 pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -> Kubernetes {
@@ -106,26 +110,17 @@ fn validate_link_faults(
     out: &mut Reporter<'_>,
 ) -> Option<LinkFaults> {
     let feature = format!("`link_faults = {}`", out.text(&method.at));
-    let network = network?;
-    let mut groups = network.groups.iter().flat_map(|groups| &groups.0);
-    if method.value == LinkFaults::Packets {
-        out.require_of_backend(need::PACKETS, &feature, &method.at)?;
-    } else if network.attach.is_some() {
-        out.require_of_kind(NodeKind::AttachedPod, &[need::PROXIES], &feature, &method.at)?;
-    } else if groups.any(|(_, group)| group.deploy.is_some()) {
-        out.require_of_kind(NodeKind::DeployedPod, &[need::PROXIES], &feature, &method.at)?;
+    let kind = most_restricted_kind(network?, out);
+    match method.value {
+        LinkFaults::Packets => out.require_of_backend(need::PACKETS, &feature, &method.at)?,
+        LinkFaults::Proxies => out.require_of_kind(kind, &[need::PROXIES], &feature, &method.at)?,
     }
     Some(method.value)
 }
 
 /// Rejects a `feature` that adds pods which connect to the nodes, unless the network can have them.
 fn require_helper_pods(net: &CheckedNetwork, feature: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    out.require_of_kind(
-        net.plan.default_node_kind(),
-        &[need::CLUSTER, need::STABLE_ADDRESSES],
-        feature,
-        at,
-    )
+    out.require_of_kind(net.plan.default_node_kind(), HELPER_POD_NEEDS, feature, at)
 }
 
 /// Validates `[observe]`, and returns where the observer runs.
@@ -150,9 +145,9 @@ fn prefers_cluster_observer(net: &CheckedNetwork) -> bool {
     let plan = &net.plan;
     // The agent may lack the chains of a test binary.
     !trialnet_chain::Registry::has_own_chains()
-        && plan.backend == BackendKind::Kubernetes
+        && plan.backend.properties().forwards_ports
         && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
-        && plan.network.attach.is_none()
+        && plan.default_node_kind().check(HELPER_POD_NEEDS).is_ok()
         && plan.kubernetes.contexts.is_empty()
         && describe_query_needing_host(net).is_none()
 }

@@ -3,9 +3,9 @@
 use trialnet_chain::builtin::ethereum;
 use trialnet_chain::template::Variables;
 use trialnet_chain::{Chain, describe_accounts, import_genesis_template};
-use trialnet_model::Node;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
+use trialnet_model::{Capability, Node};
 
 use super::versions::{check_combined_config, check_config};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
@@ -195,11 +195,11 @@ fn validate_process_settings(
         return ProcessSettings::default();
     }
     for (name, value) in keys.env.iter().flat_map(|env| &env.0) {
-        let is_deployed = |node: &Node| applies(node) && net.plan.is_attached(&node.name);
+        let has_user_spec = |node: &Node| applies(node) && !net.plan.node_has(&node.name, Capability::KnownSpec);
         if trialnet_model::plan::secrets::referenced_variables(value)
             .next()
             .is_some()
-            && net.plan.network.nodes.iter().any(is_deployed)
+            && net.plan.network.nodes.iter().any(has_user_spec)
         {
             let message = "a secret cannot be passed to pods that your own manifests create";
             let help = "refer to a Secret in the manifests, and set this variable only on the other groups";

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::service::Service;
-use trialnet_model::{NodeName, ObjectPatch, PatchKind, Plan, ScenarioPlan, containers};
+use trialnet_model::{Capability, NodeName, ObjectPatch, PatchKind, Plan, ScenarioPlan, containers};
 
 use crate::diag::{Problem, Span, did_you_mean};
 use crate::raw::{self, At, OptionalKey as _};
@@ -96,7 +96,7 @@ fn list_members(network: &Plan) -> impl Iterator<Item = (&str, &NodeName)> {
         .nodes
         .iter()
         .map(|node| (node.group.as_str(), &node.name));
-    let own = nodes.filter(|(_, node)| network.network.attach.is_none() && !network.kubernetes.is_deployed(node));
+    let own = nodes.filter(|(_, node)| network.node_has(node, Capability::KnownSpec));
     own.chain(
         network
             .services

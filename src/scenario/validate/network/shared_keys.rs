@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{NodeName, Role};
+use trialnet_model::{Capability, NodeName, Role};
 
 use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::validate::phase_results::CheckedNetwork;
@@ -34,7 +34,8 @@ fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter
     let validator = group.signs_for.as_ref()?;
     let index = resolve_node(net, validator, out)?;
     let network = &net.plan.network;
-    let has_own_setup = network.definition.is_some() || network.attach.is_some() || group.deploy.is_some();
+    let has_own_setup =
+        network.definition.is_some() || !net.plan.network_has(Capability::GeneratedFiles) || group.deploy.is_some();
     let has_signer_port = net
         .chain?
         .layout(network)

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use trialnet_chain::rpc::prometheus::METRICS;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::plan::sent::Preparation;
-use trialnet_model::{Action, Node};
+use trialnet_model::{Action, Capability, Node};
 
 use super::twins::{add_twins, chaos_twin_validators, link_twins, require_key_files, twin_candidates};
 use super::versions::add_version;
@@ -96,7 +96,7 @@ fn select_capable_nodes(
 
 /// Adds the nodes that the scenario's faults start. Their addresses and links must exist before the first step.
 pub(super) fn prepare_twins(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
-    if !net.nodes_known || net.plan.network.attach.is_some() {
+    if !net.nodes_known || !net.plan.network_has(Capability::Supervisor) {
         return;
     }
     let steps = raw.steps.iter().flat_map(|steps| steps.iter());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_chain::{Chain, PathError, Registry};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{BackendKind, Version};
+use trialnet_model::{Capability, Version};
 
 use crate::diag::{did_you_mean, list, nearest};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
@@ -39,9 +39,9 @@ pub(super) fn validate_versions(
         // A key with a parse error must not also be reported as missing.
         let unread = |key: &str| version.present.has(key).then(String::new);
         let text = |key: &str, own: Option<String>, known: Option<String>| own.or(known).or_else(|| unread(key));
-        // The file overrides the chain's defaults. On Kubernetes, a version is either an image or a binary: the
+        // The file overrides the chain's defaults. Where images run, a version is either an image or a binary: the
         // file's image takes precedence over any binary, and the file's binary over the chain's default image.
-        let images = out.options.backend == BackendKind::Kubernetes;
+        let images = out.options.backend.properties().runs_images;
         let has_binary = own.binary.is_some();
         let has_image = own.image.is_some();
         let components = version.components.iter().flat_map(|components| &components.value.0);
@@ -118,19 +118,20 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
     if !chain.info().needs_binary || binary.is_some() {
         return;
     }
-    if out.options.backend == BackendKind::Local {
+    let backend = out.options.backend.properties();
+    if !backend.runs_images {
         let message = format!("version \"{name}\" has no binary");
         let help = match image {
             Some(_) => crate::validate::component::IMAGE_ONLY_HELP.to_owned(),
             None => format!("add `binary = \"…\"` to [versions.\"{name}\"], with a name on PATH or a path"),
         };
-        let label = "the local backend requires a binary";
+        let label = &format!("the {} backend requires a binary", backend.title);
         out.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
-    } else if out.options.backend == BackendKind::Kubernetes && image.is_none() && net.plan.network.attach.is_none() {
+    } else if image.is_none() && net.plan.network_has(Capability::StartedByRun) {
         let message = format!("version \"{name}\" has no image or binary");
         let help =
             format!("add `image = \"…\"` to [versions.\"{name}\"], or `binary = \"…\"` to build an image from it");
-        let label = "the Kubernetes backend requires an image";
+        let label = &format!("the {} backend requires an image", backend.title);
         out.report(code::UNKNOWN_VERSION, &name.at, message, label, help);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, Plan, Step, Timeouts};
+use trialnet_model::{Action, Capability, Ms, Plan, Step, Timeouts};
 
 use super::timeline::Timeline;
 use crate::diag::{Problem, Span};
@@ -146,7 +146,7 @@ impl StepContext<'_> {
         let all = &self.net.networks.all;
         let primary = all
             .iter()
-            .find(|network| network.attach.is_none())
+            .find(|network| network.node_kind.has(Capability::OwnNamespace))
             .and_then(|first| first.first_context.as_deref());
         let context_of = |index: usize| self.plan.kubernetes.context_of(&self.plan.network.nodes[index].name);
         let count_errors = |variables| {

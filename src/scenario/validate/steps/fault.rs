@@ -7,8 +7,8 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::effects::linked_nodes;
 use trialnet_model::{
-    Action, Disruption, Fault, FaultDuration, Impact, Impairment, Keys, KubeNodeAction, LinkSet, NodeName, OnRestart,
-    Outage, Persistence, Targets, VolumeCondition,
+    Action, Capability, Disruption, Fault, FaultDuration, Impact, Impairment, Keys, KubeNodeAction, LinkSet, NodeName,
+    OnRestart, Outage, Persistence, Targets, VolumeCondition,
 };
 
 use super::context::StepContext;
@@ -320,12 +320,12 @@ fn blocked_eviction(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
         let help = format!("remove either `{key}` or `expect_blocked`");
         out.report(code, at, message, "no effect", help);
     }
-    if step.net.plan.has_validators_in_several_clusters() && !step.net.plan.has_attached_nodes() {
+    if step.net.plan.has_validators_in_several_clusters() && step.net.plan.all_nodes_have(Capability::KnownSpec) {
         let message = "no eviction is blocked: a PodDisruptionBudget cannot count the validators of other clusters";
         let help = "remove `expect_blocked`, or run all validators in one cluster";
         return out.reject(code, step.span(), message, "has `expect_blocked`", help);
     }
-    let is_own = |node: &NodeName| !step.net.plan.is_attached(node);
+    let is_own = |node: &NodeName| step.net.plan.node_has(node, Capability::KnownSpec);
     if step.net.plan.kubernetes.omits_disruption_budget && fault.targets.nodes().iter().any(is_own) {
         let message = "no eviction is blocked: `disruption_budget` is false";
         let help = "remove `expect_blocked` or `disruption_budget`";

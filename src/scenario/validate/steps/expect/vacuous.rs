@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::{Bounds, Condition, Expect, NodeName, Window};
+use trialnet_model::{Bounds, Capability, Condition, Expect, NodeName, Window};
 
 use crate::diag::list;
 use crate::validate::phase_results::CheckedNetwork;
@@ -16,7 +16,7 @@ pub(super) fn detect_impossible(
     timeline: &Timeline,
     expect: &Expect,
 ) -> Option<(String, String)> {
-    if !ctx.net.nodes_known || ctx.plan.network.attach.is_some() {
+    if !ctx.net.nodes_known || !ctx.plan.network_has(Capability::GeneratedFiles) {
         return None;
     }
     // Later steps can also affect the result.
@@ -51,7 +51,7 @@ pub(super) fn detect_impossible(
 
 /// Returns a message and help text if the expectation can never fail, and so checks nothing.
 pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(String, String)> {
-    if !net.nodes_known || net.plan.network.attach.is_some() {
+    if !net.nodes_known || !net.plan.network_has(Capability::GeneratedFiles) {
         return None;
     }
     let first = net.plan.network.initial_height.unwrap_or(1);
