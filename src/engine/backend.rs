@@ -27,9 +27,10 @@ use trialnet_model::kubernetes::objects::{Change, ComponentImage};
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
-use trialnet_model::{AgentRequirements, Ms, NodeName, Outage, Removal, Stress};
+use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, Stress};
 
-/// Creates and removes nodes. The engine calls the methods in the order in which they are listed.
+/// Creates and removes nodes. The engine calls the methods in the order in which they are listed. Only `reserve`,
+/// `run_job`, `apply` and `destroy` are required.
 #[async_trait]
 pub trait Deployer: Send + Sync {
     /// Checks that the environment for the nodes, such as a Kubernetes cluster, exists. Creates it if requested, which
@@ -55,31 +56,10 @@ pub trait Deployer: Send + Sync {
         Ok(())
     }
 
-    /// Returns the backend whose namespace, images and objects a deployed group uses; `None` for this one.
-    fn of_group(&self, _group: &str) -> Option<&dyn Deployer> {
+    /// Returns the Kubernetes namespace of a deployed `group`, by default that of the primary cluster; `None` if the
+    /// backend cannot create the user's objects.
+    fn namespace_of(&self, _group: Option<&str>) -> Option<&dyn Namespace> {
         None
-    }
-
-    /// Returns the name of the Kubernetes namespace of the nodes; empty if they are in none.
-    #[expect(clippy::unnecessary_literal_bound, reason = "other backends return a field")]
-    fn namespace(&self) -> &str {
-        ""
-    }
-
-    /// Builds the images that these specs need, for use in the user's own objects. Returns the image of each component
-    /// of each spec, by component name.
-    async fn prepare_images(&self, _specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
-        Err(unsupported("build images"))
-    }
-
-    /// Checks that the cluster knows the kinds of a rendered change's objects, and that they belong in the namespace.
-    async fn check_objects(&self, _change: &Change) -> Result<(), InfraError> {
-        Ok(())
-    }
-
-    /// Makes `apply` perform a rendered change that creates the objects of a deployed group.
-    async fn add_objects(&self, _change: &Change) -> Result<(), InfraError> {
-        Err(unsupported("create Kubernetes objects"))
     }
 
     /// Makes `apply` also deploy an observer (RPC poller) next to the nodes, and returns a way to connect to it once it
@@ -92,14 +72,9 @@ pub trait Deployer: Send + Sync {
     /// `started = true`, without waiting for them to respond. After an error, `destroy` removes what was started.
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError>;
 
-    /// Deploys the node agents, if the backend has them, for a fault that is sent during the run. Checks that they
-    /// support the required operations.
-    async fn prepare_agents(&self, _requirements: AgentRequirements) -> Result<(), InfraError> {
-        Ok(())
-    }
-
-    /// Checks, for a step that is sent during the run, that cluster nodes and the API server can be made to fail.
-    async fn check_outages(&self) -> Result<(), InfraError> {
+    /// Prepares for the last step of `plan`, which was sent during the run, and checks that the backend can inject its
+    /// faults. `apply` has done so for the steps of the `initial` plan.
+    async fn prepare_sent_step(&self, _initial: &Plan, _plan: &Plan) -> Result<(), InfraError> {
         Ok(())
     }
 
@@ -124,6 +99,23 @@ pub trait Deployer: Send + Sync {
     /// unless `keep_homes` is set. Idempotent and safe at any time, even before `apply`. Returns a description of each
     /// leftover.
     async fn destroy(&self, teardown: Teardown) -> Vec<String>;
+}
+
+/// Prepares a Kubernetes namespace for the user's own objects, before [`Deployer::apply`] or for a step.
+#[async_trait]
+pub trait Namespace: Send + Sync {
+    /// Returns the name of the namespace.
+    fn name(&self) -> &str;
+
+    /// Builds the images that these specs need, for use in the user's own objects. Returns the image of each component
+    /// of each spec, by component name.
+    async fn prepare_images(&self, specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError>;
+
+    /// Checks that the cluster knows the kinds of a rendered change's objects, and that they belong in the namespace.
+    async fn check_objects(&self, change: &Change) -> Result<(), InfraError>;
+
+    /// Makes [`Deployer::apply`] perform a rendered change that creates the objects of a deployed group.
+    fn add_objects(&self, change: Change);
 }
 
 /// The options of [`Deployer::destroy`].

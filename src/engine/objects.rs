@@ -11,7 +11,7 @@ use trialnet_model::kubernetes::objects::{Change, GroupState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Plan, Step};
 
-use crate::backend::Deployer;
+use crate::backend::{Deployer, Namespace, unsupported};
 
 /// The values of the variables that only the templates of objects have.
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl ObjectVariables {
         outputs: &JobOutputs,
     ) -> Result<Self, InfraError> {
         let this = Self {
-            namespace: deployer.namespace().to_owned(),
+            namespace: deployer.namespace_of(None).map_or("", Namespace::name).to_owned(),
             groups: Mutex::default(),
         };
         let deployed = &plan.kubernetes.deployed;
@@ -49,13 +49,13 @@ impl ObjectVariables {
         this.add_states(states, plan, chain, deployer, addresses, outputs)
             .await?;
         for group in deployed {
-            let deployer = deployer.of_group(&group.name).unwrap_or(deployer);
+            let namespace = require_namespace(deployer, &group.name)?;
             let variables = this.add_variables(shared.clone(), Some(&plan.initial_state(group)));
             for change in &group.changes {
                 let failure = format!("cannot render the objects of the group {}", group.name);
                 let change = variables.render_change(change).context(InfraCode::Render, failure)?;
-                deployer.check_objects(&change).await?;
-                deployer.add_objects(&change).await?;
+                namespace.check_objects(&change).await?;
+                namespace.add_objects(change);
             }
         }
         this.check_steps(&plan.steps, deployer, &shared).await?;
@@ -73,7 +73,7 @@ impl ObjectVariables {
         outputs: &JobOutputs,
     ) -> Result<(), InfraError> {
         for (name, states) in states.into_iter().into_group_map_by(|state| state.name.clone()) {
-            let deployer = deployer.of_group(&name).unwrap_or(deployer);
+            let namespace = require_namespace(deployer, &name)?;
             let mut groups = Vec::new();
             let mut specs = Vec::new();
             for state in states {
@@ -83,11 +83,11 @@ impl ObjectVariables {
                 specs.extend(rendered.specs.first().cloned());
                 groups.push(PreparedGroup {
                     state,
-                    namespace: deployer.namespace().to_owned(),
+                    namespace: namespace.name().to_owned(),
                     rendered,
                 });
             }
-            for (group, images) in groups.iter_mut().zip(deployer.prepare_images(&specs).await?) {
+            for (group, images) in groups.iter_mut().zip(namespace.prepare_images(&specs).await?) {
                 group.rendered.images = images;
             }
             lock(&self.groups).extend(groups);
@@ -119,8 +119,9 @@ impl ObjectVariables {
             let Ok(change) = self.add_variables(shared.clone(), state).render_change(&change) else {
                 continue;
             };
-            let deployer = group.and_then(|group| deployer.of_group(group)).unwrap_or(deployer);
-            deployer.check_objects(&change).await?;
+            if let Some(namespace) = deployer.namespace_of(group.map(String::as_str)) {
+                namespace.check_objects(&change).await?;
+            }
         }
         Ok(())
     }
@@ -134,4 +135,8 @@ impl ObjectVariables {
             None => variables.with("namespace", &self.namespace.as_str().into()),
         }
     }
+}
+
+fn require_namespace<'a>(deployer: &'a dyn Deployer, group: &str) -> Result<&'a dyn Namespace, InfraError> {
+    (deployer.namespace_of(Some(group))).ok_or_else(|| unsupported("create Kubernetes objects"))
 }

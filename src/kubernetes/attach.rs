@@ -1,10 +1,13 @@
 //! Attach mode: existing pods are the nodes of a run. Trialnet watches them, connects to them and injects faults, but
 //! never modifies their objects.
 //!
-//! Nothing is created, labeled or annotated, so nothing has to be restored. When a fault deletes a pod, its controller
-//! recreates it under the same name (a StatefulSet) or a new one (a Deployment); [`PodBindings`] tracks each node from
-//! pod to pod. The pods have no supervisor. Instead, the node agents cut links and pause or kill processes, under
-//! leases that the kernel enforces, and run probes from inside the pods.
+//! The pods are followed like those of a group with `deploy`, whose objects exist already: each selector is a
+//! [`PodGroup`] of the pod watch, and [`AttachedNetwork`] acts on its nodes. The pods have no supervisor. Instead, the
+//! node agents cut links and pause or kill processes, under leases that the kernel enforces, and run probes from inside
+//! the pods.
+//!
+//! Nothing is created, labeled or annotated, so nothing has to be restored. That is why this is a [`Deployer`] of its
+//! own: it has a lease and a reaper only for the node agents that it deploys, and never for the user's namespace.
 
 mod containers;
 mod network;
@@ -23,14 +26,13 @@ use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait, unsuppo
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Port};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_model::kubernetes::labels;
 use trialnet_model::record::Record;
-use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName};
+use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName, Plan};
 
 pub(crate) use self::network::AttachedNetwork;
 use crate::api::access::{self, Need};
 use crate::api::watch::bindings::natural_key;
-use crate::api::watch::{self, NamespaceView, Pod, PodBindings, PodWatcher};
+use crate::api::watch::{NamespaceView, Pod, PodGroup, PodWatcher};
 use crate::api::{Api, Cause};
 use crate::faults::agents::NodeAgents;
 use crate::lifecycle::node_agents::{self, Source};
@@ -52,17 +54,16 @@ pub struct Attached {
     connectivity: tokio::sync::OnceCell<()>,
 }
 
-/// The result of [`Deployer::reserve`]: which existing pod runs each node, and how to reach it.
+/// The result of [`Deployer::reserve`].
 struct Discovered {
     api: Api,
-    bindings: PodBindings,
     addresses: Addresses,
     sample_links: Vec<LinkId>,
 }
 
 impl Attached {
     /// Creates a backend for one run on the pods that `attach` selects. Container starts, exits and pod errors are sent
-    /// to `records`. Pods are not listed before [`Deployer::reserve`].
+    /// to `records`. The cluster is not contacted before [`Deployer::reserve`].
     #[must_use]
     pub fn new(options: KubernetesOptions, attach: Attach, records: mpsc::UnboundedSender<Record>) -> Self {
         Self {
@@ -103,6 +104,28 @@ impl Attached {
             Err(failure) if failure.cause != Cause::Forbidden => Err(failure.into()),
             _ => Ok(api),
         }
+    }
+
+    /// Connects to the node agents, and checks that they meet the `requirements`.
+    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
+        let (found, pods) = self
+            .discovered
+            .get()
+            .zip(self.run.pods())
+            .expect("`apply` has found the pods");
+        let agents = self
+            .run
+            .agents
+            .get_or_connect(Box::pin(self.connect_to_agents(pods)))
+            .await?;
+        agents.wait_until_ready(requirements, self.run.options.start).await?;
+        if requirements.packets {
+            // Later, a fault may have cut the links.
+            self.connectivity
+                .get_or_try_init(|| self.check_connectivity(agents, &found.sample_links))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Finds or deploys the node agents, which inject faults into the attached pods. To deploy them, the run creates
@@ -146,9 +169,7 @@ impl Deployer for Attached {
 
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let api = self.connect().await?;
-        let pods = api.list(Some(&self.attach.namespace), &self.attach.selector).await?;
-        let pods = (pods.into_iter().map(|pod| watch::convert_pod(pod, None))).filter(Pod::is_live);
-        let nodes = requests.iter().map(|request| request.node.clone()).collect_vec();
+        let nodes = requests.iter().map(|request| request.node.clone());
         let number = |port: &Port| {
             let rpc = self.attach.rpc_port.filter(|_| port.name == RPC);
             let given = self.attach.ports.get(&*port.name).copied();
@@ -166,10 +187,9 @@ impl Deployer for Attached {
             volumes: BTreeMap::new(),
         };
         let discovered = Discovered {
-            bindings: bind_pods(&api, &self.attach, &nodes, &pods.collect_vec())?,
             api,
             addresses: Addresses {
-                nodes: nodes.into_iter().zip(requests.iter().map(of_node)).collect(),
+                nodes: nodes.zip(requests.iter().map(of_node)).collect(),
                 ..Addresses::default()
             },
             sample_links: links.iter().take(SAMPLE_LINKS).cloned().collect(),
@@ -183,22 +203,9 @@ impl Deployer for Attached {
 
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         let found = self.discovered.get().expect("`reserve` has succeeded");
-        let Attach {
-            namespace, selector, ..
-        } = &self.attach;
-        let view = NamespaceView {
-            bindings: Some(found.bindings.clone()),
-            ..NamespaceView::of(RunScope::whole(namespace))
-        };
-        let watcher = PodWatcher::spawn_from(&found.api, view, Some(selector));
+        let nodes = specs.iter().map(|spec| spec.name.clone()).collect();
+        let watcher = watch_pods(&found.api, &self.attach, nodes).await?;
         let pods = self.run.track(&found.api, watcher, found.addresses.clone())?;
-        let synced = pods
-            .watcher
-            .wait_until(SYNC_TIMEOUT, |view| view.synced.then_some(()).ok_or("no response"));
-        (synced.await).context(
-            InfraCode::ClusterUnreachable,
-            format!("cannot list the pods of {namespace}"),
-        )?;
         let options = &self.run.options;
         if options.agent_requirements.any() {
             self.prepare_agents(options.agent_requirements).await?;
@@ -209,29 +216,17 @@ impl Deployer for Attached {
             specs,
             options.persistence,
         ));
+        let objects = UserObjects::new(&found.api, RunScope::whole(&self.attach.namespace));
         Ok(NodeOps {
-            objects: Some(Arc::new(UserObjects::new(&found.api, RunScope::whole(namespace)))),
+            objects: Some(Arc::new(objects)),
             ..network.start()
         })
     }
 
-    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
-        let (found, pods) = self
-            .discovered
-            .get()
-            .zip(self.run.pods())
-            .expect("`apply` has found the pods");
-        let agents = self
-            .run
-            .agents
-            .get_or_connect(Box::pin(self.connect_to_agents(pods)))
-            .await?;
-        agents.wait_until_ready(requirements, self.run.options.start).await?;
-        if requirements.packets {
-            // Later, a fault may have cut the links.
-            self.connectivity
-                .get_or_try_init(|| self.check_connectivity(agents, &found.sample_links))
-                .await?;
+    async fn prepare_sent_step(&self, initial: &Plan, plan: &Plan) -> Result<(), InfraError> {
+        let requirements = plan.agent_requirements();
+        if requirements != initial.agent_requirements() {
+            self.prepare_agents(requirements).await?;
         }
         Ok(())
     }
@@ -250,30 +245,36 @@ impl Deployer for Attached {
     }
 }
 
-/// Assigns existing `pods` to `nodes` by the selectors in `attach`. Fails unless each node gets exactly one pod.
-fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Result<PodBindings, InfraError> {
-    let all = [AttachGroup {
-        selector: String::new(),
-        nodes: nodes.to_vec(),
-    }];
-    let parts = if attach.parts.is_empty() {
-        &all[..]
-    } else {
-        &attach.parts
+/// Starts following the pods that `attach` selects. Fails unless each of the `nodes` has exactly one pod.
+async fn watch_pods(api: &Api, attach: &Attach, nodes: Vec<NodeName>) -> Result<PodWatcher, InfraError> {
+    let mut parts = attach.parts.clone();
+    if parts.is_empty() {
+        let selector = String::new();
+        parts.push(AttachGroup { selector, nodes });
+    }
+    let view = NamespaceView {
+        is_attached: true,
+        ..NamespaceView::of(RunScope::whole(&attach.namespace))
     };
-    let mut bindings = Vec::new();
-    let mut taken: BTreeMap<String, &str> = BTreeMap::new();
-    for AttachGroup { selector, nodes } in parts {
-        // The selector was validated when the scenario was loaded.
-        let parsed = labels::parse(selector).context(InfraCode::AttachPods, "invalid label selector in `attach`")?;
-        let mut own = pods
-            .iter()
-            .filter(|pod| parsed.matches(&pod.labels))
-            .cloned()
-            .collect_vec();
+    let watcher = PodWatcher::spawn_from(api, view, Some(&attach.selector));
+    for AttachGroup { selector, nodes } in &parts {
+        watcher.add_group(PodGroup::new(selector, nodes, nodes.len())?);
+    }
+    let synced = watcher.wait_until(SYNC_TIMEOUT, |view| view.synced.then_some(()).ok_or("no response"));
+    let failure = format!("cannot list the pods of {}", attach.namespace);
+    synced.await.context(InfraCode::ClusterUnreachable, failure)?;
+    watcher.with_view(|view| check_groups(api, attach, &parts, view))?;
+    Ok(watcher)
+}
+
+/// Checks that each group in `view` has as many pods as nodes, and shares none. `parts` has the groups' selectors.
+fn check_groups(api: &Api, attach: &Attach, parts: &[AttachGroup], view: &NamespaceView) -> Result<(), InfraError> {
+    let mut taken = BTreeMap::new();
+    for (AttachGroup { selector, nodes }, group) in parts.iter().zip(&view.groups) {
+        let mut own = view.pods_in(group).collect_vec();
         own.sort_by_cached_key(|pod| natural_key(&pod.name));
         for Pod { name, .. } in &own {
-            if let Some(other) = taken.insert(name.clone(), selector) {
+            if let Some(other) = taken.insert(name, selector) {
                 let message = format!("the pod {name} matches the selectors of two groups: {other} and {selector}");
                 return Err(InfraError::new(InfraCode::AttachPods, message).with_help("let only one selector match it"));
             }
@@ -281,13 +282,12 @@ fn bind_pods(api: &Api, attach: &Attach, nodes: &[NodeName], pods: &[Pod]) -> Re
         if own.len() != nodes.len() {
             return Err(count_mismatch(api, attach, selector, nodes.len(), &own));
         }
-        bindings.extend(PodBindings::new(nodes, &parsed, own).0);
     }
-    Ok(PodBindings(bindings))
+    Ok(())
 }
 
 /// Builds the error for a selector that matches more or fewer `pods` than the `needed` number of nodes.
-fn count_mismatch(api: &Api, attach: &Attach, selector: &str, needed: usize, pods: &[Pod]) -> InfraError {
+fn count_mismatch(api: &Api, attach: &Attach, selector: &str, needed: usize, pods: &[&Pod]) -> InfraError {
     const MAX_NAMES: usize = 20;
     let parts = [&attach.selector, selector].into_iter();
     let (namespace, selector) = (
@@ -313,7 +313,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_group_binds_its_own_pods() {
-        let labelled = |name: &str, role: &str| watch::Pod {
+        let labelled = |name: &str, role: &str| Pod {
             labels: BTreeMap::from([("role".to_owned(), role.to_owned())]),
             ..pod(name, name, role)
         };
@@ -321,17 +321,28 @@ mod tests {
             selector: selector.to_owned(),
             nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
         };
-        let attach = |parts| Attach {
+        let attach = Attach {
             namespace: "chain".to_owned(),
             selector: String::new(),
             rpc_port: None,
             ports: [].into(),
-            parts,
+            parts: Vec::new(),
         };
         let (client, _) = crate::mock::server(|request| panic!("unexpected request for {}", request.path));
         let api = Api::new(client);
         let pods = [labelled("a", "full"), labelled("b", "validator"), labelled("c", "none")];
-        let bind = |parts| bind_pods(&api, &attach(parts), &[], &pods);
+        let bind = |parts: Vec<AttachGroup>| {
+            let group = |part: &AttachGroup| PodGroup::new(&part.selector, &part.nodes, part.nodes.len()).unwrap();
+            let mut view = NamespaceView {
+                is_attached: true,
+                synced: true,
+                pods: view(pods.to_vec()),
+                groups: parts.iter().map(group).collect(),
+                ..NamespaceView::default()
+            };
+            view.assign_group_pods();
+            check_groups(&api, &attach, &parts, &view).map(|()| view.bindings)
+        };
         let mut good = bind(vec![part("role=validator", &["v-0"]), part("role=full", &["f-0"])]).unwrap();
         assert_eq!(bound_uids(&good), [("v-0", "b"), ("f-0", "a")]);
         // A pod of another group never replaces a deleted pod.

@@ -12,15 +12,14 @@ use futures::future::{join_all, try_join_all};
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
 use trialnet_chain::rpc::endpoint::Dialer;
-use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
+use trialnet_engine::backend::{Deployer, Namespace, NodeOps, Observer, Teardown, async_trait};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_model::kubernetes::objects::Change;
 use trialnet_model::kubernetes::placement::Placement;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, AgentRequirements, NodeName, NodePorts, Plan, ScenarioPlan};
+use trialnet_model::{Action, NodeName, NodePorts, Plan, ScenarioPlan};
 
 use crate::attach::Attached;
 use crate::lifecycle::kube_nodes::KubeNodeDemand;
@@ -241,16 +240,9 @@ impl Deployer for Clusters {
         Ok(())
     }
 
-    fn namespace(&self) -> &str {
-        self.members[0].backend.namespace()
-    }
-
-    fn of_group(&self, group: &str) -> Option<&dyn Deployer> {
-        Some(&self.members[*self.groups.get(group)?].backend)
-    }
-
-    async fn check_objects(&self, change: &Change) -> Result<(), InfraError> {
-        self.members[0].backend.check_objects(change).await
+    fn namespace_of(&self, group: Option<&str>) -> Option<&dyn Namespace> {
+        let index = group.and_then(|group| self.groups.get(group));
+        Some(&self.members[index.copied().unwrap_or(0)].backend)
     }
 
     fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
@@ -278,14 +270,9 @@ impl Deployer for Clusters {
         ))
     }
 
-    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
-        self.on_each(|_, cluster| cluster.prepare_agents(requirements))
-            .await
-            .map(drop)
-    }
-
-    async fn check_outages(&self) -> Result<(), InfraError> {
-        self.on_each(|_, cluster| cluster.check_outages()).await.map(drop)
+    async fn prepare_sent_step(&self, initial: &Plan, plan: &Plan) -> Result<(), InfraError> {
+        let prepared = self.on_each(|_, cluster| cluster.prepare_sent_step(initial, plan));
+        prepared.await.map(drop)
     }
 
     fn pending_reason(&self) -> String {

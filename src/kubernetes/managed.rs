@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_chain::rpc::endpoint::{ByteStream, Dialer};
-use trialnet_engine::backend::{Deployer, NodeOps, Observer, Teardown, async_trait};
+use trialnet_engine::backend::{Deployer, Namespace, NodeOps, Observer, Teardown, async_trait};
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
@@ -33,7 +33,7 @@ use trialnet_model::kubernetes::objects::{Change, ComponentImage};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, Isolation, Ms};
+use trialnet_model::{Isolation, Ms, Plan};
 
 use self::job::Jobs;
 use self::network::Network;
@@ -92,6 +92,12 @@ impl Kubernetes {
             deployment: OnceLock::new(),
             connections: Mutex::default(),
         }))
+    }
+
+    /// Returns the name of the nodes' namespace.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        &self.0.run.scope.namespace
     }
 
     async fn environment(&self) -> Result<&Arc<Environment>, InfraError> {
@@ -163,32 +169,8 @@ impl Deployer for Kubernetes {
         Ok(())
     }
 
-    fn namespace(&self) -> &str {
-        &self.0.run.scope.namespace
-    }
-
-    async fn prepare_images(&self, specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
-        let (options, images) = self.environment().await?.object_options(&[], specs).await?;
-        let of_spec = |(spec, images): (&NodeSpec, ComponentImages)| {
-            let of_component = |component: &Component| {
-                let own = images.get(&(spec.name.clone(), component.name.clone()));
-                let Image { name, program, .. } = own.unwrap_or(&options.own_image).clone();
-                let program = program.unwrap_or_else(|| AGENT_PATH.to_owned());
-                (component.name.clone(), ComponentImage { image: name, program })
-            };
-            spec.components.iter().map(of_component).collect()
-        };
-        Ok(specs.iter().zip(images).map(of_spec).collect())
-    }
-
-    async fn check_objects(&self, change: &Change) -> Result<(), InfraError> {
-        let env = self.environment().await?;
-        env.user_objects.check(env, change).await
-    }
-
-    async fn add_objects(&self, change: &Change) -> Result<(), InfraError> {
-        lock(&self.0.blueprint).changes.push(change.clone());
-        Ok(())
+    fn namespace_of(&self, _group: Option<&str>) -> Option<&dyn Namespace> {
+        Some(self)
     }
 
     fn add_observer(&self, observer: &Observer) -> Result<Dialer, InfraError> {
@@ -281,18 +263,19 @@ impl Deployer for Kubernetes {
         Ok(groups::add_to(ops, env, attached))
     }
 
-    async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
-        let run = &self.0.run;
-        let (deployment, pods) = self.0.deployment.get().zip(run.pods()).expect("`apply` has succeeded");
-        let env = &deployment.env;
-        let agents = run.agents.get_or_connect(env.connect_to_agents(pods)).await?;
-        agents.wait_until_ready(requirements, env.options.start).await
-    }
-
-    async fn check_outages(&self) -> Result<(), InfraError> {
-        let env = self.environment().await?;
-        check_outage_supported(&env.cluster)?;
-        access::require(&env.api, Need::KubeNodes, &env.options.features).await
+    async fn prepare_sent_step(&self, initial: &Plan, plan: &Plan) -> Result<(), InfraError> {
+        let (run, env) = (&self.0.run, self.environment().await?);
+        let requirements = plan.agent_requirements();
+        if requirements != initial.agent_requirements() {
+            let pods = run.pods().expect("`apply` has succeeded");
+            let agents = run.agents.get_or_connect(env.connect_to_agents(pods)).await?;
+            agents.wait_until_ready(requirements, env.options.start).await?;
+        }
+        if plan.has_cluster_outage() && !initial.has_cluster_outage() {
+            check_outage_supported(&env.cluster)?;
+            access::require(&env.api, Need::KubeNodes, &env.options.features).await?;
+        }
+        Ok(())
     }
 
     fn pending_reason(&self) -> String {
@@ -340,5 +323,35 @@ impl Deployer for Kubernetes {
         let left = run.remove().await;
         pods.close().await;
         left
+    }
+}
+
+#[async_trait]
+impl Namespace for Kubernetes {
+    fn name(&self) -> &str {
+        self.namespace()
+    }
+
+    async fn prepare_images(&self, specs: &[NodeSpec]) -> Result<Vec<BTreeMap<String, ComponentImage>>, InfraError> {
+        let (options, images) = self.environment().await?.object_options(&[], specs).await?;
+        let of_spec = |(spec, images): (&NodeSpec, ComponentImages)| {
+            let of_component = |component: &Component| {
+                let own = images.get(&(spec.name.clone(), component.name.clone()));
+                let Image { name, program, .. } = own.unwrap_or(&options.own_image).clone();
+                let program = program.unwrap_or_else(|| AGENT_PATH.to_owned());
+                (component.name.clone(), ComponentImage { image: name, program })
+            };
+            spec.components.iter().map(of_component).collect()
+        };
+        Ok(specs.iter().zip(images).map(of_spec).collect())
+    }
+
+    async fn check_objects(&self, change: &Change) -> Result<(), InfraError> {
+        let env = self.environment().await?;
+        env.user_objects.check(env, change).await
+    }
+
+    fn add_objects(&self, change: Change) {
+        lock(&self.0.blueprint).changes.push(change);
     }
 }

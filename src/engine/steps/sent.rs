@@ -132,13 +132,7 @@ impl SentSteps {
             ..
         } = &*self.runner.network;
         prepared.add_step(plan, step, *chain, &*self.deployer).await?;
-        let requirements = plan.agent_requirements();
-        if requirements != self.runner.network.plan.agent_requirements() {
-            self.deployer.prepare_agents(requirements).await?;
-        }
-        if plan.has_cluster_outage() && !self.runner.network.plan.has_cluster_outage() {
-            self.deployer.check_outages().await?;
-        }
+        self.deployer.prepare_sent_step(&self.runner.network.plan, plan).await?;
         faults.calibrate_clocks(plan).await
     }
 

@@ -130,7 +130,7 @@ impl Deletions {
     async fn is_lease_gone(&self, api: &Api) -> bool {
         let Some(scope) = self
             .pods
-            .with_view(|view| (!view.is_attached()).then(|| view.scope.clone()))
+            .with_view(|view| (!view.is_attached).then(|| view.scope.clone()))
         else {
             return false;
         };
@@ -183,9 +183,7 @@ impl Tracker {
         // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
         let is_live = |pod: &&Pod| pod.is_live() && !is_removed(pod);
         let is_tracked = |pod: &&Pod| {
-            pod.node.is_some()
-                || pod.is_relay()
-                || !view.is_attached() && pod.name == view.scope.pod_name(observer::NAME)
+            pod.node.is_some() || pod.is_relay() || !view.is_attached && pod.name == view.scope.pod_name(observer::NAME)
         };
         let live = view.pods.values().filter(is_live).filter(is_tracked);
         self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();

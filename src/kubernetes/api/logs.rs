@@ -34,7 +34,7 @@ use trialnet_model::sync::lock;
 pub use self::dump::dump;
 use self::follow::Follower;
 pub use self::sync::LogGap;
-use super::watch::{CrashedContainer, Event, NamespaceView, PodError, PodWatcher};
+use super::watch::{CrashedContainer, Event, PodError, PodWatcher};
 
 /// Timeout for the API server to open a log stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ impl Logs {
         let events = append(&dir.join("events.jsonl"))?;
         let collector = Arc::new(Collector {
             api: Api::namespaced(client, namespace),
-            from: pods.with_view(NamespaceView::is_attached).then(Timestamp::now),
+            from: pods.with_view(|view| view.is_attached).then(Timestamp::now),
             pods,
             dir: dir.to_owned(),
             stop: CancellationToken::new(),

@@ -70,10 +70,12 @@ pub struct NamespaceView {
     pub deleted_pods: Vec<Arc<v1::Pod>>,
     /// The error with which the pod watch last failed; `None` while the watch works.
     pub watch_error: Option<String>,
-    /// The assignment of attached pods to nodes; `None` if pod labels identify the nodes.
-    pub bindings: Option<PodBindings>,
-    /// The groups whose pods the user's objects create in the run's own namespace. `bindings` covers only their nodes.
+    /// Whether the namespace and its pods belong to the user, as opposed to the run.
+    pub is_attached: bool,
+    /// The groups of nodes whose pods the user's objects define, attached or deployed.
     pub groups: Vec<PodGroup>,
+    /// The assignment of pods to the nodes of `groups`. Trialnet's own pods are identified by their labels.
+    pub bindings: PodBindings,
 }
 
 impl PodWatcher {
@@ -104,24 +106,24 @@ impl PodWatcher {
         }
     }
 
-    /// Starts assigning the pods of `group` to its nodes. Call it before the pods exist.
+    /// Starts assigning the pods of `group` to its nodes.
     pub(crate) fn add_group(&self, group: PodGroup) {
         self.sender.send_modify(|view| {
-            view.bindings.get_or_insert_default();
             view.groups.push(group);
+            view.assign_group_pods();
         });
     }
 
     /// Assigns the next pods of their groups to those of `nodes` that have never had one.
     pub(crate) fn await_pods(&self, nodes: &[NodeName]) {
         self.sender.send_modify(|view| {
-            let is_new = |node: &&NodeName| view.bindings.iter().all(|bindings| bindings.get(node).is_none());
+            let is_new = |node: &&NodeName| view.bindings.get(node).is_none();
             let new: Vec<&NodeName> = nodes.iter().filter(is_new).collect();
             for group in &mut view.groups {
                 let own = new.iter().filter(|node| group.nodes.contains(node));
                 group.awaited.extend(own.map(|node| (*node).clone()));
             }
-            view.assign_attached_pods();
+            view.assign_group_pods();
         });
     }
 
@@ -189,16 +191,11 @@ impl NamespaceView {
         }
     }
 
-    /// Returns whether the namespace belongs to the user, as opposed to the run.
-    pub(crate) const fn is_attached(&self) -> bool {
-        self.bindings.is_some() && self.groups.is_empty()
-    }
-
     /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node. A pod of a
     /// group counts once it has its node.
     pub(crate) fn run_pods(&self) -> impl Iterator<Item = &Pod> {
         let is_in_group = |pod: &Pod| self.groups.iter().any(|group| group.selector.matches(&pod.labels));
-        let ours = move |pod: &&Pod| pod.node.is_some() || !self.is_attached() && !is_in_group(pod);
+        let ours = move |pod: &&Pod| pod.node.is_some() || !self.is_attached && !is_in_group(pod);
         self.pods.values().filter(ours)
     }
 
@@ -210,8 +207,8 @@ impl NamespaceView {
     /// Returns the pod that currently runs a chain node, if any.
     #[must_use]
     pub fn pod_of(&self, node: &str) -> Option<&Pod> {
-        let uid = self.bindings.as_ref().and_then(|bindings| bindings.uid(node));
-        if uid.is_some() || self.is_attached() {
+        let uid = self.bindings.uid(node);
+        if uid.is_some() || self.is_attached {
             return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
         }
         // The lookup by name saves a search through the pods of a large network.
@@ -241,16 +238,21 @@ impl NamespaceView {
         }
     }
 
-    fn assign_attached_pods(&mut self) {
-        let Some(bindings) = &mut self.bindings else { return };
+    /// Updates `bindings` and the node of each pod, after a change of the pods or the groups.
+    pub(crate) fn assign_group_pods(&mut self) {
+        if self.groups.is_empty() {
+            return;
+        }
         // Deleted pods cannot be identified until the initial list is complete.
         if self.synced {
-            bindings.rebind(&self.pods);
-            (self.groups.iter_mut()).for_each(|group| bindings.bind_awaited(group, &self.pods));
+            self.bindings.rebind(&self.pods);
+            for group in &mut self.groups {
+                self.bindings.bind_awaited(group, &self.pods);
+            }
         }
-        bindings.assign_nodes(&mut self.pods);
-        // Trialnet's own pods are identified by their labels.
-        for pod in self.pods.values_mut().filter(|_| !self.groups.is_empty()) {
+        self.bindings.assign_nodes(&mut self.pods);
+        // Trialnet's own pods are identified by their labels. Those of an attached pod are from another run.
+        for pod in self.pods.values_mut().filter(|_| !self.is_attached) {
             pod.node = pod.node.take().or_else(|| pod.labels.get(NODE).cloned());
         }
     }
@@ -337,7 +339,7 @@ fn pod_changed(view: &mut NamespaceView, change: watcher::Event<v1::Pod>, listed
             view.pods.retain(|name, _| listed.contains(name));
         }
     }
-    view.assign_attached_pods();
+    view.assign_group_pods();
 }
 
 #[cfg(test)]

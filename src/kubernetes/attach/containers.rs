@@ -7,7 +7,6 @@ use trialnet_model::record::NodeEvent;
 use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::process::{ComponentState, RunState};
 
-use crate::api::watch::bindings::PodBinding;
 use crate::api::watch::{Container, CrashedContainer, NamespaceView, Pod, Terminated, strip_runtime_prefix};
 
 /// Tracks the containers of attached pods, to detect when they start and exit.
@@ -111,11 +110,7 @@ pub(super) type Change = (NodeEvent, Option<CrashedContainer>);
 
 /// Returns the names of a node's containers, which are known even while it has no pod.
 pub(super) fn container_names<'a>(view: &'a NamespaceView, node: &str) -> &'a [String] {
-    find_binding(view, node).map_or(&[], |binding| &binding.containers)
-}
-
-fn find_binding<'a>(view: &'a NamespaceView, node: &str) -> Option<&'a PodBinding> {
-    view.bindings.as_ref()?.get(node)
+    view.bindings.get(node).map_or(&[], |binding| &binding.containers)
 }
 
 impl Containers {
@@ -138,8 +133,10 @@ impl Containers {
             if let Some((pod, container)) = current
                 && let Some(ended) = known.find_unseen_termination(pod, container)
             {
-                let is_tolerated = if view.is_attached() {
-                    find_binding(view, node).is_some_and(|binding| binding.predates_attach(ended))
+                let is_tolerated = if view.is_attached {
+                    view.bindings
+                        .get(node)
+                        .is_some_and(|binding| binding.predates_attach(ended))
                 } else {
                     // A deployed pod may need several attempts to start, for example until its peers' names resolve.
                     is_first_update && container.is_running()
@@ -208,7 +205,7 @@ mod tests {
 
     use super::*;
     use crate::api::watch::bindings::tests::{nodes, pod, view};
-    use crate::api::watch::{PodBindings, PodGroup, State};
+    use crate::api::watch::{PodBindings, State};
 
     fn crash_of(id: &str) -> Terminated {
         Terminated {
@@ -243,8 +240,7 @@ mod tests {
 
     struct AttachedNode {
         bindings: PodBindings,
-        /// Empty unless the run has deployed the pod.
-        groups: Vec<PodGroup>,
+        is_attached: bool,
         containers: Containers,
     }
 
@@ -252,14 +248,14 @@ mod tests {
         fn bind(pod: Pod) -> Self {
             Self {
                 bindings: PodBindings::new(&nodes(1), &Selector::default(), vec![pod]),
-                groups: Vec::new(),
+                is_attached: true,
                 containers: Containers::default(),
             }
         }
 
         fn deploy() -> Self {
             Self {
-                groups: vec![PodGroup::default()],
+                is_attached: false,
                 ..Self::bind(pod_with("a", 0, backoff(), None))
             }
         }
@@ -287,8 +283,8 @@ mod tests {
             self.bindings.assign_nodes(&mut pods);
             let view = NamespaceView {
                 pods,
-                bindings: Some(self.bindings.clone()),
-                groups: self.groups.clone(),
+                bindings: self.bindings.clone(),
+                is_attached: self.is_attached,
                 ..NamespaceView::default()
             };
             let changes = self.containers.update(&view, "validator-0", "1");

@@ -19,7 +19,7 @@ use trialnet_model::{NodeName, Persistence, Removal, Stress};
 
 use super::containers::{Containers, container_names};
 use crate::api::logs;
-use crate::api::watch::{NamespaceView, Pod};
+use crate::api::watch::Pod;
 use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe;
@@ -72,7 +72,7 @@ impl AttachedNetwork {
     /// Returns whether these are all of the run's nodes. Otherwise they are groups of a network that trialnet has
     /// deployed, whose backend watches the API server and renews the leases.
     fn is_whole_network(&self) -> bool {
-        self.pods.watcher.with_view(NamespaceView::is_attached)
+        self.pods.watcher.with_view(|view| view.is_attached)
     }
 
     /// Sets whether a controller is expected to create, replace or remove the pods of `nodes`.

@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use trialnet_engine::backend::{NodeOps, Objects, async_trait};
 use trialnet_model::definition::spec::Addresses;
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::kubernetes::labels;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::{Change, DeployedGroup};
 use trialnet_model::{Ms, NodeName};
 
@@ -57,12 +56,8 @@ pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresse
 /// Returns the state in which the pod watch starts for a group: it waits for the pods of the first replicas.
 pub(super) fn to_pod_group(group: &DeployedGroup) -> Result<PodGroup, InfraError> {
     // Trialnet's own pods never belong to the group, whatever its selector.
-    let selector = labels::parse(&format!("{},{MANAGED_BY}!={MANAGER}", group.selector));
-    Ok(PodGroup {
-        selector: selector.context(InfraCode::AttachPods, "invalid label selector")?,
-        nodes: group.nodes.clone(),
-        awaited: group.nodes[..group.replicas].to_vec(),
-    })
+    let selector = format!("{},{MANAGED_BY}!={MANAGER}", group.selector);
+    PodGroup::new(&selector, &group.nodes, group.replicas)
 }
 
 /// Creates the groups' objects, and waits for their pods.

@@ -140,7 +140,7 @@ impl RunPods {
         let (watcher, name) = (self.watcher.clone(), node.to_owned());
         let own = self.scope.pod_name(node);
         let pod = move || {
-            let attached = watcher.with_view(|view| Some(view.bindings.as_ref()?.get(&name)?.pod.clone()));
+            let attached = watcher.with_view(|view| Some(view.bindings.get(&name)?.pod.clone()));
             attached.unwrap_or_else(|| own.clone())
         };
         let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);

@@ -7,11 +7,14 @@ use trialnet_model::BackendKind;
 use trialnet_model::capability::{Need, NodeKind, need};
 use trialnet_scenario::fault_text;
 
-const KINDS: [(NodeKind, &str); 4] = [
+/// The columns of the tables. Attached pods differ from deployed ones in only a few cells.
+const KINDS: [(NodeKind, &str); 3] = [
     (NodeKind::Own(BackendKind::Local), "local process"),
     (NodeKind::Own(BackendKind::Kubernetes), "trialnet's pod"),
-    (NodeKind::DeployedPod, "[`deploy`](../manifests.md)"),
-    (NodeKind::AttachedPod, "[`attach`](../attach.md)"),
+    (
+        NodeKind::DeployedPod,
+        "your pod ([`deploy`](../manifests.md), [`attach`](../attach.md))",
+    ),
 ];
 
 const INTRODUCTION: &str = "
@@ -31,12 +34,7 @@ pub(super) fn render() -> String {
             Ok(()) => "yes".to_owned(),
             Err(unmet) => format!("no: needs {}", unmet.need.capability.describe()),
         };
-        writeln!(
-            page,
-            "| `{example}` | {} |",
-            KINDS.map(|(kind, _)| cell(kind)).join(" | ")
-        )
-        .unwrap();
+        writeln!(page, "| `{example}` | {} |", render_cells(cell)).unwrap();
     }
 
     let capabilities = need::ALL.iter().map(|need| need.capability).unique().collect_vec();
@@ -46,13 +44,7 @@ pub(super) fn render() -> String {
             kind.explain_lack(capability)
                 .map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))
         };
-        writeln!(
-            page,
-            "| {} | {} |",
-            capability.describe(),
-            KINDS.map(|(kind, _)| cell(kind)).join(" | ")
-        )
-        .unwrap();
+        writeln!(page, "| {} | {} |", capability.describe(), render_cells(cell)).unwrap();
     }
 
     page += "\n## Uses of the capabilities\n\n| capability | needed to | without it |\n|---|---|---|\n";
@@ -67,7 +59,20 @@ pub(super) fn render() -> String {
     page
 }
 
+fn render_cells(cell: impl Fn(NodeKind) -> String) -> String {
+    let of_column = |(kind, _)| match (cell(kind), cell(NodeKind::AttachedPod)) {
+        (deployed, attached) if kind == NodeKind::DeployedPod && deployed != attached => {
+            format!("with `deploy`, {deployed}; with `attach`, {attached}")
+        }
+        (text, _) => text,
+    };
+    KINDS.map(of_column).join(" | ")
+}
+
 fn render_header(title: &str, first_column: &str) -> String {
     let kinds = KINDS.map(|(_, name)| name).join(" | ");
-    format!("\n## {title}\n\n| {first_column} | {kinds} |\n|---|---|---|---|---|\n")
+    format!(
+        "\n## {title}\n\n| {first_column} | {kinds} |\n|---|{}\n",
+        "---|".repeat(KINDS.len())
+    )
 }

@@ -1,13 +1,14 @@
-//! Tracks which attached pod runs which node. Trialnet does not label attached pods, so it must remember this.
+//! Tracks which of the user's pods, attached or deployed, runs which node. Their labels do not say so.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::NodeName;
-use trialnet_model::kubernetes::labels::Selector;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::kubernetes::labels::{self, Selector};
 
 use super::{Pod, Terminated};
 
-/// The assignment of attached pods to chain nodes. When a pod is replaced, its node is assigned the new pod.
+/// The assignment of the user's pods to chain nodes. When a pod is replaced, its node is assigned the new pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodBindings(pub(crate) Vec<PodBinding>);
 
@@ -32,7 +33,7 @@ pub(crate) struct PodBinding {
     initial_uid: String,
 }
 
-/// A group of nodes whose pods the user's objects create during the run.
+/// A group of nodes whose pods the user's objects create, before or during the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodGroup {
     /// The label selector of the group's pods.
@@ -40,6 +41,17 @@ pub struct PodGroup {
     pub(crate) nodes: Vec<NodeName>,
     /// The nodes that are waiting for their first pod, in order.
     pub(crate) awaited: Vec<NodeName>,
+}
+
+impl PodGroup {
+    /// Returns a group whose first `replicas` nodes wait for pods that match `selector`.
+    pub(crate) fn new(selector: &str, nodes: &[NodeName], replicas: usize) -> Result<Self, InfraError> {
+        Ok(Self {
+            selector: labels::parse(selector).context(InfraCode::AttachPods, "invalid label selector")?,
+            nodes: nodes.to_vec(),
+            awaited: nodes[..replicas].to_vec(),
+        })
+    }
 }
 
 impl PodBindings {

@@ -89,7 +89,7 @@ impl NamespaceView {
         };
         let mut help = self.advise(&found, kind, name);
         // This error ends the run and its namespace is deleted, so point to the saved copies.
-        if !self.is_attached() {
+        if !self.is_attached {
             help = format!("{help}; see objects/{kind}.{name}.yaml and events.jsonl in the run directory");
         }
         Some(PodError { help, ..found })
@@ -117,10 +117,10 @@ impl NamespaceView {
     fn advise(&self, error: &PodError, kind: &str, name: &str) -> String {
         let has = |text: &str| error.message.contains(text);
         let lacks_field = has("untolerated taint") && !has("Insufficient") || has("must specify");
-        if self.bindings.is_none() && (lacks_field || error.code == InfraCode::PodRefused) {
+        if self.groups.is_empty() && (lacks_field || error.code == InfraCode::PodRefused) {
             return PATCH_HELP.to_owned();
         }
-        if self.bindings.is_none() && error.code == InfraCode::Unschedulable && has("unbound") {
+        if self.groups.is_empty() && error.code == InfraCode::Unschedulable && has("unbound") {
             return CLASS_HELP.to_owned();
         }
         let command = kubectl(self.context.as_deref(), Some(&self.scope.namespace), "describe");
@@ -139,7 +139,7 @@ impl NamespaceView {
                 InfraError::new(InfraCode::Evicted, message),
                 pod.and_then(|pod| pod.node.clone()),
             );
-            (pod.is_some() || !self.is_attached()).then_some(error)
+            (pod.is_some() || !self.is_attached).then_some(error)
         })
     }
 
