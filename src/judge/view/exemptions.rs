@@ -2,7 +2,7 @@
 //!
 //! Every answer names its cause, which the [`Ledger`](crate::ledger::Ledger) adds up for the report.
 
-use trialnet_model::{Action, Invariant, Ms, Step};
+use trialnet_model::{Action, Capability, Invariant, Ms, Step};
 
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
@@ -69,14 +69,14 @@ impl Exemptions<'_> {
     /// Kubernetes may carry out an eviction that a step expects it to refuse, and may kill an attached pod whose
     /// liveness probe fails under a pause.
     fn of_kubernetes_restart(&self, node: NodeId) -> Option<Exemption> {
-        let is_attached = || self.run.plan().is_attached(self.nodes[node].name());
+        let may_have_probe = || !self.run.plan().node_has(self.nodes[node].name(), Capability::KnownSpec);
         let pauses = |tracked: &FaultTrack| {
             tracked.impact().pauses
                 && tracked.may_be_in_effect(self.run.now())
                 && tracked.explains(node, self.run.now())
         };
         self.of_eviction(node)
-            .or_else(|| self.find(|tracked| pauses(tracked) && is_attached()))
+            .or_else(|| self.find(|tracked| pauses(tracked) && may_have_probe()))
     }
 
     fn of_eviction(&self, node: NodeId) -> Option<Exemption> {

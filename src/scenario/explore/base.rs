@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use trialnet_model::Plan;
 use trialnet_model::plan::explore::{Candidate, SearchSpace};
 use trialnet_model::verdict::Finding;
+use trialnet_model::{Capability, Plan};
 
 use super::rules;
 use crate::document::Document;
@@ -31,7 +31,7 @@ impl Base {
         if scenario.plan.is_combined() {
             return Err("it has `[networks]`, and a candidate has one network".to_owned());
         }
-        if plan.network.attach.is_some() {
+        if !plan.network_has(Capability::StartedByRun) {
             return Err("it attaches to existing pods, and each candidate must start its own network".to_owned());
         }
         let mut document = Document::of_run(&scenario.text, &plan).map_err(|error| error.to_string())?;
