@@ -7,7 +7,7 @@ use trialnet_model::record::{
     Event, FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
+use trialnet_model::{Capability, Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
 
 /// The state of one network of a run. Times are measured from the start of the run.
 pub struct RunState {
@@ -150,8 +150,9 @@ impl RunState {
             Record::Held => self.is_held = true,
             Record::Cluster { provider } => {
                 self.provider.get_or_insert(*provider);
-                self.is_loading_images = *provider != Provider::Existing && self.plan.network.attach.is_none();
-                for node in self.nodes.values_mut().filter(|_| self.plan.network.attach.is_none()) {
+                let starts_nodes = self.plan.network_has(Capability::StartedByRun);
+                self.is_loading_images = *provider != Provider::Existing && starts_nodes;
+                for node in self.nodes.values_mut().filter(|_| starts_nodes) {
                     node.pod_wait
                         .get_or_insert_with(|| "waiting for the pod to be created".to_owned());
                 }

@@ -448,41 +448,7 @@ fn trial(seed: u64, verbose: bool) -> Outcome {
         None => pick_defect(&plan, &mut rng),
     };
     let after = Ms(rng.range(0, 3_000));
-    let tmp = std::env::var("TMP_STALLS").is_ok();
-    if tmp
-        && !matches!(
-            defect,
-            Defect::Node(_, NodeDefect::Stalls) | Defect::Flawed(Flaw::Stalls)
-        )
-    {
-        return Outcome::Correct(text);
-    }
     let (report, records) = runtime().block_on(run_trial(plan.clone(), defect, after));
-    if tmp {
-        let n = if let Defect::Node(n, _) = defect {
-            Some((
-                &plan.network.nodes[n].name,
-                plan.network.nodes[n].power,
-                may_lose_quorum(&plan, n),
-                plan.power_changes().count(),
-            ))
-        } else {
-            None
-        };
-        println!(
-            "TMP {}",
-            serde_json::json!([
-                seed,
-                n,
-                report.verdict,
-                report
-                    .findings
-                    .iter()
-                    .map(|f| (f.code.as_str(), &f.node, &f.observed))
-                    .collect::<Vec<_>>()
-            ])
-        );
-    }
     if verbose {
         println!("{text}\n{defect:?} after {after}");
         for record in &records {

@@ -84,7 +84,7 @@ impl FatalLines {
             }
             Record::Log {
                 pattern, line, written, ..
-            } if !assertions::PATTERNS.contains(&pattern.as_str()) => {
+            } if !assertions::PATTERNS.contains(&pattern.as_str()) && !is_recovered_panic(pattern, line) => {
                 let at = written.unwrap_or(view.run.now());
                 let is_search = log_expectations(view, node_id).any(|(_, own, _)| own.to_string() == *pattern);
                 let is_accounted_for = is_search
@@ -127,6 +127,13 @@ impl FatalLines {
         };
         view.faults.iter().any(applies)
     }
+}
+
+/// Whether `line` matched a `pattern` for panics only because it quotes one that the node has handled. CometBFT rejects
+/// some messages of its peers in this way, and logs `err="recovered from panic: …"`.
+fn is_recovered_panic(pattern: &str, line: &str) -> bool {
+    let before_match = line.split_once(pattern).map(|(before, _)| before.to_lowercase());
+    pattern.starts_with("panic") && before_match.is_some_and(|before| before.contains("recovered"))
 }
 
 /// Returns the index, the pattern and the window of each `expect.log` step that searches the log of `node`.

@@ -26,6 +26,23 @@ fn a_fatal_line_ends_the_run_once_its_node_makes_progress() {
 }
 
 #[test]
+fn a_panic_that_the_node_has_handled_is_not_fatal() {
+    let recovered = r#"Stopping peer for error err="recovered from panic: unsolicited BlockResponse""#;
+    let halted = r#"recovered the WAL, then CONSENSUS FAILURE!!! err="panic: bad vote""#;
+    for (pattern, line, codes) in [
+        ("panic: ", recovered, &[][..]),
+        ("panic: ", "panic: nil map [recovered]", &["liveness/fatal-error"]),
+        ("panic: ", "[launcher] panic: nil map", &["liveness/fatal-error"]),
+        ("CONSENSUS FAILURE!!!", halted, &["liveness/fatal-error"]),
+    ] {
+        let mut sim = Sim::up(&plan(4));
+        log_line(&mut sim, 1, pattern, line);
+        sim.run(4000);
+        assert_eq!(sim.codes(), codes, "{line}");
+    }
+}
+
+#[test]
 fn a_fatal_line_just_before_the_end_is_a_failure_unless_restarts_are_allowed() {
     let finish = |plan: &Plan| {
         let mut sim = Sim::up(plan);

@@ -117,8 +117,8 @@ finding_codes! {
         "Each height is compared as soon as two nodes have reported it, including nodes that were killed later. The \
          finding shows both headers, and names a node in the smaller group, or no node in a tie that no other height \
          breaks. On a BFT chain, a fork requires more than a third of the voting power to be faulty, or a node that \
-         reports a block it did not commit. On Clique, a height is compared once it has enough confirmations (half of \
-         the sealers plus one); with proof of stake, once it is finalized. Newer blocks may differ.";
+         reports a block it did not commit. On Clique, a height is compared once it has about as many confirmations as \
+         there are sealers; with proof of stake, once it is finalized. Newer blocks may differ.";
     SafetyAppState = "safety/app-state", Nothing,
         "two nodes have different application states at the same height",
         "The same blocks produced different states: the application is not deterministic, a node runs a different \

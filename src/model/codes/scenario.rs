@@ -286,7 +286,7 @@ codes! {
         "A request has one of three keys: `request` (an HTTP path such as \"/status\", or a JSON-RPC method), `grpc` \
          (\"package.Service/Method\") or `command`. A JSON pointer, in `pointer` or after a `#`, selects a value from \
          the response: `height = \"/status#/result/height\"`. A chain definition needs a `client` or a `height` query. \
-         The page \"Queries\" of the book describes all keys.";
+         The page \"Templates and queries\" of the book describes all keys.";
     DEFINITION = "scenario/definition", "a chain definition is incomplete or invalid",
         "A chain definition says what to run (`[components.NAME]` with `binary`, or `image` and `program`), how to \
          prepare the nodes (`files` and `[[jobs]]`), and how to query them (`client` or `[queries]`). One component \
@@ -299,12 +299,12 @@ codes! {
     TEMPLATE = "scenario/template", "a template is invalid or uses an unknown name",
         "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \
-         the valid names. Write `{{ '{{' }}` for literal braces. The page \"Templates\" of the book lists all variables \
-         and filters.";
+         the valid names. Write `{{ '{{' }}` for literal braces. The page \"Templates and queries\" of the book \
+         lists all variables and filters.";
     DEPLOY = "scenario/deploy", "invalid `deploy`, `apply` or `patch`",
         "A group with `deploy` gets its pods from your manifests or Helm chart, and needs a `selector` that matches \
          them. `apply` and `patch` change objects; declare what that does to the group's pods with `rollout` or \
-         `replicas`. The page \"Your own manifests and charts\" of the book has examples.";
+         `replicas`. The page \"Your own charts and pods\" of the book has examples.";
     MISBEHAVE = "scenario/misbehave", "unknown or invalid misbehavior",
         "`behavior` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing \
          `@HEIGHT` sets the starting height. Examples: \"wrong-hash@12\", \"height-regression=3@20\", \
