@@ -11,7 +11,7 @@ use itertools::Itertools as _;
 use tokio::time::timeout;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{NodeState, RunState};
+use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::environment::Environment;
@@ -147,7 +147,7 @@ impl Inspector {
         }
         let may_respond = snapshot.processes.as_ref().is_none_or(|processes| {
             let mut components = processes.components.iter();
-            components.all(|component| component.run == RunState::Running)
+            components.all(|component| component.run == ExecutionState::Running)
         });
         let Some(rpc) = self.network.rpc.get(name).filter(|_| may_respond) else {
             return snapshot;

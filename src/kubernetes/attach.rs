@@ -30,7 +30,7 @@ use trialnet_model::record::Record;
 use trialnet_model::{AgentRequirements, Attach, AttachGroup, Ms, NodeName, Plan};
 
 pub(crate) use self::network::AttachedNetwork;
-use crate::api::access::{self, Need};
+use crate::api::access::{self, Activity};
 use crate::api::watch::bindings::natural_key;
 use crate::api::watch::{NamespaceView, Pod, PodGroup, PodWatcher};
 use crate::api::{Api, Cause};
@@ -90,7 +90,7 @@ impl Attached {
         let cluster = provider::choose_async(settings, flags).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let namespace = &self.attach.namespace;
-        access::require(&api, Need::Attach(namespace), features).await?;
+        access::require(&api, Activity::Attach(namespace), features).await?;
         match api.get::<v1::Namespace>(None, namespace).await {
             Ok(None) => {
                 let message = format!(
@@ -137,7 +137,7 @@ impl Attached {
             Source::Own(namespace) => {
                 let env = self
                     .run
-                    .environment(Need::EmptyNamespace(&self.run.own_namespace))
+                    .environment(Activity::EmptyNamespace(&self.run.own_namespace))
                     .await?;
                 Box::pin(env.deploy_agents(&namespace, served)).await?
             }

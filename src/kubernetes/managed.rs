@@ -39,7 +39,7 @@ use self::job::Jobs;
 use self::network::Network;
 pub(crate) use self::relays::PortsByNode;
 use self::replace::Deployment;
-use crate::api::access::{self, Need};
+use crate::api::access::{self, Activity};
 use crate::api::port_forward;
 use crate::api::watch::NamespaceView;
 use crate::attach::AttachedNetwork;
@@ -101,11 +101,11 @@ impl Kubernetes {
     }
 
     async fn environment(&self) -> Result<&Arc<Environment>, InfraError> {
-        let need = match self.0.run.scope.is_shared() {
-            true => Need::SharedNamespace(self.namespace()),
-            false => Need::Run(self.namespace()),
+        let activity = match self.0.run.scope.is_shared() {
+            true => Activity::SharedNamespace(self.namespace()),
+            false => Activity::Run(self.namespace()),
         };
-        self.0.run.environment(need).await
+        self.0.run.environment(activity).await
     }
 
     async fn reserved_kube_nodes(&self, env: &Environment) -> Result<&ReservedKubeNodes, InfraError> {
@@ -273,7 +273,7 @@ impl Deployer for Kubernetes {
         }
         if plan.has_cluster_outage() && !initial.has_cluster_outage() {
             check_outage_supported(&env.cluster)?;
-            access::require(&env.api, Need::KubeNodes, &env.options.features).await?;
+            access::require(&env.api, Activity::KubeNodes, &env.options.features).await?;
         }
         Ok(())
     }

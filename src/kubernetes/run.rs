@@ -22,7 +22,7 @@ use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env
 pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
-use crate::api::access::{self, Feature, Need};
+use crate::api::access::{self, Activity, Feature};
 use crate::api::storage::{self, Pin};
 use crate::api::watch::{NamespaceView, Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
@@ -157,12 +157,14 @@ impl Run {
     }
 
     /// Returns the run's cluster, ready for use. The first call selects the cluster, starts the reaper process, and
-    /// checks the RBAC permissions for `need` and for the plan's faults.
-    pub(crate) async fn environment(&self, need: Need<'_>) -> Result<&Arc<Environment>, InfraError> {
-        self.environment.get_or_try_init(|| Box::pin(self.prepare(need))).await
+    /// checks the RBAC permissions for `activity` and for the plan's faults.
+    pub(crate) async fn environment(&self, activity: Activity<'_>) -> Result<&Arc<Environment>, InfraError> {
+        self.environment
+            .get_or_try_init(|| Box::pin(self.prepare(activity)))
+            .await
     }
 
-    async fn prepare(&self, need: Need<'_>) -> Result<Arc<Environment>, InfraError> {
+    async fn prepare(&self, activity: Activity<'_>) -> Result<Arc<Environment>, InfraError> {
         let options = self.options.clone();
         let settings = &options.settings;
         self.check_in_progress()?;
@@ -170,13 +172,13 @@ impl Run {
         let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let has_kube_node_faults = !options.dedicated.is_empty() || options.outages;
-        for need in need.with_kube_nodes(has_kube_node_faults, &self.own_namespace) {
-            access::require(&api, need, &options.features).await?;
+        for activity in activity.with_kube_nodes(has_kube_node_faults, &self.own_namespace) {
+            access::require(&api, activity, &options.features).await?;
         }
         let credentials = credentials::read(&api, &settings.pull_secrets).await?;
         let mut pin = None;
         // A run on attached pods gets here only once it has chosen its node agents.
-        if let Need::Run(_) | Need::SharedNamespace(_) = need {
+        if let Activity::Run(_) | Activity::SharedNamespace(_) = activity {
             if options.agent_requirements.any() {
                 node_agents::choose(&api, &options.run_id, self.scope.shared_namespace()).await?;
             }

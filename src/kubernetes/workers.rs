@@ -15,7 +15,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{Persistence, Provider, PullPolicy};
 
 use crate::api::Failure;
-use crate::api::access::Need;
+use crate::api::access::Activity;
 use crate::image;
 use crate::objects::Image;
 pub use crate::objects::workers::WorkerSpec;
@@ -61,12 +61,12 @@ impl WorkerJob {
 
     async fn environment(&self) -> Result<Arc<Environment>, InfraError> {
         let scope = &self.run.scope;
-        let need = if scope.is_shared() {
-            Need::SharedNamespace(&scope.namespace)
+        let activity = if scope.is_shared() {
+            Activity::SharedNamespace(&scope.namespace)
         } else {
-            Need::Run(&scope.namespace)
+            Activity::Run(&scope.namespace)
         };
-        self.run.environment(need).await.cloned()
+        self.run.environment(activity).await.cloned()
     }
 
     /// Creates the Job, whose pods should end soon after `deadline`. Returns its namespace.

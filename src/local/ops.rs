@@ -21,7 +21,7 @@ use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp};
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{ComponentState, NodeState, RunState};
+use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
 
@@ -95,7 +95,7 @@ impl Nodes for Local {
                     name: component.name.clone(),
                     pid: process.map(|process| process.pid),
                     generation: generation.unwrap_or(0),
-                    run: process.map_or(RunState::Gone, |process| process.state()),
+                    run: process.map_or(ExecutionState::Gone, |process| process.state()),
                     container: None,
                 }
             };

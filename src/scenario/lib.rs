@@ -17,7 +17,7 @@ pub mod script;
 mod chaos;
 mod compose;
 mod diag;
-mod editor;
+mod editor_schema;
 mod extension;
 mod fault_draft;
 mod fault_type;
@@ -36,7 +36,7 @@ pub use compose::default_name;
 pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 pub use document::standalone::text_of_run;
-pub use editor::editor_schema;
+pub use editor_schema::editor_schema;
 
 pub use options::Options;
 use trialnet_model::codes::scenario as code;

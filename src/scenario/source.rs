@@ -54,27 +54,27 @@ impl Source {
         names.filter(|path| path.is_file()).collect()
     }
 
-    /// Returns the file that contains the span `at`.
-    pub(crate) fn file_at(&self, at: &Span) -> &Self {
-        let before = self.files().take_while(|source| source.start <= at.start);
+    /// Returns the file that contains the span `span`.
+    pub(crate) fn file_at(&self, span: &Span) -> &Self {
+        let before = self.files().take_while(|source| source.start <= span.start);
         before.last().unwrap_or(self)
     }
 
-    /// Returns whether the span `at` is in a file that is compiled into trialnet.
-    pub(crate) fn is_builtin_at(&self, at: &Span) -> bool {
-        self.file_at(at).is_builtin
+    /// Returns whether the span `span` is in a file that is compiled into trialnet.
+    pub(crate) fn is_builtin_at(&self, span: &Span) -> bool {
+        self.file_at(span).is_builtin
     }
 
-    /// Returns the text of the span `at`.
-    pub(crate) fn slice(&self, at: &Span) -> &str {
-        let source = self.file_at(at);
-        let range = at.start - source.start..at.end.saturating_sub(source.start);
+    /// Returns the text of the span `span`.
+    pub(crate) fn slice(&self, span: &Span) -> &str {
+        let source = self.file_at(span);
+        let range = span.start - source.start..span.end.saturating_sub(source.start);
         source.text().get(range).unwrap_or_default()
     }
 
-    /// Resolves `path`, which is written at the span `at`, from the directory of the file that contains that span.
-    pub(crate) fn resolve(&self, path: &str, at: &Span) -> PathBuf {
-        let file = Path::new(&self.file_at(at).file.name);
+    /// Resolves `path`, which is written at the span `span`, from the directory of the file that contains that span.
+    pub(crate) fn resolve(&self, path: &str, span: &Span) -> PathBuf {
+        let file = Path::new(&self.file_at(span).file.name);
         // A pipe has no directory of its own.
         let directory = file.parent().filter(|_| file.is_file()).unwrap_or(Path::new(""));
         directory.join(path).components().collect()
@@ -108,10 +108,10 @@ impl Source {
         self.append(Self::new(name, text))
     }
 
-    /// Returns the 1-based line at which the span `at` starts in its file.
-    pub(crate) fn line(&self, at: &Span) -> usize {
-        let file = self.file_at(at);
-        crate::diag::line_column(file.text(), at.start - file.start).0
+    /// Returns the 1-based line at which the span `span` starts in its file.
+    pub(crate) fn line(&self, span: &Span) -> usize {
+        let file = self.file_at(span);
+        crate::diag::line_column(file.text(), span.start - file.start).0
     }
 
     fn find(&self, name: &str) -> Option<&Self> {

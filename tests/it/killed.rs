@@ -332,7 +332,7 @@ pub(crate) fn kill_both(trialnet: u64, supervisor_pid: u64) {
     let pid = u32::try_from(trialnet).unwrap();
     let start = Instant::now();
     while !trialnet_agent::process::process_table::process_status(pid)
-        .is_some_and(|process| process.run == trialnet_model::record::process::RunState::Paused)
+        .is_some_and(|process| process.run == trialnet_model::record::process::ExecutionState::Paused)
     {
         assert!(start.elapsed() < TIMEOUT, "process {pid} did not pause");
         std::thread::sleep(Duration::from_millis(1));

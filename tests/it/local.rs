@@ -32,7 +32,7 @@ use trialnet_model::definition::spec::{
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketShape, ProbeBurst};
 use trialnet_model::fault::volume::Damage;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{NodeEvent, Record};
 
 use crate::support::{LAUNCHER, instrumented_exe};
@@ -164,7 +164,7 @@ impl Net {
         })
     }
 
-    async fn run_state(&self, index: usize) -> RunState {
+    async fn run_state(&self, index: usize) -> ExecutionState {
         self.local.state(&name(index)).await.unwrap().components[0].run
     }
 
@@ -285,7 +285,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     )
     .await;
     let ops = net.local.ops();
-    assert_eq!(net.run_state(0).await, RunState::Running);
+    assert_eq!(net.run_state(0).await, ExecutionState::Running);
     assert_eq!(
         ops.nodes
             .control("n-0", ProcessOp::Start)
@@ -297,8 +297,8 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     );
 
     ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Gone);
-    assert_eq!(net.run_state(1).await, RunState::Running);
+    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
+    assert_eq!(net.run_state(1).await, ExecutionState::Running);
     let exited = net.wait_for_record("the exit", |record| match record {
         Record::Node {
             node,
@@ -328,7 +328,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     ops.nodes.control("n-0", ProcessOp::Start).await.unwrap();
     assert_eq!(
         (net.run_state(0).await, net.generation(0).await),
-        (RunState::Running, 2)
+        (ExecutionState::Running, 2)
     );
     let address = ops.nodes.endpoint("n-0", "p2p").unwrap().address;
     wait_until("the node accepts connections again", async || {
@@ -338,12 +338,12 @@ async fn nodes_are_killed_stopped_paused_and_started() {
 
     ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
     wait_until("the node is paused", async || {
-        net.run_state(0).await == RunState::Paused
+        net.run_state(0).await == ExecutionState::Paused
     })
     .await;
     ops.nodes.control("n-0", ProcessOp::Resume).await.unwrap();
     wait_until("the node is running", async || {
-        net.run_state(0).await == RunState::Running
+        net.run_state(0).await == ExecutionState::Running
     })
     .await;
 
@@ -356,7 +356,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
         )
         .await
         .unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Gone);
+    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
     let log = net.log(0);
     assert!(
         log.contains("generation 1 ===") && log.contains("generation 2 ===\nended politely\n"),
@@ -522,7 +522,7 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
     let start = Instant::now();
     net.local.control("n-0", ProcessOp::Stop(Ms(150), None)).await.unwrap();
     assert!(start.elapsed() >= Duration::from_millis(150));
-    assert_eq!(net.run_state(0).await, RunState::Gone);
+    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
     // This includes the child that left the process group and the session.
     wait_until("no process", async || process_table::pids_of_run(&net.run).is_empty()).await;
     net.down().await;
@@ -619,7 +619,7 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
     wait_until("the child", async || child().is_some()).await;
     let child = child().unwrap();
     let launcher = process_table::group_of(child).unwrap();
-    let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != RunState::Gone);
+    let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != ExecutionState::Gone);
     tokio::select! {
         stopped = net.local.control("n-0", ProcessOp::Stop(Ms::secs(300), None)) => panic!("{stopped:?}"),
         () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
@@ -668,7 +668,7 @@ async fn a_killed_supervisor_leaves_nothing() {
         net.local.renew_leases().await.unwrap_err().code().as_str(),
         "infra/supervisor-exited"
     );
-    assert_eq!(net.run_state(0).await, RunState::Gone);
+    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
     net.down().await;
 }
 
@@ -792,7 +792,7 @@ async fn faults_revert_when_the_lease_expires() {
     let mut renewed = Instant::now();
     net.local.control("n-0", ProcessOp::Pause).await.unwrap();
     wait_until("the node is paused", async || {
-        net.run_state(0).await == RunState::Paused
+        net.run_state(0).await == ExecutionState::Paused
     })
     .await;
     // Faults stay active for longer than the lease while it is renewed.
@@ -805,7 +805,7 @@ async fn faults_revert_when_the_lease_expires() {
             // The host starved this test for a whole lease period, so the lease may have expired.
             break;
         }
-        assert_eq!(state, RunState::Paused);
+        assert_eq!(state, ExecutionState::Paused);
         renewed = renewing;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -815,12 +815,12 @@ async fn faults_revert_when_the_lease_expires() {
         "{observed}"
     );
     wait_until("the paused node is running", async || {
-        net.run_state(0).await == RunState::Running
+        net.run_state(0).await == ExecutionState::Running
     })
     .await;
     net.wait_for_link(0).await;
     wait_until("the killed node is running", async || {
-        net.run_state(2).await == RunState::Running
+        net.run_state(2).await == ExecutionState::Running
     })
     .await;
     net.down().await;

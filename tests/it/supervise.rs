@@ -35,7 +35,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkShape};
 use trialnet_model::fault::volume::{Damage, Digest};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use crate::support::{self, exe, isolate};
 
@@ -297,12 +297,12 @@ impl Client {
         }
     }
 
-    async fn state(&mut self) -> (Option<u32>, u32, RunState) {
+    async fn state(&mut self) -> (Option<u32>, u32, ExecutionState) {
         let ProcessState { pid, generation, run } = self.query(SupervisorRequest::State).await;
         (pid, generation, run)
     }
 
-    async fn wait_for_state(&mut self, expected: RunState) {
+    async fn wait_for_state(&mut self, expected: ExecutionState) {
         wait_until(&format!("the state is {expected:?}"), async || {
             self.state().await.2 == expected
         })
@@ -348,7 +348,7 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     let mut client = supervisor.connect(0).await;
     let (number, generation, pid) = client.expect_started().await;
     assert_eq!((number, generation), (1, 1));
-    assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
+    assert_eq!(client.state().await, (Some(pid), 1, ExecutionState::Running));
     assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-running");
     assert_eq!(
         client.error_code(SupervisorRequest::Wipe(Vec::new())).await,
@@ -358,16 +358,16 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     wait_until("the node listens", is_reachable).await;
 
     client.request_ok(SupervisorRequest::Pause).await;
-    client.wait_for_state(RunState::Paused).await;
+    client.wait_for_state(ExecutionState::Paused).await;
     client.request_ok(SupervisorRequest::Resume).await;
-    client.wait_for_state(RunState::Running).await;
+    client.wait_for_state(ExecutionState::Running).await;
 
     client.request_ok(SupervisorRequest::Kill).await;
     let exit = client.expect_exited().await;
     assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
     assert_eq!(
         (client.state().await, supervisor.process_count()),
-        ((Some(pid), 1, RunState::Gone), 0)
+        ((Some(pid), 1, ExecutionState::Gone), 0)
     );
     assert!(!is_reachable().await);
     client.request_ok(SupervisorRequest::Kill).await;
@@ -380,7 +380,7 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     assert_eq!(client.expect_started().await.1, 2);
     wait_until("the node listens again", is_reachable).await;
     client.request_ok(SupervisorRequest::Pause).await;
-    client.wait_for_state(RunState::Paused).await;
+    client.wait_for_state(ExecutionState::Paused).await;
     client.request_ok(SupervisorRequest::Stop(Ms::secs(60))).await;
     let exit = client.expect_exited().await;
     assert_eq!(
@@ -413,7 +413,7 @@ async fn signals_reach_children_that_left_the_process_group() {
     assert!(start.elapsed() >= Duration::from_millis(150));
     // This includes the child that left the process group and the session. The prober is not counted.
     assert_eq!(supervisor.process_count(), 0);
-    assert_eq!(client.state().await.2, RunState::Gone);
+    assert_eq!(client.state().await.2, ExecutionState::Gone);
 
     client.request_ok(SupervisorRequest::Start).await;
     // A child paused between fork and exec would block its parent in a wait that does not show as paused.
@@ -426,7 +426,7 @@ async fn signals_reach_children_that_left_the_process_group() {
     wait_until("all processes are paused", async || {
         let all = process_table::pids_of_run(&supervisor.spec.run);
         all.iter()
-            .all(|&pid| process_table::process_status(pid).unwrap().run == RunState::Paused)
+            .all(|&pid| process_table::process_status(pid).unwrap().run == ExecutionState::Paused)
     })
     .await;
     client.request_ok(SupervisorRequest::Kill).await;
@@ -478,7 +478,7 @@ async fn orphans_are_reaped() {
         children() == 1 && supervisor.process_count() == 2
     })
     .await;
-    assert_eq!(client.state().await.2, RunState::Running);
+    assert_eq!(client.state().await.2, ExecutionState::Running);
     client.request_ok(SupervisorRequest::Kill).await;
 }
 
@@ -493,7 +493,7 @@ async fn an_exit_is_replayed_with_its_log_tail_and_causes_no_restart() {
     assert_eq!((exit.status, exit.requested), ((Some(7), None), false));
     assert_eq!((exit.tail.len(), exit.tail[19].as_str()), (20, "last words"));
     assert!(supervisor.log().len() > 8 << 20);
-    assert_eq!(client.state().await, (client.state().await.0, 1, RunState::Gone));
+    assert_eq!(client.state().await, (client.state().await.0, 1, ExecutionState::Gone));
 
     // A new client gets the past events too, except those that it has already received.
     let mut late = supervisor.connect(0).await;
@@ -550,7 +550,7 @@ async fn a_crash_exits_the_supervisor_and_the_next_one_restores_its_state() {
     assert_eq!((client.last_event, client.state().await.1), (6, 3));
     assert_eq!(
         (client.state().await.2, supervisor.process_count()),
-        (RunState::Gone, 0)
+        (ExecutionState::Gone, 0)
     );
     client.request_ok(SupervisorRequest::Start).await;
     assert_eq!(client.expect_started().await.1, 4);
@@ -587,7 +587,7 @@ async fn a_process_without_autostart_waits_for_a_start_request() {
     spec.started = false;
     let supervisor = Supervisor::start(dir.path(), spec);
     let mut client = supervisor.connect(0).await;
-    assert_eq!(client.state().await, (None, 0, RunState::Gone));
+    assert_eq!(client.state().await, (None, 0, ExecutionState::Gone));
     client.request_ok(SupervisorRequest::Start).await;
     assert_eq!(client.expect_started().await.1, 1);
 }
@@ -625,7 +625,7 @@ async fn the_control_port_requires_the_token_and_limits_line_length() {
         assert!(line.contains("infra/supervisor-refused"), "{line}");
         assert_eq!(next().await, None);
     }
-    assert_eq!(client.state().await.2, RunState::Running);
+    assert_eq!(client.state().await.2, ExecutionState::Running);
 }
 
 #[tokio::test]
@@ -791,8 +791,8 @@ async fn requests_are_served_during_a_slow_probe() {
     };
     client.send(request).await;
     let mut other = supervisor.connect(0).await;
-    assert_eq!(other.state().await.2, RunState::Running);
+    assert_eq!(other.state().await.2, ExecutionState::Running);
     other.request_ok(SupervisorRequest::Kill).await;
     // The prober is not one of the node's processes, so it survives the kill.
-    assert_eq!(other.state().await.2, RunState::Gone);
+    assert_eq!(other.state().await.2, ExecutionState::Gone);
 }

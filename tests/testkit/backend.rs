@@ -20,7 +20,7 @@ use trialnet_model::fault::link::{
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence, Writable};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
 use trialnet_model::record::process::{
-    ComponentState, ContainerIdentity, KubeNodeEvidence, KubeNodeState, NodeState, Replacement, RunState,
+    ComponentState, ContainerIdentity, ExecutionState, KubeNodeEvidence, KubeNodeState, NodeState, Replacement,
     StressEvidence, StressUsage,
 };
 use trialnet_model::record::traffic::Traffic;
@@ -90,7 +90,7 @@ impl Deployer for Memory {
 
     async fn apply(&self, specs: &[NodeSpec]) -> Result<NodeOps, InfraError> {
         for spec in specs {
-            let (run, _) = watch::channel(RunState::Gone);
+            let (run, _) = watch::channel(ExecutionState::Gone);
             let node = MemoryNode {
                 name: spec.name.clone(),
                 version: version(spec),
@@ -193,7 +193,7 @@ impl Memory {
             }
             let index = world.nodes.iter().position(|known| known.name == node);
             let index = index.ok_or_else(|| unknown(node))?;
-            if *world.nodes[index].run.borrow() != RunState::Gone {
+            if *world.nodes[index].run.borrow() != ExecutionState::Gone {
                 return Err(InfraError::new(InfraCode::NodeRunning, "the node is already running").on_node(node));
             }
             index
@@ -388,7 +388,7 @@ impl Links for Memory {
                 let latency = proxy_time + shape.map_or(Ms(0), |shape| shape.latency + shape.latency);
                 let bytes = if cut { 0 } else { world.height };
                 let mut nodes = world.nodes.iter();
-                let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == RunState::Running);
+                let responds = nodes.any(|node| node.name == *to && *node.run.borrow() == ExecutionState::Running);
                 let responds = responds && world.tamper != Tamper::SilentPorts;
                 let first_byte = (responds && !cut && latency < options.timeout).then_some(latency);
                 LinkEvidence {

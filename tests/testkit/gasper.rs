@@ -1,7 +1,7 @@
 //! A simulated proof-of-stake chain, in which each side of a partition builds its own branch.
 
 use trialnet_model::quorum::connected_components;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use crate::NodeDefect;
 use crate::world::World;
@@ -32,7 +32,7 @@ impl World {
         let total: u64 = net.powers.iter().sum();
         let proposer = usize::try_from(self.height).unwrap_or(0) % self.nodes.len();
         for mut side in connected_components(&net, &effects) {
-            side.retain(|&index| *self.nodes[index].run.borrow() == RunState::Running);
+            side.retain(|&index| *self.nodes[index].run.borrow() == ExecutionState::Running);
             side.retain(|&index| !self.has(index, NodeDefect::Stalls));
             let branches = side.iter().map(|&index| &self.nodes[index].branch);
             let mut branch = branches.max().cloned().unwrap_or_default();

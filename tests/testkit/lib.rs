@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::exhaustion::Resource;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Transport;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
@@ -369,7 +369,7 @@ impl Memory {
             && world
                 .nodes
                 .iter()
-                .all(|node| !node.listens && *node.run.borrow() == RunState::Gone)
+                .all(|node| !node.listens && *node.run.borrow() == ExecutionState::Gone)
     }
 
     /// Returns the simulated plan.
@@ -403,7 +403,7 @@ impl Memory {
         let node = &mut world.nodes[index];
         node.generation += 1;
         node.misbehaviors.clear();
-        node.run.send_replace(RunState::Running);
+        node.run.send_replace(ExecutionState::Running);
         let event = NodeEvent::Started {
             component: "node".to_owned(),
             pid: node.pid(index),

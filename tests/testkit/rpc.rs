@@ -12,7 +12,7 @@ use trialnet_chain::rpc::{
     ValidatorSet,
 };
 use trialnet_model::Ms;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{Header, RpcFailure};
 
 use crate::world::MemoryNode;
@@ -100,8 +100,8 @@ impl Rpc {
         if !listens {
             return Err(rpc_failure(RpcFailure::Refused, "connection refused"));
         }
-        let state = run.wait_for(|run| *run != RunState::Paused).await.map(|run| *run);
-        if !matches!(state, Ok(RunState::Running)) {
+        let state = run.wait_for(|run| *run != ExecutionState::Paused).await.map(|run| *run);
+        if !matches!(state, Ok(ExecutionState::Running)) {
             return Err(rpc_failure(RpcFailure::Broken, "the node has exited"));
         }
         if let Some(time) = self.request_time() {

@@ -11,7 +11,7 @@ use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::quorum::effects::net_of;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
 use trialnet_model::record::exhaustion::Resource;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::{Bypass, Traffic};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{NodeName, Plan, Stress, quorum};
@@ -77,7 +77,7 @@ pub(crate) struct MemoryNode {
     pub(crate) branch: Branch,
     /// The height after which it exits.
     pub(crate) last: Option<u64>,
-    pub(crate) run: watch::Sender<RunState>,
+    pub(crate) run: watch::Sender<ExecutionState>,
     /// Whether its RPC port is open.
     pub(crate) listens: bool,
     /// The number of pods that it has had, and the container's restarts in the current one.
@@ -120,7 +120,7 @@ impl World {
         for index in 0..self.nodes.len() {
             // A node gets the block if it runs, is not stalled, and is in the connected component with the most power.
             let stands = self.flaw(index) == Some(Flaw::Stalls) || self.has(index, NodeDefect::Stalls);
-            let runs = *self.nodes[index].run.borrow() == RunState::Running;
+            let runs = *self.nodes[index].run.borrow() == ExecutionState::Running;
             if runs && !stands && (self.ignores_quorum || majority.contains(&index)) {
                 let node = &mut self.nodes[index];
                 node.height = self.height.min(node.last.unwrap_or(u64::MAX));
@@ -176,7 +176,7 @@ impl World {
             _ => None,
         });
         let connected =
-            |other: &usize| *self.nodes[*other].run.borrow() == RunState::Running && !self.is_cut(index, *other);
+            |other: &usize| *self.nodes[*other].run.borrow() == ExecutionState::Running && !self.is_cut(index, *other);
         let names: BTreeSet<NodeName> = (others.filter(connected))
             .map(|other| self.nodes[other].name.clone())
             .collect();
@@ -194,7 +194,7 @@ impl World {
 
     /// Returns the connected component with the most power.
     pub(crate) fn majority(&self) -> BTreeSet<usize> {
-        let up = |index: usize| *self.nodes[index].run.borrow() == RunState::Running;
+        let up = |index: usize| *self.nodes[index].run.borrow() == ExecutionState::Running;
         let powers = self.powers(self.height);
         let net = quorum::NetworkModel {
             powers,
@@ -295,7 +295,7 @@ impl World {
             ..net_of(&self.plan, ConsensusModel::Bft)
         };
         let down = (0..network.nodes.len())
-            .filter(|&index| *self.nodes[index].run.borrow() != RunState::Running)
+            .filter(|&index| *self.nodes[index].run.borrow() != ExecutionState::Running)
             .collect();
         let cut = network
             .links
@@ -314,10 +314,14 @@ impl MemoryNode {
 
     /// Pauses or resumes the node.
     pub(crate) fn set_paused(&mut self, paused: bool) -> Result<(), InfraError> {
-        if *self.run.borrow() == RunState::Gone {
+        if *self.run.borrow() == ExecutionState::Gone {
             return Err(InfraError::new(InfraCode::NodeDown, "the node is not running").on_node(&self.name));
         }
-        let run = if paused { RunState::Paused } else { RunState::Running };
+        let run = if paused {
+            ExecutionState::Paused
+        } else {
+            ExecutionState::Running
+        };
         self.run.send_replace(run);
         Ok(())
     }
@@ -325,7 +329,7 @@ impl MemoryNode {
     /// Terminates the node's simulated process.
     pub(crate) fn exit(&mut self, events: &mpsc::UnboundedSender<Record>, code: Option<i32>, requested: bool) {
         self.listens = false;
-        if self.run.send_replace(RunState::Gone) == RunState::Gone {
+        if self.run.send_replace(ExecutionState::Gone) == ExecutionState::Gone {
             return;
         }
         let event = NodeEvent::Exited {

@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::sys::ptrace::{self, Options};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getppid};
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::sync::lock;
 
 use super::pods;
@@ -109,11 +109,11 @@ fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Resul
                 match ptrace::seize(pid, Options::empty()).and_then(|()| ptrace::interrupt(pid)) {
                     // `ESRCH`: the thread has exited.
                     Ok(()) | Err(Errno::ESRCH) => {}
-                    Err(Errno::EPERM) if run_state(thread) == RunState::Gone => {}
+                    Err(Errno::EPERM) if run_state(thread) == ExecutionState::Gone => {}
                     Err(error) => return Err(io::Error::other(format!("cannot pause thread {thread}: {error}"))),
                 }
             } else {
-                all_stopped &= run_state(thread) != RunState::Running;
+                all_stopped &= run_state(thread) != ExecutionState::Running;
             }
         }
         if all_stopped {
@@ -128,8 +128,8 @@ fn pause_threads(containers: &[String], paused: &mut BTreeSet<i32>) -> io::Resul
     }
 }
 
-fn run_state(thread: i32) -> RunState {
-    process_table::process_status(thread.cast_unsigned()).map_or(RunState::Gone, |status| status.run)
+fn run_state(thread: i32) -> ExecutionState {
+    process_table::process_status(thread.cast_unsigned()).map_or(ExecutionState::Gone, |status| status.run)
 }
 
 /// Lists the threads of all processes in the containers.
@@ -207,10 +207,10 @@ mod tests {
                 std::thread::sleep(POLL_INTERVAL);
             }
         };
-        wait_for(RunState::Paused);
+        wait_for(ExecutionState::Paused);
         drop(go);
         tracer.join().unwrap();
-        wait_for(RunState::Running);
+        wait_for(ExecutionState::Running);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout_at};
 use trialnet_model::Ms;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use super::pods;
 use super::protocol::{ConnectionReport, OpenConnection};
@@ -75,13 +75,18 @@ async fn round_trip_time(
 
 /// Returns, for each container, the PID of its oldest process and whether it is running or paused; `None` if it has no
 /// process. A container counts as paused only if all its processes are.
-pub(super) fn processes(containers: &[String]) -> io::Result<Vec<Option<(u32, RunState)>>> {
+pub(super) fn processes(containers: &[String]) -> io::Result<Vec<Option<(u32, ExecutionState)>>> {
     let inspect = |container: &String| {
-        let live =
-            |pid: u32| Some((pid, process_table::process_status(pid)?.run)).filter(|(_, run)| *run != RunState::Gone);
+        let live = |pid: u32| {
+            Some((pid, process_table::process_status(pid)?.run)).filter(|(_, run)| *run != ExecutionState::Gone)
+        };
         let all: Vec<_> = pods::container_pids(container)?.into_iter().filter_map(live).collect();
-        let runs = all.iter().any(|(_, run)| *run == RunState::Running);
-        let run = if runs { RunState::Running } else { RunState::Paused };
+        let runs = all.iter().any(|(_, run)| *run == ExecutionState::Running);
+        let run = if runs {
+            ExecutionState::Running
+        } else {
+            ExecutionState::Paused
+        };
         Ok(all.first().map(|(pid, _)| (*pid, run)))
     };
     containers.iter().map(inspect).collect()

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use crate::{NODE_VARIABLE, RUN_VARIABLE};
 
@@ -13,7 +13,7 @@ use crate::{NODE_VARIABLE, RUN_VARIABLE};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessStatus {
     /// Whether the process is running, paused or gone.
-    pub run: RunState,
+    pub run: ExecutionState,
     /// The start time in an OS-specific unit. Distinguishes the process from a later one with the same PID.
     pub start: u64,
 }
@@ -44,20 +44,20 @@ impl ProcessId {
     /// Returns whether this process is still running or paused.
     #[must_use]
     pub fn is_alive(self) -> bool {
-        self.state() != RunState::Gone
+        self.state() != ExecutionState::Gone
     }
 
-    /// Returns the state of this process; [`RunState::Gone`] if its PID was reused.
+    /// Returns the state of this process; [`ExecutionState::Gone`] if its PID was reused.
     #[must_use]
-    pub fn state(self) -> RunState {
+    pub fn state(self) -> ExecutionState {
         match process_status(self.pid) {
             Some(status) if status.start == self.start => status.run,
-            _ => RunState::Gone,
+            _ => ExecutionState::Gone,
         }
     }
 }
 
-/// Returns the status of a process. A zombie is [`RunState::Gone`].
+/// Returns the status of a process. A zombie is [`ExecutionState::Gone`].
 #[cfg(target_os = "linux")]
 #[must_use]
 pub fn process_status(pid: u32) -> Option<ProcessStatus> {
@@ -109,7 +109,7 @@ pub(crate) fn list_pids() -> impl Iterator<Item = u32> {
 /// If `root` is a subreaper (see prctl(2)) or PID 1, this includes descendants whose parents have exited.
 #[must_use]
 pub fn descendants(root: u32) -> Vec<u32> {
-    let live = list_processes().filter(|(_, stat)| stat.status.run != RunState::Gone);
+    let live = list_processes().filter(|(_, stat)| stat.status.run != ExecutionState::Gone);
     let parents: Vec<_> = live.map(|(pid, stat)| (pid, stat.parent)).collect();
     collect_descendants(root, &parents)
 }
@@ -147,11 +147,11 @@ pub fn process_status(pid: u32) -> Option<ProcessStatus> {
     })
 }
 
-fn run_state(state: char) -> RunState {
+fn run_state(state: char) -> ExecutionState {
     match state {
-        'T' | 't' => RunState::Paused,
-        'Z' | 'X' | 'x' => RunState::Gone,
-        _ => RunState::Running,
+        'T' | 't' => ExecutionState::Paused,
+        'Z' | 'X' | 'x' => ExecutionState::Gone,
+        _ => ExecutionState::Running,
     }
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn members(run: &str, groups: &[u32]) -> Vec<Member> {
     let member = |pid| {
         let (group, node) = (group_of(pid)?, node_of(pid, run));
         // A zombie has no environment.
-        let is_alive = || read_stat(pid).is_some_and(|stat| stat.status.run != RunState::Gone);
+        let is_alive = || read_stat(pid).is_some_and(|stat| stat.status.run != ExecutionState::Gone);
         (node.is_some() || groups.contains(&group) && is_alive()).then_some(Member { pid, group, node })
     };
     list_pids().filter_map(member).collect()
@@ -275,7 +275,7 @@ mod tests {
             read_stat("thread-self").unwrap()
         };
         let stat = std::thread::spawn(read).join().unwrap();
-        assert_eq!(stat.status.run, RunState::Running);
+        assert_eq!(stat.status.run, ExecutionState::Running);
         assert_eq!(stat.parent, std::os::unix::process::parent_id());
         assert_eq!(stat.group, nix::unistd::getpgrp().as_raw().cast_unsigned());
         assert!(read_stat(u32::MAX).is_none());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use procfs::process::Process;
 use trialnet_model::Ms;
-use trialnet_model::record::process::{RunState, StressUsage};
+use trialnet_model::record::process::{ExecutionState, StressUsage};
 
 use crate::process::process_table::ProcessId;
 
@@ -26,7 +26,7 @@ pub(crate) async fn measure(id: ProcessId) -> Option<StressUsage> {
     let memory = anonymous_memory(&process)?;
     let full = disk_usage_percent(Path::new(&format!("/proc/{}/cwd", id.pid)));
     // Check last, to be sure that the PID was not reused during the sample.
-    (id.state() == RunState::Running).then_some(StressUsage {
+    (id.state() == ExecutionState::Running).then_some(StressUsage {
         busy,
         used: Ms(after.saturating_sub(before) * TICK),
         took: took.into(),

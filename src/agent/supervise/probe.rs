@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::Writable;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use super::protocol::{ProcessState, SocketReport, SpecLink};
 use crate::data::corrupt;
@@ -80,7 +80,7 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         ProberRequest::State(process, generation) => encode(ProcessState {
             pid: process.map(|process| process.pid),
             generation,
-            run: process.map_or(RunState::Gone, ProcessId::state),
+            run: process.map_or(ExecutionState::Gone, ProcessId::state),
         }),
         ProberRequest::Links(links, timeout) => encode(link_probe::probe_links(links, source, timeout).await?),
         ProberRequest::Sockets { main_pid, links } => encode(socket_report(main_pid, links)),
@@ -225,6 +225,6 @@ mod tests {
         let me = ProcessId::from_pid(std::process::id());
         let response = handle_request(ProberRequest::State(me, 1), &ProbeListeners::default()).await;
         let state: ProcessState = crate::wire::decode(response.unwrap()).unwrap();
-        assert_eq!(state.run, RunState::Running);
+        assert_eq!(state.run, ExecutionState::Running);
     }
 }

@@ -18,7 +18,7 @@ use trialnet_model::fault::link::{LinkId, LinkProbeOptions, LinkShape};
 use trialnet_model::fault::volume::{Damage, SnapshotOp};
 use trialnet_model::plan::command::Exec;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Socket;
 use trialnet_model::{Ms, NodeName, Stress};
 
@@ -283,7 +283,7 @@ pub struct ProcessState {
     /// How many times the process was started in this pod.
     pub generation: u32,
     /// Whether the process is running, paused or gone.
-    pub run: RunState,
+    pub run: ExecutionState,
 }
 
 /// A notification from a supervisor to its clients. A supervisor in a container repeats its events for a client that

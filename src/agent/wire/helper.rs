@@ -11,7 +11,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::process::RunState;
+use trialnet_model::record::process::ExecutionState;
 
 use super::{Client, Connection, Error, decode};
 use crate::process::process_group;
@@ -120,7 +120,7 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
                 format!("the {name} has exited"),
             )),
             Err(_) => {
-                let state = process_table::process_status(*pid).map_or(RunState::Gone, |status| status.run);
+                let state = process_table::process_status(*pid).map_or(ExecutionState::Gone, |status| status.run);
                 let timeout = Ms::from(timeout);
                 let message = format!("no response from the {name} within {timeout}; process {pid} is {state}");
                 Err(InfraError::new(InfraCode::SupervisorTimeout, message))

@@ -1,45 +1,28 @@
 //! The template variable `tls`: a certificate for all addresses of a network, with its key and its issuer.
 //!
-//! The certificates are encoded here because the usual libraries need C code, which the static agent must not have.
+//! `rcgen` would do this in fewer lines, but needs C code, which the static agent must not have.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_consensus::SigningKey;
 use p256::ecdsa::signature::Signer as _;
+use p256::pkcs8::{AssociatedOid, EncodePrivateKey as _, PrivateKeyInfo};
 use serde_json::{Value, json};
 use trialnet_model::KeySeed;
 use trialnet_model::definition::spec::Addresses;
+use x509_cert::der::asn1::{BitString, Ia5String, OctetString, OctetStringRef, UtcTime};
+use x509_cert::der::oid::db::{rfc5912, rfc8410};
+use x509_cert::der::pem::{self, LineEnding};
+use x509_cert::der::{self, DateTime, Encode};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
+use x509_cert::spki::{AlgorithmIdentifierOwned, AlgorithmIdentifierRef, SubjectPublicKeyInfoOwned};
+use x509_cert::time::{Time, Validity};
+use x509_cert::{Certificate, TbsCertificate, Version};
 
 use crate::keys::{Purpose, secret};
-
-// The tags of DER (X.690).
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
-const OCTET_STRING: u8 = 0x04;
-const OID: u8 = 0x06;
-const UTF8_STRING: u8 = 0x0c;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const SET: u8 = 0x31;
-// The tags of a certificate's optional fields and alternative names (RFC 5280).
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
-
-const TRUE: &[u8] = &[0x01, 1, 0xff];
-/// The algorithm identifier of Ed25519 (RFC 8410).
-const ED25519: &[u8] = &[SEQUENCE, 5, OID, 3, 0x2b, 0x65, 0x70];
-/// The algorithm identifiers of a P-256 key (RFC 5480), and of an ECDSA signature with SHA-256 (RFC 5758).
-const P256: &[u8] = b"\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
-const ECDSA_SHA256: &[u8] = b"\x30\x0a\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
-const COMMON_NAME: &[u8] = &[OID, 3, 0x55, 4, 3];
-const SUBJECT_ALT_NAME: &[u8] = &[OID, 3, 0x55, 0x1d, 17];
-const BASIC_CONSTRAINTS: &[u8] = &[OID, 3, 0x55, 0x1d, 19];
 
 /// The common name of the certificate authority.
 const ISSUER: &str = "trialnet CA";
@@ -49,6 +32,43 @@ const SUBJECT: &str = "trialnet node";
 /// Returns `ca`, `certificate` and `private_key` in PEM format. The certificate is valid for `localhost`, and for each
 /// host name and IP address in `addresses`.
 pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Value {
+    let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from(secret(seed, Purpose::Node, name)));
+    let describe = || -> der::Result<Value> {
+        let ca = issue((ISSUER, &issuer), 1, (ISSUER, &issuer), basic_constraints(true)?)?;
+        let names = to_extension(&list_names(addresses), false)?;
+        let certificate = issue((ISSUER, &issuer), 2, (SUBJECT, &key), names)?;
+        // RFC 8410, section 7.
+        let private = OctetStringRef::new(key.as_bytes())?.to_der()?;
+        let algorithm = AlgorithmIdentifierRef {
+            oid: rfc8410::ID_ED_25519,
+            parameters: None,
+        };
+        Ok(json!({
+            "ca": encode_pem("CERTIFICATE", &ca)?,
+            "certificate": encode_pem("CERTIFICATE", &certificate)?,
+            "private_key": encode_pem("PRIVATE KEY", &PrivateKeyInfo::new(algorithm, &private).to_der()?)?,
+        }))
+    };
+    describe().expect("every field has a valid encoding")
+}
+
+/// Returns `certificate` and `private_key` in PEM format, and the certificate's `der` encoding in hex. Equal keys give
+/// equal certificates (RFC 6979).
+pub(super) fn describe_self_signed(key: &p256::ecdsa::SigningKey) -> [(&'static str, String); 3] {
+    let describe = || -> p256::pkcs8::Result<_> {
+        let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), basic_constraints(false)?)?;
+        let private_key = p256::SecretKey::from(key).to_pkcs8_der()?;
+        Ok([
+            ("certificate", encode_pem("CERTIFICATE", &certificate)?),
+            ("private_key", encode_pem("PRIVATE KEY", private_key.as_bytes())?),
+            ("der", hex::encode(certificate)),
+        ])
+    };
+    describe().expect("every field has a valid encoding")
+}
+
+/// Returns `localhost`, and the host names and IP addresses of the nodes and their proxies.
+fn list_names(addresses: &Addresses) -> SubjectAltName {
     let nodes = || addresses.nodes.values();
     let proxies = (addresses.links.values()).chain(nodes().flat_map(|node| node.advertised.values()));
     let ips = proxies
@@ -56,59 +76,31 @@ pub(super) fn describe_certificate(seed: KeySeed, addresses: &Addresses) -> Valu
         .chain([Ipv4Addr::LOCALHOST.into()]);
     let hosts = nodes().map(|node| node.host.clone()).chain(["localhost".to_owned()]);
     let hosts: BTreeSet<String> = hosts.chain(ips.map(|ip| ip.to_string())).collect();
-    let names = hosts.iter().flat_map(|host| match host.parse::<IpAddr>() {
-        Ok(IpAddr::V4(ip)) => encode(IP_ADDRESS, &[&ip.octets()]),
-        Ok(IpAddr::V6(ip)) => encode(IP_ADDRESS, &[&ip.octets()]),
-        Err(_) => encode(DNS_NAME, &[host.as_bytes()]),
+    let names = hosts.iter().filter_map(|host| match host.parse::<IpAddr>() {
+        Ok(ip) => Some(ip.into()),
+        Err(_) => Ia5String::new(host).ok().map(GeneralName::DnsName),
     });
-    let names = encode(OCTET_STRING, &[&encode(SEQUENCE, &[&names.collect::<Vec<u8>>()])]);
-    let is_ca = encode(OCTET_STRING, &[&encode(SEQUENCE, &[TRUE])]);
-    let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from(secret(seed, Purpose::Node, name)));
-    let ca = issue(
-        (ISSUER, &issuer),
-        1,
-        (ISSUER, &issuer),
-        &[BASIC_CONSTRAINTS, TRUE, &is_ca],
-    );
-    let certificate = issue((ISSUER, &issuer), 2, (SUBJECT, &key), &[SUBJECT_ALT_NAME, &names]);
-    let private = encode(OCTET_STRING, &[&encode(OCTET_STRING, &[key.as_bytes()])]);
-    let pkcs8 = encode(SEQUENCE, &[&[INTEGER, 1, 0], ED25519, &private]);
-    json!({
-        "ca": encode_pem("CERTIFICATE", &ca),
-        "certificate": encode_pem("CERTIFICATE", &certificate),
-        "private_key": encode_pem("PRIVATE KEY", &pkcs8),
-    })
-}
-
-/// Returns `certificate` and `private_key` in PEM format, and the certificate's `der` encoding in hex. Equal keys give
-/// equal certificates (RFC 6979).
-pub(super) fn describe_self_signed(key: &p256::ecdsa::SigningKey) -> [(&'static str, String); 3] {
-    let is_leaf = encode(OCTET_STRING, &[&encode(SEQUENCE, &[])]);
-    let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), &[BASIC_CONSTRAINTS, TRUE, &is_leaf]);
-    // RFC 5915.
-    let private = encode(SEQUENCE, &[&[INTEGER, 1, 1], &encode(OCTET_STRING, &[&key.to_bytes()])]);
-    let pkcs8 = encode(SEQUENCE, &[&[INTEGER, 1, 0], P256, &encode(OCTET_STRING, &[&private])]);
-    [
-        ("certificate", encode_pem("CERTIFICATE", &certificate)),
-        ("private_key", encode_pem("PRIVATE KEY", &pkcs8)),
-        ("der", hex::encode(certificate)),
-    ]
+    SubjectAltName(names.collect())
 }
 
 /// A private key that can sign certificates.
 trait CertificateKey {
-    const KEY_ALGORITHM: &[u8];
-    const SIGNATURE_ALGORITHM: &[u8];
-    fn public_bytes(&self) -> Vec<u8>;
+    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned;
+    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned>;
     fn signature_of(&self, message: &[u8]) -> Vec<u8>;
 }
 
 impl CertificateKey for SigningKey {
-    const KEY_ALGORITHM: &[u8] = ED25519;
-    const SIGNATURE_ALGORITHM: &[u8] = ED25519;
+    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned = AlgorithmIdentifierOwned {
+        oid: rfc8410::ID_ED_25519,
+        parameters: None,
+    };
 
-    fn public_bytes(&self) -> Vec<u8> {
-        self.verification_key().as_bytes().to_vec()
+    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned> {
+        Ok(SubjectPublicKeyInfoOwned {
+            algorithm: Self::SIGNATURE_ALGORITHM,
+            subject_public_key: BitString::from_bytes(self.verification_key().as_bytes())?,
+        })
     }
 
     fn signature_of(&self, message: &[u8]) -> Vec<u8> {
@@ -117,11 +109,19 @@ impl CertificateKey for SigningKey {
 }
 
 impl CertificateKey for p256::ecdsa::SigningKey {
-    const KEY_ALGORITHM: &[u8] = P256;
-    const SIGNATURE_ALGORITHM: &[u8] = ECDSA_SHA256;
+    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned = AlgorithmIdentifierOwned {
+        oid: rfc5912::ECDSA_WITH_SHA_256,
+        parameters: None,
+    };
 
-    fn public_bytes(&self) -> Vec<u8> {
-        self.verifying_key().to_encoded_point(false).as_bytes().to_vec()
+    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned> {
+        Ok(SubjectPublicKeyInfoOwned {
+            algorithm: AlgorithmIdentifierOwned {
+                oid: rfc5912::ID_EC_PUBLIC_KEY,
+                parameters: Some(rfc5912::SECP_256_R_1.into()),
+            },
+            subject_public_key: BitString::from_bytes(self.verifying_key().to_encoded_point(false).as_bytes())?,
+        })
     }
 
     fn signature_of(&self, message: &[u8]) -> Vec<u8> {
@@ -130,52 +130,58 @@ impl CertificateKey for p256::ecdsa::SigningKey {
     }
 }
 
-/// Returns an X.509 certificate that never expires, for the key of `subject`, with the fields of one `extension`.
+/// Returns the DER encoding of a certificate that never expires, for the key of `subject`.
 fn issue<K: CertificateKey>(
     (issuer, issuer_key): (&str, &K),
     serial: u8,
     (subject, key): (&str, &K),
-    extension: &[&[u8]],
-) -> Vec<u8> {
-    let encode_name = |name: &str| {
-        let attribute = encode(SEQUENCE, &[COMMON_NAME, &encode(UTF8_STRING, &[name.as_bytes()])]);
-        encode(SEQUENCE, &[&encode(SET, &[&attribute])])
+    extension: Extension,
+) -> der::Result<Vec<u8>> {
+    let tbs_certificate = TbsCertificate {
+        version: Version::V3,
+        serial_number: serial.into(),
+        signature: K::SIGNATURE_ALGORITHM,
+        issuer: format!("CN={issuer}").parse()?,
+        validity: Validity {
+            not_before: UtcTime::from_date_time(DateTime::new(2000, 1, 1, 0, 0, 0)?)?.into(),
+            not_after: Time::INFINITY,
+        },
+        subject: format!("CN={subject}").parse()?,
+        subject_public_key_info: key.describe_public_key()?,
+        issuer_unique_id: None,
+        subject_unique_id: None,
+        extensions: Some(vec![extension]),
     };
-    // The first byte of a bit string is the number of unused bits.
-    let encode_bits = |bytes: &[u8]| encode(BIT_STRING, &[&[0], bytes]);
-    let not_before = encode(UTC_TIME, &[b"000101000000Z"]);
-    let not_after = encode(GENERALIZED_TIME, &[b"99991231235959Z"]);
-    let fields: [&[u8]; 8] = [
-        &[VERSION, 3, INTEGER, 1, 2],
-        &[INTEGER, 1, serial],
-        K::SIGNATURE_ALGORITHM,
-        &encode_name(issuer),
-        &encode(SEQUENCE, &[&not_before, &not_after]),
-        &encode_name(subject),
-        &encode(SEQUENCE, &[K::KEY_ALGORITHM, &encode_bits(&key.public_bytes())]),
-        &encode(EXTENSIONS, &[&encode(SEQUENCE, &[&encode(SEQUENCE, extension)])]),
-    ];
-    let signed = encode(SEQUENCE, &fields);
-    let signature = encode_bits(&issuer_key.signature_of(&signed));
-    encode(SEQUENCE, &[&signed, K::SIGNATURE_ALGORITHM, &signature])
+    let certificate = Certificate {
+        signature: BitString::from_bytes(&issuer_key.signature_of(&tbs_certificate.to_der()?))?,
+        signature_algorithm: K::SIGNATURE_ALGORITHM,
+        tbs_certificate,
+    };
+    certificate.to_der()
 }
 
-/// Encodes a DER value whose content is the concatenation of `parts`.
-fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let length = if let Ok(short @ ..0x80) = u8::try_from(content.len()) {
-        vec![short]
-    } else {
-        let digits = content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
-        let count = digits.clone().map(|_| 1).sum::<u8>();
-        std::iter::once(0x80 | count).chain(digits).collect()
-    };
-    [vec![tag], length, content].concat()
+/// Returns the extension that says whether a certificate is that of a certificate authority.
+fn basic_constraints(ca: bool) -> der::Result<Extension> {
+    let path_len_constraint = None;
+    to_extension(
+        &BasicConstraints {
+            ca,
+            path_len_constraint,
+        },
+        true,
+    )
 }
 
-fn encode_pem(label: &str, der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+fn to_extension<T: AssociatedOid + Encode>(value: &T, critical: bool) -> der::Result<Extension> {
+    Ok(Extension {
+        extn_id: T::OID,
+        critical,
+        extn_value: OctetString::new(value.to_der()?)?,
+    })
+}
+
+fn encode_pem(label: &str, der: &[u8]) -> der::Result<String> {
+    Ok(pem::encode_string(label, LineEnding::LF, der)?)
 }
 
 #[cfg(test)]
@@ -198,7 +204,8 @@ mod tests {
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(hex::encode(&certificate), der);
         let parsed = rustls::server::ParsedCertificate::try_from(&certificate).unwrap();
-        assert!(parsed.subject_public_key_info().ends_with(&key.public_bytes()));
+        let public_key = key.verifying_key().to_encoded_point(false);
+        assert!(parsed.subject_public_key_info().ends_with(public_key.as_bytes()));
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
     let mut checks = host::checks(args.backend.into());
     match crate::run::download_binaries(&plans, cancel).await {
         None => return Ok(exit::INTERRUPTED),
-        Some(downloaded) => checks.extend(downloaded.err().map(|error| Check::error("download", &error))),
+        Some(downloaded) => checks.extend(downloaded.err().map(|error| CheckResult::error("download", &error))),
     }
     let mut runs_host_binaries = true;
     if args.backend.uses_cluster() {
@@ -76,7 +76,7 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Check {
+struct CheckResult {
     name: String,
     state: State,
     /// What the check found, such as a version, a path or an error code.
@@ -93,7 +93,7 @@ enum State {
     Failed,
 }
 
-impl Check {
+impl CheckResult {
     fn new(name: &str, passed: bool, detail: impl Into<String>, help: impl Into<String>) -> Self {
         Self {
             name: name.to_owned(),
@@ -131,7 +131,7 @@ impl Check {
 }
 
 /// Renders the checks as colored text.
-fn render(checks: &[Check]) -> String {
+fn render(checks: &[CheckResult]) -> String {
     let width = checks.iter().map(|check| check.name.chars().count()).max().unwrap_or(0);
     let mut lines = Vec::new();
     for check in checks {
@@ -155,7 +155,7 @@ fn render(checks: &[Check]) -> String {
     lines.join("\n")
 }
 
-fn exit_code(checks: &[Check]) -> u8 {
+fn exit_code(checks: &[CheckResult]) -> u8 {
     let failed = checks.iter().any(|check| check.state == State::Failed);
     if failed { exit::INFRASTRUCTURE } else { exit::PASSED }
 }
@@ -164,8 +164,8 @@ fn exit_code(checks: &[Check]) -> u8 {
 mod tests {
     use super::*;
 
-    fn check(name: &str, ok: bool, optional: bool) -> Check {
-        Check::new(name, ok, "observed value", "suggested remedy").required_if(!optional)
+    fn check(name: &str, ok: bool, optional: bool) -> CheckResult {
+        CheckResult::new(name, ok, "observed value", "suggested remedy").required_if(!optional)
     }
 
     #[test]

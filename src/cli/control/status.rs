@@ -7,7 +7,7 @@ use trialnet_chain::{RPC, chain_by_name, chain_id, describe_accounts};
 use trialnet_engine::{Inspector, NodeSnapshot};
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::command::Exit;
-use trialnet_model::record::process::RunState as ProcessState;
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::{Ms, Plan};
 use trialnet_report::describe::describe_fault;
 
@@ -95,7 +95,7 @@ impl Networks {
                     name: qualify(network.plan(), &node.name),
                     state: summarize_processes(&node),
                     pid: first
-                        .filter(|first| first.run != ProcessState::Gone)
+                        .filter(|first| first.run != ExecutionState::Gone)
                         .and_then(|first| first.pid),
                     pod: first.and_then(|first| Some(first.container.as_ref()?.pod_uid.clone())),
                     height: node.height,
@@ -155,7 +155,7 @@ fn summarize_processes(node: &NodeSnapshot) -> NodeState {
         return NodeState::Unknown;
     };
     let has = |state| processes.components.iter().any(|component| component.run == state);
-    match (has(ProcessState::Gone), has(ProcessState::Paused)) {
+    match (has(ExecutionState::Gone), has(ExecutionState::Paused)) {
         (true, _) if !node.was_started => NodeState::NotStarted,
         (true, _) => NodeState::Down,
         (false, true) => NodeState::Paused,

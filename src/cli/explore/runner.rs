@@ -15,7 +15,7 @@ use trialnet_report::finding::{blames_chain, message_rows};
 use trialnet_report::run_dir::LOGS;
 use trialnet_scenario::explore::Generator;
 
-use super::signature::{Symptoms, id_of};
+use super::signature::{LastStates, id_of};
 use crate::error::{CommandError, Result};
 use crate::exit;
 use crate::run::RunOptions;
@@ -29,7 +29,7 @@ pub(crate) struct Runner {
 /// What the records of a run show besides its report.
 #[derive(Default)]
 struct Observations {
-    symptoms: Symptoms,
+    last_states: LastStates,
     begun_steps: BTreeSet<usize>,
     triggered_steps: BTreeSet<usize>,
     is_tearing_down: bool,
@@ -46,7 +46,7 @@ impl Observations {
                 state: StepState::Began,
             } => _ = self.begun_steps.insert(*step),
             Record::Trigger { step, event: Some(_) } => _ = self.triggered_steps.insert(*step),
-            record => self.symptoms.observe(record),
+            record => self.last_states.observe(record),
         }
     }
 
@@ -88,7 +88,7 @@ impl Runner {
         if self.is_cancelled() && !blames_chain(report.verdict) {
             return Ok(None);
         }
-        let to_failure = |finding| self.describe_failure(candidate, finding, &observations.symptoms);
+        let to_failure = |finding| self.describe_failure(candidate, finding, &observations.last_states);
         Ok(Some(CandidateResult {
             seed: candidate.seed,
             took: begun.elapsed().into(),
@@ -102,10 +102,10 @@ impl Runner {
         }))
     }
 
-    fn describe_failure(&self, candidate: &Candidate, finding: &Finding, symptoms: &Symptoms) -> Failure {
+    fn describe_failure(&self, candidate: &Candidate, finding: &Finding, last_states: &LastStates) -> Failure {
         let blames_chain = blames_chain(finding.class);
         let signature = match blames_chain {
-            true => symptoms.signature(finding),
+            true => last_states.signature(finding),
             false => format!("{}: {}", finding.class, finding.code),
         };
         let subject = [finding.code.to_string()]

@@ -26,12 +26,12 @@ const MAX_WORDS: usize = 20;
 
 /// The last state of the nodes, which tells stalls apart.
 #[derive(Default)]
-pub(super) struct Symptoms {
+pub(super) struct LastStates {
     syncing: BTreeSet<NodeName>,
     has_failed_rounds: bool,
 }
 
-impl Symptoms {
+impl LastStates {
     pub(super) fn observe(&mut self, record: &Record) {
         match record {
             Record::Sample(sample) if sample.catching_up => _ = self.syncing.insert(sample.node.clone()),

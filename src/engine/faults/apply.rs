@@ -13,7 +13,7 @@ use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::misbehave;
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::record::process::{NodeState, RunState};
+use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::record::{NodeEvent, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{
@@ -211,7 +211,12 @@ impl Injector {
     /// Starts a node unless it is already running, and then pauses it if an active fault requires it to be paused.
     pub(super) async fn ensure_started(&self, node: &str, desired: &DesiredState) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
-        let is_up = |state: NodeState| state.components.iter().all(|component| component.run != RunState::Gone);
+        let is_up = |state: NodeState| {
+            state
+                .components
+                .iter()
+                .all(|component| component.run != ExecutionState::Gone)
+        };
         if !nodes.state(node).await.is_ok_and(is_up) {
             nodes.control(node, ProcessOp::Start).await?;
         }

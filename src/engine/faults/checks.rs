@@ -33,7 +33,7 @@ const MAX_PROBED_LATENCY: Ms = Ms::secs(2);
 
 /// An expected state of nodes or links, which a probe verifies.
 #[derive(Debug)]
-pub(super) enum Check {
+pub(super) enum ProbeCheck {
     /// The [`NodeCheck`] holds for each of these nodes.
     Nodes(Vec<NodeName>, NodeCheck),
     /// The cluster nodes that the fault with this ID targets are disrupted or, once it is reverted, schedulable again.
@@ -114,16 +114,16 @@ pub(super) enum Occasion {
     Finding,
 }
 
-/// Derives the `Check`s that verify one fault's effect or revert from the desired state of the nodes and links.
-pub(super) struct Checks<'a> {
+/// Derives the `ProbeCheck`s that verify one fault's effect or revert from the desired state of the nodes and links.
+pub(super) struct ProbeChecks<'a> {
     state: &'a State,
     desired: DesiredState,
     fault: &'a ActiveFault,
 }
 
-impl<'a> Checks<'a> {
+impl<'a> ProbeChecks<'a> {
     /// Returns the checks that verify an active fault's effect.
-    pub(super) fn of_effect(state: &'a State, fault: &'a ActiveFault, occasion: Occasion) -> Vec<Check> {
+    pub(super) fn of_effect(state: &'a State, fault: &'a ActiveFault, occasion: Occasion) -> Vec<ProbeCheck> {
         // The replacement is verified separately, and the node is down only briefly.
         if fault.auto_restarts {
             return Vec::new();
@@ -141,10 +141,10 @@ impl<'a> Checks<'a> {
     }
 
     /// Returns the checks that verify the revert of a fault on all its targets.
-    pub(super) fn of_revert(state: &State, fault: &ActiveFault, handshakes: &Handshakes) -> Vec<Check> {
+    pub(super) fn of_revert(state: &State, fault: &ActiveFault, handshakes: &Handshakes) -> Vec<ProbeCheck> {
         let mut fault = fault.clone();
         fault.dropped.clear();
-        let this = Checks {
+        let this = ProbeChecks {
             state,
             desired: state.desired(),
             fault: &fault,
@@ -156,24 +156,24 @@ impl<'a> Checks<'a> {
         checks
     }
 
-    /// Returns a [`Check`] that applies `check` to each target that the fault still affects and whose desired state
+    /// Returns a [`ProbeCheck`] that applies `check` to each target that the fault still affects and whose desired state
     /// satisfies `matches`.
-    fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> Check {
-        Check::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
+    fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> ProbeCheck {
+        ProbeCheck::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }
 
     /// Like [`Self::on`], but derives the check of each target from its name.
-    fn on_each(&self, matches: impl Fn(&DesiredNode) -> bool, check: impl Fn(&str) -> NodeCheck) -> Vec<Check> {
+    fn on_each(&self, matches: impl Fn(&DesiredNode) -> bool, check: impl Fn(&str) -> NodeCheck) -> Vec<ProbeCheck> {
         let nodes = self
             .desired
             .select(&self.fault.remaining_targets(), matches)
             .into_iter();
         nodes
-            .map(|node| Check::Nodes(vec![node.clone()], check(&node)))
+            .map(|node| ProbeCheck::Nodes(vec![node.clone()], check(&node)))
             .collect()
     }
 
-    fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<Check> {
+    fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<ProbeCheck> {
         let (fault, started) = (&self.fault.fault, &self.fault.started);
         let is_injection = occasion == Occasion::Injection;
         vec![match disruption {
@@ -181,7 +181,7 @@ impl<'a> Checks<'a> {
                 let stays_down = is_injection || fault.duration != FaultDuration::UntilKubeletRestart;
                 let mut down = self.fault.targets.clone();
                 down.retain(|node| stays_down && !started.contains(node));
-                Check::Nodes(down, NodeCheck::Gone(fault.component.clone()))
+                ProbeCheck::Nodes(down, NodeCheck::Gone(fault.component.clone()))
             }
             // A node that another fault keeps down is not paused.
             Disruption::Process(ProcessAction::Pause) => self.on(DesiredNode::is_paused, NodeCheck::Paused),
@@ -192,10 +192,12 @@ impl<'a> Checks<'a> {
             Disruption::Volume(VolumeCondition::ReadOnly) => {
                 self.on(DesiredNode::has_containers, NodeCheck::ReadOnly(true))
             }
-            Disruption::KubeNode(KubeNodeAction::Cordon | KubeNodeAction::Drain) => Check::KubeNodes(fault.id.clone()),
+            Disruption::KubeNode(KubeNodeAction::Cordon | KubeNodeAction::Drain) => {
+                ProbeCheck::KubeNodes(fault.id.clone())
+            }
             Disruption::KubeNode(KubeNodeAction::Fail(_)) => {
                 return vec![
-                    Check::KubeNodes(fault.id.clone()),
+                    ProbeCheck::KubeNodes(fault.id.clone()),
                     self.on(|_| true, NodeCheck::Unreachable),
                 ];
             }
@@ -224,7 +226,7 @@ impl<'a> Checks<'a> {
         }]
     }
 
-    fn node_revert(&self, disruption: &Disruption) -> Vec<Check> {
+    fn node_revert(&self, disruption: &Disruption) -> Vec<ProbeCheck> {
         let id = || self.fault.id().to_owned();
         let up = |check| self.on(DesiredNode::responds, check);
         let unstressed = || self.on(DesiredNode::has_containers, NodeCheck::Unstressed(id()));
@@ -241,8 +243,8 @@ impl<'a> Checks<'a> {
                     up(NodeCheck::Recovers),
                 ]
             }
-            Disruption::KubeNode(KubeNodeAction::Cordon) => vec![Check::KubeNodes(id())],
-            Disruption::Twin { .. } => vec![Check::Nodes(self.fault.fault.twins(), NodeCheck::Gone(None))],
+            Disruption::KubeNode(KubeNodeAction::Cordon) => vec![ProbeCheck::KubeNodes(id())],
+            Disruption::Twin { .. } => vec![ProbeCheck::Nodes(self.fault.fault.twins(), NodeCheck::Gone(None))],
             Disruption::Process(
                 ProcessAction::Kill
                 | ProcessAction::Stop
@@ -273,7 +275,7 @@ impl<'a> Checks<'a> {
         }
     }
 
-    fn link_effect(&self, occasion: Occasion) -> Vec<Check> {
+    fn link_effect(&self, occasion: Occasion) -> Vec<ProbeCheck> {
         let plan = &self.state.plan;
         let all = || link_ids(plan, &plan.fault_links());
         let spared = || self.desired.healthy_links(all());
@@ -281,15 +283,15 @@ impl<'a> Checks<'a> {
             let links = self.desired.live_links(self.fault.links(Impairment::is_cut));
             let shapes = links.iter().filter_map(|link| self.desired.shapes.get(link));
             let latency = shapes.map(|shape| shape.latency + shape.jitter).max();
-            Check::Cut(links, latency.unwrap_or_default().min(MAX_PROBED_LATENCY))
+            ProbeCheck::Cut(links, latency.unwrap_or_default().min(MAX_PROBED_LATENCY))
         };
         let uncut = || {
             let delayed = self.only_delayed(all());
             let latency = delayed.values().copied().max().unwrap_or_default();
-            Check::Spared(spared().into_iter().chain(delayed.into_keys()).collect(), latency)
+            ProbeCheck::Spared(spared().into_iter().chain(delayed.into_keys()).collect(), latency)
         };
         let own_flows = || self.flows(self.fault.links(|_| true));
-        let loss_everywhere = || Check::Loss(self.flows(all()), SampleSize::Full);
+        let loss_everywhere = || ProbeCheck::Loss(self.flows(all()), SampleSize::Full);
         let is_injection = occasion == Occasion::Injection;
         // One set of checks covers all links with the same kind of impairment.
         let mut kinds: Vec<Impairment> = self.fault.impaired.iter().map(|links| links.impairment).collect();
@@ -299,25 +301,27 @@ impl<'a> Checks<'a> {
             Impairment::Cut => vec![cut(), uncut()],
             Impairment::OneWayCut if is_injection => vec![cut(), uncut(), loss_everywhere()],
             Impairment::Loss { .. } if is_injection => vec![loss_everywhere()],
-            Impairment::OneWayCut | Impairment::Loss { .. } => vec![Check::Loss(own_flows(), SampleSize::Quick)],
-            Impairment::Delay { .. } if is_injection => vec![Check::Delayed(self.delays(), spared(), SampleSize::Full)],
-            Impairment::Delay { .. } => vec![Check::Delayed(self.delays(), Vec::new(), SampleSize::Quick)],
+            Impairment::OneWayCut | Impairment::Loss { .. } => vec![ProbeCheck::Loss(own_flows(), SampleSize::Quick)],
+            Impairment::Delay { .. } if is_injection => {
+                vec![ProbeCheck::Delayed(self.delays(), spared(), SampleSize::Full)]
+            }
+            Impairment::Delay { .. } => vec![ProbeCheck::Delayed(self.delays(), Vec::new(), SampleSize::Quick)],
             Impairment::Anomaly { anomaly, .. } => {
                 let samples = if is_injection {
                     SampleSize::Full
                 } else {
                     SampleSize::Quick
                 };
-                vec![Check::Anomaly(own_flows(), anomaly, samples)]
+                vec![ProbeCheck::Anomaly(own_flows(), anomaly, samples)]
             }
             Impairment::Rate(_) if occasion == Occasion::Periodic => Vec::new(),
             Impairment::Rate(_) => {
-                let mut checks = vec![Check::RateLimits(own_flows())];
+                let mut checks = vec![ProbeCheck::RateLimits(own_flows())];
                 if is_injection && !probes_streams(plan) {
                     checks.push(loss_everywhere());
                 } else if is_injection && !spared().is_empty() {
                     let links = spared().into_iter().map(|link| (link, Ms(0))).collect();
-                    checks.push(Check::Open { links, latency: Ms(0) });
+                    checks.push(ProbeCheck::Open { links, latency: Ms(0) });
                 }
                 checks
             }
@@ -325,7 +329,7 @@ impl<'a> Checks<'a> {
         checks.collect()
     }
 
-    fn link_revert(&self, handshakes: &Handshakes) -> Vec<Check> {
+    fn link_revert(&self, handshakes: &Handshakes) -> Vec<ProbeCheck> {
         let flows = || self.flows(self.fault.links(|_| true));
         let (mut checks, mut former_delays) = (Vec::new(), BTreeMap::new());
         for impaired in self.fault.impaired.iter() {
@@ -336,13 +340,17 @@ impl<'a> Checks<'a> {
                     let least = latency.since(jitter).max(Ms(1));
                     former_delays.extend(self.fault.links_of(impaired).map(|link| (link, least)));
                 }
-                Impairment::OneWayCut | Impairment::Loss { .. } => checks.push(Check::Loss(flows(), SampleSize::Full)),
-                Impairment::Anomaly { anomaly, .. } => checks.push(Check::Anomaly(flows(), anomaly, SampleSize::Full)),
+                Impairment::OneWayCut | Impairment::Loss { .. } => {
+                    checks.push(ProbeCheck::Loss(flows(), SampleSize::Full))
+                }
+                Impairment::Anomaly { anomaly, .. } => {
+                    checks.push(ProbeCheck::Anomaly(flows(), anomaly, SampleSize::Full))
+                }
                 Impairment::Rate(rate) => {
                     let measurable = flows().into_iter().filter(|flow| !self.has_high_latency(flow));
                     checks.extend([
-                        Check::RateLimits(flows()),
-                        Check::Unthrottled(measurable.collect(), rate),
+                        ProbeCheck::RateLimits(flows()),
+                        ProbeCheck::Unthrottled(measurable.collect(), rate),
                     ]);
                 }
             }
@@ -361,7 +369,7 @@ impl<'a> Checks<'a> {
                 };
                 (link, bound)
             };
-            checks.push(Check::Open {
+            checks.push(ProbeCheck::Open {
                 latency: delayed.values().copied().max().unwrap_or_default(),
                 links: healthy
                     .into_iter()
@@ -467,32 +475,32 @@ pub(super) fn probes_streams(plan: &Plan) -> bool {
 impl FaultController {
     /// Runs the checks in order, and returns their evidence or the first failure. If `limit` is set, it overrides
     /// [`VERIFY_TIMEOUT`] and [`DELAY_VERIFY_TIMEOUT`].
-    pub(super) async fn verify(self: &Arc<Self>, checks: &[Check], limit: Option<Ms>) -> Probed {
+    pub(super) async fn verify(self: &Arc<Self>, checks: &[ProbeCheck], limit: Option<Ms>) -> Probed {
         let (prober, mut evidence) = (&self.prober, Vec::new());
         let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));
         for check in checks {
             evidence.extend(match check {
-                Check::Nodes(nodes, check @ NodeCheck::Clock { .. }) => {
+                ProbeCheck::Nodes(nodes, check @ NodeCheck::Clock { .. }) => {
                     self.verify_nodes(nodes, check, limit.unwrap_or(SKEW_VERIFY_TIMEOUT))
                         .await?
                 }
-                Check::Nodes(nodes, check) => self.verify_nodes(nodes, check, timeout).await?,
-                Check::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
-                Check::Cut(links, latency) => prober.verify_cut(links, *latency, timeout).await?,
-                Check::Spared(links, latency) => prober.verify_spared(links, *latency, timeout).await?,
-                Check::Open { links, latency } if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
+                ProbeCheck::Nodes(nodes, check) => self.verify_nodes(nodes, check, timeout).await?,
+                ProbeCheck::KubeNodes(fault) => poll_probe(timeout, || prober.check_kube_nodes(fault)).await?,
+                ProbeCheck::Cut(links, latency) => prober.verify_cut(links, *latency, timeout).await?,
+                ProbeCheck::Spared(links, latency) => prober.verify_spared(links, *latency, timeout).await?,
+                ProbeCheck::Open { links, latency } if links.iter().any(|(_, bound)| *bound > Ms(0)) => {
                     prober.verify_open(links, *latency, delay_timeout).await?
                 }
-                Check::Open { links, latency } => prober.verify_open(links, *latency, timeout).await?,
-                Check::Delayed(links, spared, samples) => {
+                ProbeCheck::Open { links, latency } => prober.verify_open(links, *latency, timeout).await?,
+                ProbeCheck::Delayed(links, spared, samples) => {
                     prober.verify_delay(links, spared, *samples, delay_timeout).await?
                 }
-                Check::Loss(flows, samples) => prober.verify_loss(flows, *samples, timeout).await?,
-                Check::Anomaly(flows, anomaly, samples) => {
+                ProbeCheck::Loss(flows, samples) => prober.verify_loss(flows, *samples, timeout).await?,
+                ProbeCheck::Anomaly(flows, anomaly, samples) => {
                     prober.verify_anomaly(flows, *anomaly, *samples, timeout).await?
                 }
-                Check::RateLimits(flows) => prober.verify_rate_limit(flows, timeout).await?,
-                Check::Unthrottled(flows, rate) => prober.verify_unthrottled(flows, *rate, timeout).await?,
+                ProbeCheck::RateLimits(flows) => prober.verify_rate_limit(flows, timeout).await?,
+                ProbeCheck::Unthrottled(flows, rate) => prober.verify_unthrottled(flows, *rate, timeout).await?,
             });
         }
         Ok(evidence)
@@ -504,9 +512,9 @@ impl FaultController {
     /// `rederive` returns `None` if another change cannot explain the failure.
     pub(super) async fn verify_across_changes(
         self: &Arc<Self>,
-        checks: &[Check],
+        checks: &[ProbeCheck],
         mut changes_begun: u64,
-        rederive: impl Fn(&State, &ProbeFailure) -> Option<Vec<Check>>,
+        rederive: impl Fn(&State, &ProbeFailure) -> Option<Vec<ProbeCheck>>,
     ) -> Probed {
         let mut probed = self.verify(checks, None).await;
         for _ in 0..MAX_REVERIFICATIONS {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::evidence::Evidence;
-use trialnet_model::record::process::{NodeState, RunState};
+use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{
@@ -14,7 +14,7 @@ use trialnet_model::{
 
 use super::apply::for_each;
 use super::changes::Change;
-use super::checks::{Check, Checks, NodeCheck, Occasion};
+use super::checks::{NodeCheck, Occasion, ProbeCheck, ProbeChecks};
 use super::desired::DesiredState;
 use super::queue::Ticket;
 use super::routes::RouteCheck;
@@ -33,7 +33,7 @@ struct Injection {
     fault: ActiveFault,
     desired: DesiredState,
     routes: Option<RouteCheck>,
-    checks: Vec<Check>,
+    checks: Vec<ProbeCheck>,
     /// The number of injections and reverts that had begun when this injection was queued, counting this injection.
     changes_begun: u64,
 }
@@ -55,7 +55,7 @@ impl FaultController {
             let injection = Injection {
                 desired: state.desired(),
                 routes: RouteCheck::new(state, &fault),
-                checks: Checks::of_effect(state, &fault, Occasion::Injection),
+                checks: ProbeChecks::of_effect(state, &fault, Occasion::Injection),
                 changes_begun: self.changes.begun(),
                 fault,
             };
@@ -120,7 +120,7 @@ impl FaultController {
         let effect = self.verify_across_changes(checks, injection.changes_begun, |state, failure| {
             // Another fault may explain an effect on non-targets, but not a missing effect.
             let fault = state.get(fault.id()).filter(|_| !failure.collateral.is_empty())?;
-            Some(Checks::of_effect(state, fault, Occasion::Injection))
+            Some(ProbeChecks::of_effect(state, fault, Occasion::Injection))
         });
         let effect = effect.await;
         if let Some(routes) = routes {
@@ -171,7 +171,7 @@ impl FaultController {
         let nodes = &self.prober.ops.nodes;
         let exited = poll_until(CORE_EXIT_TIMEOUT, || async {
             let mut components = nodes.state(node).await.map_err(drop)?.components.into_iter();
-            let runs = components.any(|component| component.name == App::CORE && component.run != RunState::Gone);
+            let runs = components.any(|component| component.name == App::CORE && component.run != ExecutionState::Gone);
             if runs { Err(()) } else { Ok(()) }
         });
         if exited.await.is_ok() {
@@ -300,7 +300,7 @@ impl FaultController {
         self.injector.control(targets, ProcessOp::Start).await.map_err(report)?;
         gone?;
         self.record(&fault, FaultState::Reverted, "");
-        let checks = [Check::Nodes(targets.clone(), NodeCheck::Responds)];
+        let checks = [ProbeCheck::Nodes(targets.clone(), NodeCheck::Responds)];
         let result = self.verify(&checks, None).await.map_err(FaultError::from);
         self.record_revert(&fault, &result);
         result.map(drop)

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use trialnet_model::sync::lock;
 use trialnet_model::{FaultDuration, Ms};
 
-use super::checks::{Check, Checks, Occasion};
+use super::checks::{Occasion, ProbeCheck, ProbeChecks};
 use super::routes::RouteCheck;
 use super::state::ActiveFault;
 use super::{FaultController, Outcome};
@@ -108,7 +108,7 @@ impl FaultController {
             .filter(|fault| fault.verified && selected(fault.id()))
         {
             let routes = RouteCheck::new(&state, fault);
-            let checks = Checks::of_effect(&state, fault, occasion);
+            let checks = ProbeChecks::of_effect(&state, fault, occasion);
             rechecks.push(Arc::clone(self).recheck_fault(fault.clone(), routes, checks, changes, timeout));
         }
         self.spawn(|_| join_all(rechecks).map(|_| Ok(())))
@@ -122,7 +122,7 @@ impl FaultController {
         self: Arc<Self>,
         fault: ActiveFault,
         routes: Option<RouteCheck>,
-        checks: Vec<Check>,
+        checks: Vec<ProbeCheck>,
         changes: Option<u64>,
         timeout: Ms,
     ) {

@@ -14,7 +14,7 @@ use trialnet_model::{Disruption, Ms, NodeName};
 
 use super::apply::for_each;
 use super::changes::Change;
-use super::checks::{Check, Checks, NodeCheck, Occasion};
+use super::checks::{NodeCheck, Occasion, ProbeCheck, ProbeChecks};
 use super::desired::{DesiredNode, DesiredState};
 use super::queue::Ticket;
 use super::state::{ActiveFault, State};
@@ -65,7 +65,7 @@ impl FaultController {
             let verification = |Revert { fault, .. }: &Revert| {
                 (
                     fault.clone(),
-                    Checks::of_revert(state, fault, &self.prober.handshakes),
+                    ProbeChecks::of_revert(state, fault, &self.prober.handshakes),
                     self.wait_for_crash(state, fault),
                 )
             };
@@ -181,7 +181,7 @@ impl FaultController {
         self: &Arc<Self>,
         fault: ActiveFault,
         reverted: Result<(), InfraError>,
-        checks: Vec<Check>,
+        checks: Vec<ProbeCheck>,
         changes_begun: u64,
         crash: impl Future<Output = Option<NodeName>>,
     ) -> Result<(), FaultError> {
@@ -191,7 +191,7 @@ impl FaultController {
             fault
                 .impact
                 .on_links
-                .then(|| Checks::of_revert(state, &fault, &self.prober.handshakes))
+                .then(|| ProbeChecks::of_revert(state, &fault, &self.prober.handshakes))
         });
         let result = match reverted {
             Ok(()) => tokio::select! {
@@ -330,8 +330,8 @@ impl FaultController {
             let replaced = try_join_all(specs.iter().map(|spec| this.injector.replace(spec, None))).await;
             replaced.map_err(|error| this.report(error))?;
             let checks = [
-                Check::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),
-                Check::Nodes(desired.select(&nodes, |node| !node.is_paused()), NodeCheck::Responds),
+                ProbeCheck::Nodes(desired.select(&nodes, DesiredNode::is_paused), NodeCheck::Paused),
+                ProbeCheck::Nodes(desired.select(&nodes, |node| !node.is_paused()), NodeCheck::Responds),
             ];
             let result = this.verify(&checks, None).await.map_err(FaultError::from);
             for fault in &ended {

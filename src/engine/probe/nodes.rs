@@ -9,7 +9,9 @@ use trialnet_model::fault::misbehave;
 use trialnet_model::fault::volume::VolumeEvidence;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::record::evidence::{Evidence, RpcState};
-use trialnet_model::record::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence, StressUsage};
+use trialnet_model::record::process::{
+    ComponentState, ExecutionState, NodeState, Replacement, StressEvidence, StressUsage,
+};
 use trialnet_model::{Ms, NodeName, Stress, format_size};
 
 use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
@@ -37,12 +39,12 @@ impl Prober {
     /// Checks that a node's processes are gone and its RPC port is closed, or that the named component is gone.
     pub(crate) async fn check_gone(&self, node: &str, component: Option<&str>) -> Probed {
         let state = self.component_state(node, component).await?;
-        require_state(node, &state, RunState::Gone)?;
+        require_state(node, &state, ExecutionState::Gone)?;
         if component.is_some() || self.services.contains_key(node) {
-            return Ok(processes(node, &state, RunState::Gone, None));
+            return Ok(processes(node, &state, ExecutionState::Gone, None));
         }
         match self.require_rpc_failure(node, LONG_RPC_TIMEOUT).await? {
-            (RpcFailure::Refused, _) => Ok(processes(node, &state, RunState::Gone, Some(RpcState::Closed))),
+            (RpcFailure::Refused, _) => Ok(processes(node, &state, ExecutionState::Gone, Some(RpcState::Closed))),
             // A busy host or a broken port-forward.
             (_, detail) => Err(ProbeFailure::inconclusive(format!(
                 "cannot tell whether the RPC port of {node} is closed: {detail}"
@@ -83,12 +85,17 @@ impl Prober {
     pub(crate) async fn check_rolled_out(&self, node: &str, before: &NodeState, version: Option<&str>) -> Probed {
         self.check_replaced(node, before, false, None).await?;
         let state = self.ops.nodes.state(node).await?;
-        require_state(node, &state, RunState::Running)?;
+        require_state(node, &state, ExecutionState::Running)?;
         let reported = self.read_version(node).await?;
         if version.is_some_and(|version| !trialnet_model::Version::matches(&reported, version)) {
             return Err(ProbeFailure::mismatch(format!("{node} reports version {reported}")));
         }
-        Ok(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
+        Ok(processes(
+            node,
+            &state,
+            ExecutionState::Running,
+            Some(RpcState::Responds),
+        ))
     }
 
     /// Checks that the cluster nodes that a fault targets are disrupted or, once it is reverted, schedulable again.
@@ -116,9 +123,9 @@ impl Prober {
     /// Checks that a node's processes are paused and its RPC does not respond.
     pub(crate) async fn check_paused(&self, node: &str) -> Probed {
         let state = self.ops.nodes.state(node).await?;
-        require_state(node, &state, RunState::Paused)?;
+        require_state(node, &state, ExecutionState::Paused)?;
         if self.services.contains_key(node) {
-            return Ok(processes(node, &state, RunState::Paused, None));
+            return Ok(processes(node, &state, ExecutionState::Paused, None));
         }
         let rpc = match self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await? {
             (RpcFailure::Timeout, _) => RpcState::Silent(SHORT_RPC_TIMEOUT),
@@ -129,12 +136,12 @@ impl Prober {
                 return Err(ProbeFailure::inconclusive(observed));
             }
         };
-        Ok(processes(node, &state, RunState::Paused, Some(rpc)))
+        Ok(processes(node, &state, ExecutionState::Paused, Some(rpc)))
     }
 
     /// Checks that no process of a node is paused.
     pub(crate) async fn check_resumed(&self, node: &str) -> Probed {
-        match find_in_state(&self.ops.nodes.state(node).await?, RunState::Paused) {
+        match find_in_state(&self.ops.nodes.state(node).await?, ExecutionState::Paused) {
             Some(paused) => Err(unexpected_state(node, paused)),
             None => Ok(Vec::new()),
         }
@@ -219,16 +226,21 @@ impl Prober {
     pub(crate) async fn wait_for_rpc(&self, node: &str, timeout: Ms, on_down: impl Fn(&str)) -> Probed {
         let attempt = || async {
             let state = self.ops.nodes.state(node).await?;
-            if find_in_state(&state, RunState::Gone).is_some() {
+            if find_in_state(&state, ExecutionState::Gone).is_some() {
                 on_down(node);
             }
-            require_state(node, &state, RunState::Running)?;
+            require_state(node, &state, ExecutionState::Running)?;
             if let Some(probe) = self.services.get(node) {
                 self.check_ready(node, probe).await?;
-                return Ok(processes(node, &state, RunState::Running, None));
+                return Ok(processes(node, &state, ExecutionState::Running, None));
             }
             self.check_responds(node).await?;
-            Ok::<_, ProbeFailure>(processes(node, &state, RunState::Running, Some(RpcState::Responds)))
+            Ok::<_, ProbeFailure>(processes(
+                node,
+                &state,
+                ExecutionState::Running,
+                Some(RpcState::Responds),
+            ))
         };
         Ok(poll_until(timeout, attempt).await?)
     }
@@ -249,7 +261,8 @@ impl Prober {
         };
         let is_old = |now: &&ComponentState| is_target(now) && !has_restarted(now);
         // A target was started, so it is gone only if it has exited on its own.
-        let has_exited = |now: &&ComponentState| now.run == RunState::Gone || (!is_target(now) && has_restarted(now));
+        let has_exited =
+            |now: &&ComponentState| now.run == ExecutionState::Gone || (!is_target(now) && has_restarted(now));
         let outcome = poll_until(timeout, || async {
             let state = self.ops.nodes.state(node).await?;
             if let Some(old) = state.components.iter().find(is_old) {
@@ -265,7 +278,7 @@ impl Prober {
                 }));
             }
             let version = self.read_version(node).await?;
-            let evidence = processes(node, &state, RunState::Running, Some(RpcState::Responds));
+            let evidence = processes(node, &state, ExecutionState::Running, Some(RpcState::Responds));
             Ok(Ok((evidence, version)))
         });
         outcome.await.map_err(|error| StartFailure::Unreachable(error.into()))?
@@ -366,12 +379,12 @@ impl Prober {
     }
 }
 
-fn find_in_state(state: &NodeState, run: RunState) -> Option<&ComponentState> {
+fn find_in_state(state: &NodeState, run: ExecutionState) -> Option<&ComponentState> {
     state.components.iter().find(|component| component.run == run)
 }
 
 /// Checks that every component of the node is in the state `run` (running, paused or gone).
-fn require_state(node: &str, state: &NodeState, run: RunState) -> Result<(), ProbeFailure> {
+fn require_state(node: &str, state: &NodeState, run: ExecutionState) -> Result<(), ProbeFailure> {
     let other = state.components.iter().find(|component| component.run != run);
     other.map_or(Ok(()), |other| Err(unexpected_state(node, other)))
 }
@@ -379,12 +392,12 @@ fn require_state(node: &str, state: &NodeState, run: RunState) -> Result<(), Pro
 fn unexpected_state(node: &str, ComponentState { name, pid, run, .. }: &ComponentState) -> ProbeFailure {
     let pid = pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
     ProbeFailure::mismatch(match run {
-        RunState::Gone => format!("{name} of {node} is down"),
-        RunState::Running | RunState::Paused => format!("{name} of {node} is still {run}{pid}"),
+        ExecutionState::Gone => format!("{name} of {node} is down"),
+        ExecutionState::Running | ExecutionState::Paused => format!("{name} of {node} is still {run}{pid}"),
     })
 }
 
-fn processes(node: &str, observed: &NodeState, state: RunState, rpc: Option<RpcState>) -> Vec<Evidence> {
+fn processes(node: &str, observed: &NodeState, state: ExecutionState, rpc: Option<RpcState>) -> Vec<Evidence> {
     let components = &observed.components;
     vec![Evidence::Processes {
         node: node.to_owned(),
@@ -465,7 +478,7 @@ fn replacement(before: &ComponentState, now: &ComponentState, new_pod: bool) -> 
         (Some(old), Some(new)) if old.container_id != new.container_id || old.restarts < new.restarts => {
             Some(Replacement::ContainerRestarted { restarts: new.restarts })
         }
-        _ => (now.run == RunState::Gone).then_some(Replacement::ContainerExited),
+        _ => (now.run == ExecutionState::Gone).then_some(Replacement::ContainerExited),
     }
 }
 

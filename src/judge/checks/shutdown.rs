@@ -98,7 +98,11 @@ impl Check for Shutdown {
         let running = self.running_nodes(view);
         let grace_ended = view.run.closed().unwrap_or(view.run.now()) + STOP_GRACE;
         let obligation = |node: NodeId| {
-            if !view.run.plan().node_has(view.nodes[node].name(), Capability::Supervisor) {
+            if !view
+                .run
+                .plan()
+                .node_has(view.nodes[node].name(), Capability::Supervisor)
+            {
                 Obligation::waived("trialnet does not supervise these pods")
             } else if let Some(reason) = view.faults.why_left_down(&view.nodes, node) {
                 Obligation::Waived(reason)

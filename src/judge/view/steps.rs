@@ -126,8 +126,8 @@ impl Steps {
     fn on_started(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize) {
         let expect = run.expectation(step);
         let is_never = expect.is_some_and(|expect| expect.window == Window::Never);
-        let is_remote_expect = |at: usize| {
-            run.plan().steps[at]
+        let is_remote_expect = |index: usize| {
+            run.plan().steps[index]
                 .remote()
                 .is_some_and(|step| step.keyword == "expect")
         };

@@ -67,13 +67,13 @@ impl Upgrades {
         });
     }
 
-    /// Adds a new state to the report of the node upgrade at index `at`.
-    pub(super) fn record_progress(&mut self, run: &Run, nodes: &Nodes, at: usize, state: &UpgradeState) {
+    /// Adds a new state to the report of the node upgrade at `index`.
+    pub(super) fn record_progress(&mut self, run: &Run, nodes: &Nodes, index: usize, state: &UpgradeState) {
         let now = run.now();
         let now_ms = run.since_ready(now);
         let NodeUpgrade {
             node, begun, report, ..
-        } = &mut self.nodes[at];
+        } = &mut self.nodes[index];
         match state {
             UpgradeState::Begun => {}
             UpgradeState::Replaced => {

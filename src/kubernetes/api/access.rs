@@ -259,7 +259,7 @@ impl std::fmt::Display for MissingPermission {
 
 /// An activity of a run that needs its own set of RBAC permissions. The field is the namespace of the activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need<'a> {
+pub enum Activity<'a> {
     /// Creating a namespace, and deploying a network in it.
     Run(&'a str),
     /// Deploying a network in a namespace that trialnet does not create.
@@ -276,7 +276,7 @@ pub enum Need<'a> {
     KubeNodes,
 }
 
-impl<'a> Need<'a> {
+impl<'a> Activity<'a> {
     /// Returns the permissions of this activity for a scenario that uses `features`.
     #[must_use]
     pub fn permissions(self, features: &BTreeSet<Feature>) -> Vec<Permission> {
@@ -327,22 +327,22 @@ impl<'a> Need<'a> {
     }
 }
 
-/// Returns the permissions for `need` that the credentials lack, including optional ones. The namespace need not exist.
+/// Returns the permissions for `activity` that the credentials lack, including optional ones. The namespace need not exist.
 ///
 /// # Errors
 /// If the API server does not respond, or rejects the credentials.
 pub async fn find_missing(
     api: &Api,
-    need: Need<'_>,
+    activity: Activity<'_>,
     features: &BTreeSet<Feature>,
 ) -> Result<Vec<MissingPermission>, InfraError> {
     // Each review has its own timeout, so that the reviews do not share one deadline.
     let api = &api.with_timeout(REVIEW_TIMEOUT);
     let mut reviews = Vec::new();
-    for permission in need.permissions(features) {
+    for permission in activity.permissions(features) {
         for &verb in permission.verbs {
             reviews.push(async move {
-                let is_allowed = is_allowed(api, permission, verb, need.namespace()).await?;
+                let is_allowed = is_allowed(api, permission, verb, activity.namespace()).await?;
                 Ok::<_, Failure>((!is_allowed).then_some(MissingPermission { permission, verb }))
             });
         }
@@ -355,7 +355,7 @@ pub async fn find_missing(
         .flatten()
         .collect_vec();
     let is_namespaced = |missing: &MissingPermission| missing.permission.scope == Scope::Namespace;
-    if let Need::Run(namespace) | Need::EmptyNamespace(namespace) = need
+    if let Activity::Run(namespace) | Activity::EmptyNamespace(namespace) = activity
         && missing.iter().any(is_namespaced)
         && let Some(name) = find_run_role(api, namespace).await?
         && let Some(role) = api.get_if_allowed::<ClusterRole>(None, &name).await?
@@ -366,19 +366,19 @@ pub async fn find_missing(
     Ok(missing)
 }
 
-/// Checks that the credentials have all permissions for `need` that are not optional.
+/// Checks that the credentials have all permissions for `activity` that are not optional.
 ///
 /// # Errors
 /// `infra/cluster-forbidden`, naming each missing verb and resource; otherwise see [`find_missing`].
-pub async fn require(api: &Api, need: Need<'_>, features: &BTreeSet<Feature>) -> Result<(), InfraError> {
-    reject_missing(need, &find_missing(api, need, features).await?)
+pub async fn require(api: &Api, activity: Activity<'_>, features: &BTreeSet<Feature>) -> Result<(), InfraError> {
+    reject_missing(activity, &find_missing(api, activity, features).await?)
 }
 
-/// Fails unless all `missing` permissions for `need` are optional.
+/// Fails unless all `missing` permissions for `activity` are optional.
 ///
 /// # Errors
 /// `infra/cluster-forbidden`, naming each missing verb and resource.
-pub fn reject_missing(need: Need<'_>, missing: &[MissingPermission]) -> Result<(), InfraError> {
+pub fn reject_missing(activity: Activity<'_>, missing: &[MissingPermission]) -> Result<(), InfraError> {
     let missing = missing
         .iter()
         .filter(|missing| missing.permission.scope != Scope::Optional)
@@ -386,10 +386,10 @@ pub fn reject_missing(need: Need<'_>, missing: &[MissingPermission]) -> Result<(
     if missing.is_empty() {
         return Ok(());
     }
-    let mut help = format!("`trialnet rbac{}` prints a sufficient role", need.rbac_flags());
+    let mut help = format!("`trialnet rbac{}` prints a sufficient role", activity.rbac_flags());
     let creates_namespaces =
         |missing: &&MissingPermission| (missing.permission.resource, missing.verb) == ("namespaces", "create");
-    if matches!(need, Need::Run(_)) && missing.iter().any(creates_namespaces) {
+    if matches!(activity, Activity::Run(_)) && missing.iter().any(creates_namespaces) {
         let error = InfraError::new(InfraCode::ClusterForbidden, "the credentials cannot create namespaces");
         return Err(error.with_help(format!("use an existing one with --namespace, or {help}")));
     }
@@ -407,7 +407,7 @@ pub fn reject_missing(need: Need<'_>, missing: &[MissingPermission]) -> Result<(
         let verbs = missing.iter().map(|missing| missing.verb).join(", ");
         [verbs.as_str(), resource].into_iter().chain(name).join(" ")
     });
-    let place = (need.namespace().map(|name| format!(" for the namespace {name}"))).unwrap_or_default();
+    let place = (activity.namespace().map(|name| format!(" for the namespace {name}"))).unwrap_or_default();
     let message = format!("the credentials are missing permissions{place}: {}", entries.join("; "));
     Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help))
 }

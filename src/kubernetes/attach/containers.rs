@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::NodeName;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::oom::OomKill;
-use trialnet_model::record::process::{ComponentState, RunState};
+use trialnet_model::record::process::{ComponentState, ExecutionState};
 
 use crate::api::watch::{Container, CrashedContainer, NamespaceView, Pod, Terminated, strip_runtime_prefix};
 
@@ -191,7 +191,11 @@ impl Containers {
                 name: name.clone(),
                 pid: None,
                 generation: known.map_or(0, |known| known.generation),
-                run: if runs { RunState::Running } else { RunState::Gone },
+                run: if runs {
+                    ExecutionState::Running
+                } else {
+                    ExecutionState::Gone
+                },
                 container: current.map(|(identity, _)| identity),
             }
         };

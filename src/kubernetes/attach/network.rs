@@ -12,7 +12,7 @@ use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{ComponentState, NodeState, Replacement, RunState, StressEvidence};
+use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, Replacement, StressEvidence};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Persistence, Removal, Stress};
@@ -205,7 +205,7 @@ impl Nodes for AttachedNetwork {
                 name: "pod".to_owned(),
                 pid: None,
                 generation: 0,
-                run: RunState::Gone,
+                run: ExecutionState::Gone,
                 container: None,
             });
         }
@@ -216,14 +216,14 @@ impl Nodes for AttachedNetwork {
         {
             let (pod, containers) = (target.pod.clone(), target.ids());
             let request = AgentRequest::Processes { pod, containers };
-            let processes: Vec<Option<(u32, RunState)>> = agents.request(&target.host, &request).await?;
+            let processes: Vec<Option<(u32, ExecutionState)>> = agents.request(&target.host, &request).await?;
             for ((name, _), process) in target.containers.iter().zip(processes) {
                 if let Some(state) = components
                     .iter_mut()
-                    .find(|one| one.name == *name && one.run != RunState::Gone)
+                    .find(|one| one.name == *name && one.run != ExecutionState::Gone)
                 {
                     state.pid = process.map(|(pid, _)| pid);
-                    state.run = process.map_or(RunState::Gone, |(_, run)| run);
+                    state.run = process.map_or(ExecutionState::Gone, |(_, run)| run);
                 }
             }
         }

@@ -11,7 +11,7 @@ use trialnet_model::fault::Mechanism;
 use trialnet_model::{Kubernetes, Provider};
 
 use super::kube_nodes::check_running;
-use crate::api::access::{self, Need};
+use crate::api::access::{self, Activity};
 use crate::api::{Api, is_schedulable, storage};
 use crate::container_engine;
 use crate::lifecycle::node_agents::{self, Source};
@@ -136,7 +136,7 @@ pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCa
 
 async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
     let list_nodes = async {
-        access::require(api, Need::KubeNodes, &BTreeSet::new()).await?;
+        access::require(api, Activity::KubeNodes, &BTreeSet::new()).await?;
         Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
     };
     let nodes = list_nodes.await;

@@ -19,7 +19,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 
 use super::teardown;
 use crate::api::access::roles::{self, Subject};
-use crate::api::access::{self, Need};
+use crate::api::access::{self, Activity};
 use crate::api::{Api, Cause, Failure, is_terminating};
 use crate::objects::lease::DEFAULT_EXPIRY;
 pub use crate::objects::node_agents::{AGENTS, INSTALLED, KEY, NAME, SYSTEM, own_namespace};
@@ -100,7 +100,7 @@ pub async fn choose(api: &Api, run: &str, existing: Option<&str>) -> Result<Sour
     let obstacle = match (set, key) {
         (Err(failure), _) | (_, Err(failure)) if failure.cause != Cause::Forbidden => return Err(failure.into()),
         (Ok(Some(_)), Ok(Some(key))) => {
-            access::require(api, Need::InstalledAgents, &BTreeSet::new()).await?;
+            access::require(api, Activity::InstalledAgents, &BTreeSet::new()).await?;
             return Ok(Source::Installed(Agents {
                 namespace: SYSTEM.to_owned(),
                 owner: INSTALLED.to_owned(),
@@ -118,8 +118,8 @@ pub async fn choose(api: &Api, run: &str, existing: Option<&str>) -> Result<Sour
         true => SYSTEM.to_owned(),
         false => own_namespace(run),
     };
-    for need in [Need::OwnAgents(&namespace), Need::EmptyNamespace(&namespace)] {
-        if access::reject_missing(need, &access::find_missing(api, need, &BTreeSet::new()).await?).is_err() {
+    for activity in [Activity::OwnAgents(&namespace), Activity::EmptyNamespace(&namespace)] {
+        if access::reject_missing(activity, &access::find_missing(api, activity, &BTreeSet::new()).await?).is_err() {
             let flag = existing
                 .map(|namespace| format!(" --namespace {namespace}"))
                 .unwrap_or_default();

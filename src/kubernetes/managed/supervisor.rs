@@ -13,7 +13,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::record::process::{ComponentState, ContainerIdentity, RunState};
+use trialnet_model::record::process::{ComponentState, ContainerIdentity, ExecutionState};
 
 use crate::api::port_forward;
 use crate::api::watch::{NamespaceView, PodWatcher};
@@ -116,14 +116,14 @@ impl Supervisor {
         }
     }
 
-    /// Reads the state of the component's process from its supervisor; [`RunState::Gone`] if the container is down.
+    /// Reads the state of the component's process from its supervisor; [`ExecutionState::Gone`] if the container is down.
     pub(super) async fn state(&self) -> Result<ComponentState, InfraError> {
         let status = self.control.status();
         let mut state = ComponentState {
             name: self.component.name.clone(),
             pid: status.pid,
             generation: status.generation,
-            run: RunState::Gone,
+            run: ExecutionState::Gone,
             container: self.container().map(|(identity, _)| identity),
         };
         if !self.is_running() {

@@ -10,7 +10,7 @@ use crate::fault::clock::format_offset;
 use crate::fault::disk::{DiskOperation, DiskSample};
 use crate::fault::dns::DnsResult;
 use crate::record::RpcFailure;
-use crate::record::process::{KubeNodeEvidence, Replacement, RunState, StressUsage};
+use crate::record::process::{ExecutionState, KubeNodeEvidence, Replacement, StressUsage};
 use crate::{Ms, NodeName, Stress, count, format_rate, format_size};
 
 /// One observation of a probe. In `records.jsonl`, the key `kind` names the variant.
@@ -24,7 +24,7 @@ pub enum Evidence {
         node: NodeName,
         components: Vec<String>,
         pids: BTreeSet<u32>,
-        state: RunState,
+        state: ExecutionState,
         rpc: Option<RpcState>,
     },
     /// An RPC request to the node failed.

@@ -26,7 +26,7 @@ pub struct ComponentState {
     /// How many times the component has been started.
     pub generation: u32,
     /// Whether the process is running, paused or gone.
-    pub run: RunState,
+    pub run: ExecutionState,
     /// The component's pod and container; `None` if the backend has no containers.
     pub container: Option<ContainerIdentity>,
 }
@@ -42,9 +42,9 @@ pub struct ContainerIdentity {
     pub restarts: u32,
 }
 
-/// The run state of a process.
+/// Whether a process is running, paused or gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RunState {
+pub enum ExecutionState {
     /// The process exists and is not paused.
     Running,
     /// The process is paused by a signal.
@@ -53,7 +53,7 @@ pub enum RunState {
     Gone,
 }
 
-impl fmt::Display for RunState {
+impl fmt::Display for ExecutionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Running => "running",

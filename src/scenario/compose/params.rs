@@ -64,8 +64,8 @@ fn read_declarations(root: &DeTable<'_>, out: &mut Vec<Problem>) -> Option<At<Na
     raw::Input::entry(key, value).read(out)
 }
 
-fn invalid(at: &Span, message: String, help: impl Into<String>) -> Problem {
-    Problem::new(code::PARAMETER, at, message)
+fn invalid(span: &Span, message: String, help: impl Into<String>) -> Problem {
+    Problem::new(code::PARAMETER, span, message)
         .label("this parameter")
         .help(help)
 }
@@ -194,8 +194,8 @@ fn check_value(name: &At<String>, parameter: &Parameter) -> Option<Problem> {
     ))
 }
 
-/// Converts a value to TOML, with the span `at` for all its parts.
-pub(super) fn to_toml(value: &Value, at: &Span) -> Spanned<DeValue<'static>> {
+/// Converts a value to TOML, with the span `span` for all its parts.
+pub(super) fn to_toml(value: &Value, span: &Span) -> Spanned<DeValue<'static>> {
     let converted = match value {
         Value::Null => DeValue::String("".into()),
         Value::Bool(flag) => DeValue::Boolean(*flag),
@@ -205,12 +205,13 @@ pub(super) fn to_toml(value: &Value, at: &Span) -> Spanned<DeValue<'static>> {
             let text: &str = number.to_string().leak();
             DeValue::parse(text).map_or(DeValue::String(text.into()), Spanned::into_inner)
         }
-        Value::Array(list) => DeValue::Array(list.iter().map(|element| to_toml(element, at)).collect()),
+        Value::Array(list) => DeValue::Array(list.iter().map(|element| to_toml(element, span)).collect()),
         Value::Object(table) => {
-            let entry =
-                |(key, value): (&String, &Value)| (Spanned::new(at.clone(), key.clone().into()), to_toml(value, at));
+            let entry = |(key, value): (&String, &Value)| {
+                (Spanned::new(span.clone(), key.clone().into()), to_toml(value, span))
+            };
             DeValue::Table(table.iter().map(entry).collect())
         }
     };
-    Spanned::new(at.clone(), converted)
+    Spanned::new(span.clone(), converted)
 }

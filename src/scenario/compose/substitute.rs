@@ -109,7 +109,7 @@ impl Substitution<'_> {
     }
 
     /// Returns `text` with the values of its parameters. A text that is exactly one expression gets the value's type.
-    fn replace_expressions(&mut self, text: &str, at: &Span) -> Value {
+    fn replace_expressions(&mut self, text: &str, span: &Span) -> Value {
         let mut result = String::new();
         let mut rest = text;
         while let Some(start) = rest.find("{{")
@@ -118,7 +118,7 @@ impl Substitution<'_> {
             let expression = &rest[start..start + length + 2];
             result += &rest[..start];
             rest = &rest[start + expression.len()..];
-            match self.evaluate(expression, at) {
+            match self.evaluate(expression, span) {
                 Some(value) if expression == text && (value.is_array() || !self.is_command() && !self.is_env()) => {
                     return value;
                 }
@@ -144,10 +144,10 @@ impl Substitution<'_> {
     }
 
     /// Returns the value of an expression in braces; `None` unless it depends on parameters and on nothing else.
-    fn evaluate(&mut self, expression: &str, at: &Span) -> Option<Value> {
+    fn evaluate(&mut self, expression: &str, span: &Span) -> Option<Value> {
         let inner = expression[2..expression.len() - 2].trim();
         if let Some(variable) = inner.strip_prefix("env.").filter(|name| is_identifier(name)) {
-            self.report_variable(expression, variable, at);
+            self.report_variable(expression, variable, span);
             return None;
         }
         let secret = inner
@@ -188,18 +188,18 @@ impl Substitution<'_> {
             ),
         };
         self.out.push(
-            Problem::new(code::PARAMETER, at, message)
+            Problem::new(code::PARAMETER, span, message)
                 .label("in this value")
                 .help(help),
         );
         None
     }
 
-    fn report_variable(&mut self, written: &str, variable: &str, at: &Span) {
+    fn report_variable(&mut self, written: &str, variable: &str, span: &Span) {
         let name = variable.to_lowercase();
         let problem = Problem::new(
             code::PARAMETER,
-            at,
+            span,
             format!("`{written}` does not read the environment"),
         );
         let help = format!(

@@ -209,8 +209,8 @@ fn resolve_latencies(
     reject(&table.key, &message, &help, out)
 }
 
-fn reject<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
-    out.reject(code::REGIONS, at, message, "invalid region setup", help)
+fn reject<T>(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::REGIONS, span, message, "invalid region setup", help)
 }
 
 /// Returns the region pairs that a key such as `eu-us` can denote. There may be several, because region names can

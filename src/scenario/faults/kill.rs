@@ -146,8 +146,8 @@ fn grace_period(grace: &At<Ms>, out: &mut Reporter<'_>) -> Option<Ms> {
     out.duration_in_range(grace, Ms::secs(1), Ms::secs(300))
 }
 
-fn reject<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
-    out.reject(code::KILL, at, message, "invalid for this `kill`", help)
+fn reject<T>(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::KILL, span, message, "invalid for this `kill`", help)
 }
 
 keywords! {

@@ -180,16 +180,16 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
 }
 
 /// Inserts a value at a dotted key, replacing any existing value.
-pub(super) fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, at: &Range<usize>, value: &Spanned<DeValue<'i>>) {
-    let spanned = |key: &str| Spanned::new(at.clone(), Cow::Owned(key.to_owned()));
+pub(super) fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, span: &Range<usize>, value: &Spanned<DeValue<'i>>) {
+    let spanned = |key: &str| Spanned::new(span.clone(), Cow::Owned(key.to_owned()));
     match key.split_once('.') {
         Some((first, rest)) if !table.contains_key(key) => {
             if !table.contains_key(first) {
                 let inner = DeValue::Table(DeTable::new());
-                table.insert(spanned(first), Spanned::new(at.clone(), inner));
+                table.insert(spanned(first), Spanned::new(span.clone(), inner));
             }
             if let Some(DeValue::Table(inner)) = table.get_mut(first).map(Spanned::get_mut) {
-                insert_dotted(inner, rest, at, value);
+                insert_dotted(inner, rest, span, value);
             }
         }
         _ => {

@@ -436,7 +436,7 @@ fn check_version_components(
 pub(super) fn check_definition(
     net: &CheckedNetwork,
     keys: &raw::Definition,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<Definition> {
     let chain = net.chain?;
@@ -449,7 +449,7 @@ pub(super) fn check_definition(
         true if network.is_plain_adapter() => (placeholder_addresses(chain, plan), chain.placeholder_outputs(plan)),
         true => (
             placeholder_addresses(chain, plan),
-            check_setup(net, chain, keys, &definition, at, out),
+            check_setup(net, chain, keys, &definition, span, out),
         ),
     };
     let variables = NetworkVariables::new(chain, plan, &addresses, &outputs).of_node(0);
@@ -466,12 +466,18 @@ pub(super) fn check_definition(
         check_adapter_defaults(net, keys, out);
         return Some(definition);
     }
-    let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), at, scope, out)?;
+    let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), span, scope, out)?;
     let can_send = queries.can_send_tx()
         || queries.signs_ethereum_txs() && definition.mentions(trialnet_chain::builtin::ethereum::GENESIS_ALLOC);
-    if let Some(at) = (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !can_send) {
+    if let Some(span) = (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !can_send) {
         let message = "`empty_blocks = false` requires a `send_tx` query, or an Ethereum client and `genesis_alloc`";
-        out.report(code::QUERY, at, message, "needs transactions", "add it to `[queries]`");
+        out.report(
+            code::QUERY,
+            span,
+            message,
+            "needs transactions",
+            "add it to `[queries]`",
+        );
     }
     Some(Definition { queries, ..definition })
 }
@@ -511,11 +517,11 @@ fn check_setup(
     chain: &dyn Chain,
     keys: &raw::Definition,
     definition: &Definition,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> BTreeMap<String, JobOutput> {
     let plan = &net.plan;
-    check_peer_ports(net, at, out);
+    check_peer_ports(net, span, out);
     let network = &plan.network;
     let jobs = keys.jobs.iter().flat_map(|jobs| &jobs.value);
     let components = || keys.components.iter().flat_map(|components| &components.value.0);
@@ -549,7 +555,7 @@ fn check_setup(
             let help = "remove `persistence` from the scenario";
             out.report(
                 code::DEFINITION,
-                table.per.key_span().unwrap_or(at),
+                table.per.key_span().unwrap_or(span),
                 message,
                 label,
                 help,
@@ -618,7 +624,7 @@ fn check_inputs(inputs: Option<&At<Vec<At<String>>>>, earlier: &[Job], variables
 }
 
 /// Reports validators that need a quorum but have no port through which they could connect.
-fn check_peer_ports(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) {
+fn check_peer_ports(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) {
     let network = &net.plan.network;
     let voting = network.nodes.iter().filter(|node| node.power > 0).count();
     let needs_quorum = !matches!(
@@ -629,7 +635,7 @@ fn check_peer_ports(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) {
         let message = format!("{voting} validators cannot form a quorum, because the chain has no peer port");
         let help = "add a port named `p2p` to a component and pass `peer.dial.p2p` of each of `peers` to the \
                     node, or remove `consensus`";
-        out.report(code::DEFINITION, at, message, "nodes have no peers", help);
+        out.report(code::DEFINITION, span, message, "nodes have no peers", help);
     }
 }
 

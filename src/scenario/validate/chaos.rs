@@ -533,8 +533,8 @@ fn check_chaos_ids(ctx: &StepContext<'_>, raw: &At<raw::Chaos>, schedule: &[Sche
     }
 }
 
-fn reject_chaos<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
-    out.reject(code::CHAOS, at, message, "invalid chaos setting", help)
+fn reject_chaos<T>(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::CHAOS, span, message, "invalid chaos setting", help)
 }
 
 /// Returns the location of the schedule's fault at `index`, or that of `[chaos]` if the schedule is generated.

@@ -192,7 +192,7 @@ pub(super) fn require_executable(
     code: &'static str,
     executable: &Executable,
     subject: &str,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) {
     let backend = out.options.backend.properties();
@@ -214,7 +214,7 @@ pub(super) fn require_executable(
         ),
         _ => return,
     };
-    out.report(code, at, message, "nothing to run", help);
+    out.report(code, span, message, "nothing to run", help);
 }
 
 fn validate_port(name: &At<String>, port: &raw::PortTable, out: &mut Reporter<'_>) -> Port {

@@ -27,30 +27,30 @@ pub(super) fn most_restricted_kind(network: &raw::Network, out: &Reporter<'_>) -
     }
 }
 
-/// Rejects the `feature` at `at`, which concerns the whole network, unless the network meets `need`.
+/// Rejects the `feature` at `span`, which concerns the whole network, unless the network meets `need`.
 pub(super) fn require_of_network(
     net: &CheckedNetwork,
     need: Need,
     feature: &str,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, at)
+    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, span)
 }
 
-/// Rejects the `feature` at `at` unless each of `nodes` meets its `needs`.
+/// Rejects the `feature` at `span` unless each of `nodes` meets its `needs`.
 pub(super) fn require_of_nodes(
     net: &CheckedNetwork,
     nodes: &[NodeName],
     needs: &[Need],
     feature: &str,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     // If no node of the network could meet the needs, naming one would mislead.
-    out.require_of_kind(net.plan.default_node_kind(), needs, feature, at)?;
+    out.require_of_kind(net.plan.default_node_kind(), needs, feature, span)?;
     for node in nodes {
-        out.require_of_kind(net.plan.node_kind(node), needs, &format!("{feature} on `{node}`"), at)?;
+        out.require_of_kind(net.plan.node_kind(node), needs, &format!("{feature} on `{node}`"), span)?;
     }
     Some(())
 }
@@ -65,19 +65,19 @@ pub(super) fn check_configuration_keys(net: &CheckedNetwork, keys: &raw::Present
 /// Reports a problem and returns `None` if a definition describes the chain.
 pub(super) fn forbid_defined(
     net: &CheckedNetwork,
-    at: &Span,
+    span: &Span,
     message: &str,
     help: &str,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     match net.plan.network.definition {
-        Some(_) => out.reject_on_chain(at, message, help),
+        Some(_) => out.reject_on_chain(span, message, help),
         None => Some(()),
     }
 }
 
-/// Rejects the expectation or upgrade at the span `at` if the nodes cannot report the data `what` over RPC.
-pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+/// Rejects the expectation or upgrade at the span `span` if the nodes cannot report the data `what` over RPC.
+pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.plan.network.exposes(what) {
         return Some(());
     }
@@ -87,21 +87,21 @@ pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, at: &Span, out:
         RpcData::Blocks | RpcData::Parents | RpcData::States => "block",
         RpcData::Validators => "validators",
     };
-    reject_missing_query(key, at, out)
+    reject_missing_query(key, span, out)
 }
 
-/// Rejects the key at the span `at`, which needs the query `key` of the chain definition.
-pub(super) fn reject_missing_query(key: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+/// Rejects the key at the span `span`, which needs the query `key` of the chain definition.
+pub(super) fn reject_missing_query(key: &str, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let message = format!("the chain definition has no `{key}` query");
     let help = format!("add `{key}` to `[queries]`");
-    out.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
+    out.reject(code::UNSUPPORTED, span, message, "not available over RPC", help)
 }
 
 /// Reports a problem and returns `None` on a defined chain whose nodes' consensus keys are unknown.
-pub(super) fn require_known_keys(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(super) fn require_known_keys(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if (net.plan.network.definition.as_ref()).is_none_or(|chain| chain.validator_id.is_some()) {
         return Some(());
     }
     let message = "the chain definition does not say which node has which consensus key";
-    out.reject_on_chain(at, message, "add `validator_id` to the definition")
+    out.reject_on_chain(span, message, "add `validator_id` to the definition")
 }

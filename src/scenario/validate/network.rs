@@ -325,12 +325,12 @@ fn add_groups(
 
 /// Sets the consensus model of attached full nodes. Faults on them cannot halt the chain, so any one of them is
 /// enough to observe its progress.
-fn follow_external_validators(net: &mut CheckedNetwork, at: &Span, out: &mut Reporter<'_>) {
+fn follow_external_validators(net: &mut CheckedNetwork, span: &Span, out: &mut Reporter<'_>) {
     let consensus = &mut net.plan.network.consensus;
     if matches!(consensus, ConsensusModel::Clique | ConsensusModel::Gasper { .. }) {
         let message = "on this chain, trialnet can judge finality only if it observes the validators";
         let help = "attach the validators too, in a group with `role = \"validator\"`";
-        out.report(code::POWER, at, message, "no validators", help);
+        out.report(code::POWER, span, message, "no validators", help);
     } else {
         let depth = consensus.finality_depth(0);
         net.plan.network.quorum = None;
@@ -469,7 +469,7 @@ fn validate_group_powers(
     powers
 }
 
-fn check_power(net: &CheckedNetwork, value: u64, at: &Span, out: &mut Reporter<'_>) {
+fn check_power(net: &CheckedNetwork, value: u64, span: &Span, out: &mut Reporter<'_>) {
     let max = net.chain.and_then(|chain| chain.info().max_power).unwrap_or(MAX_POWER);
     if (1..=max).contains(&value) {
         return;
@@ -477,7 +477,7 @@ fn check_power(net: &CheckedNetwork, value: u64, at: &Span, out: &mut Reporter<'
     let message = format!("voting power must be between 1 and {max}, found {value}");
     let help = "use `role = \"full\"` for a node that does not vote, or `start = \"manual\"` for a validator that \
                 starts later";
-    out.report(code::POWER, at, message, "out of range", help);
+    out.report(code::POWER, span, message, "out of range", help);
 }
 
 /// Returns whether a template has an expression that uses the variable `socket`.

@@ -164,7 +164,7 @@ fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSumm
 }
 
 /// Rejects the `attach` of the network `own` if an earlier network has the same selectors.
-fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], at: &Span, out: &mut Reporter<'_>) {
+fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], span: &Span, out: &mut Reporter<'_>) {
     let selection = |attach: &Option<Attach>| {
         let attach = attach.clone()?;
         let groups: Vec<String> = attach.parts.into_iter().map(|group| group.selector).collect();
@@ -180,7 +180,7 @@ fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], at: &Span
         );
         out.report(
             code::NETWORKS,
-            at,
+            span,
             message,
             "selects the same pods",
             "change the namespace or the selector",

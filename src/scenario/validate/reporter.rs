@@ -53,17 +53,17 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Records an error at the span `at` of the scenario file. Returns the error, so that callers can add to it.
+    /// Records an error at the span `span` of the scenario file. Returns the error, so that callers can add to it.
     pub(crate) fn report(
         &mut self,
         code: &'static str,
-        at: &Span,
+        span: &Span,
         message: impl Into<String>,
         label: &str,
         help: impl Into<String>,
     ) -> &mut Problem {
         let index = self.error_count();
-        self.push(Problem::new(code, at, message).label(label).help(help));
+        self.push(Problem::new(code, span, message).label(label).help(help));
         &mut self.errors[index]
     }
 
@@ -71,27 +71,27 @@ impl<'a> Reporter<'a> {
     pub(crate) fn reject<T>(
         &mut self,
         code: &'static str,
-        at: &Span,
+        span: &Span,
         message: impl Into<String>,
         label: &str,
         help: impl Into<String>,
     ) -> Option<T> {
-        self.report(code, at, message, label, help);
+        self.report(code, span, message, label, help);
         None
     }
 
     /// Rejects a feature that the chain does not support.
-    pub(crate) fn reject_on_chain<T>(&mut self, at: &Span, message: impl Into<String>, help: &str) -> Option<T> {
-        self.reject(code::UNSUPPORTED, at, message, "not supported on this chain", help)
+    pub(crate) fn reject_on_chain<T>(&mut self, span: &Span, message: impl Into<String>, help: &str) -> Option<T> {
+        self.reject(code::UNSUPPORTED, span, message, "not supported on this chain", help)
     }
 
-    /// Rejects the `feature` at `at` unless the backend's own nodes meet `need`. For settings that precede the nodes.
-    pub(crate) fn require_of_backend(&mut self, need: Need, feature: &str, at: &Span) -> Option<()> {
-        self.require_of_kind(NodeKind::Own(self.options.backend), &[need], feature, at)
+    /// Rejects the `feature` at `span` unless the backend's own nodes meet `need`. For settings that precede the nodes.
+    pub(crate) fn require_of_backend(&mut self, need: Need, feature: &str, span: &Span) -> Option<()> {
+        self.require_of_kind(NodeKind::Own(self.options.backend), &[need], feature, span)
     }
 
-    /// Rejects the `feature` at `at` unless nodes of this `kind` meet its `needs`. `feature` begins the message.
-    pub(crate) fn require_of_kind(&mut self, kind: NodeKind, needs: &[Need], feature: &str, at: &Span) -> Option<()> {
+    /// Rejects the `feature` at `span` unless nodes of this `kind` meet its `needs`. `feature` begins the message.
+    pub(crate) fn require_of_kind(&mut self, kind: NodeKind, needs: &[Need], feature: &str, span: &Span) -> Option<()> {
         let Err(unmet) = kind.check(needs) else {
             return Some(());
         };
@@ -100,7 +100,7 @@ impl<'a> Reporter<'a> {
             Some(other) => format!("{}, or pass `--backend {}`", unmet.need.alternative, other.as_str()),
             None => unmet.need.alternative.to_owned(),
         };
-        self.reject(code::UNSUPPORTED, at, format!("{feature} {unmet}"), &label, help)
+        self.reject(code::UNSUPPORTED, span, format!("{feature} {unmet}"), &label, help)
     }
 
     /// Records `problem` as a warning, which does not keep the scenario from running.
@@ -109,14 +109,14 @@ impl<'a> Reporter<'a> {
         self.warnings.push(Problem { severity, ..problem });
     }
 
-    /// Returns the text of the span `at`, which may be in an included file.
-    pub(crate) fn text(&self, at: &Span) -> &'a str {
-        self.source.slice(at)
+    /// Returns the text of the span `span`, which may be in an included file.
+    pub(crate) fn text(&self, span: &Span) -> &'a str {
+        self.source.slice(span)
     }
 
-    /// Returns the 1-based line of the scenario file at which the span `at` starts.
-    pub(crate) fn line(&self, at: &Span) -> usize {
-        self.source.line(at)
+    /// Returns the 1-based line of the scenario file at which the span `span` starts.
+    pub(crate) fn line(&self, span: &Span) -> usize {
+        self.source.line(span)
     }
 
     pub(super) fn errors(&self) -> &[Problem] {

@@ -368,15 +368,15 @@ fn validate_heal(
     Some(action)
 }
 
-/// Returns the action that reverts every fault that may be active and can be healed. `at` is the span of "all".
-fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<Action> {
+/// Returns the action that reverts every fault that may be active and can be healed. `span` is the span of "all".
+fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<Action> {
     let is_healable = |fault: &&Fault| FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
     let healable = timeline.unhealed_faults().filter(is_healable);
     let faults: Vec<String> = healable.map(|fault| fault.id.clone()).collect();
     if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
         out.report(
             code::NO_EFFECT,
-            at,
+            span,
             "no fault is active here",
             "nothing to heal",
             "remove this step",

@@ -7,11 +7,11 @@ use trialnet_model::codes::scenario as code;
 use super::reporter::Reporter;
 use crate::diag::{Span, did_you_mean};
 
-/// Reports the error in `rendered`, the result of rendering the template whose TOML value has the span `at`.
-pub(super) fn check_template<T>(at: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
+/// Reports the error in `rendered`, the result of rendering the template whose TOML value has the span `span`.
+pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
     // The built-in templates test whether this variable is defined.
-    if out.text(at).contains(".advertised") && !out.source.is_builtin_at(at) {
-        out.require_of_backend(need::LOOPBACK, "`advertised.PORT`", at)?;
+    if out.text(span).contains(".advertised") && !out.source.is_builtin_at(span) {
+        out.require_of_backend(need::LOOPBACK, "`advertised.PORT`", span)?;
     }
     let error = match rendered {
         Ok(rendered) => return Some(rendered),
@@ -22,10 +22,10 @@ pub(super) fn check_template<T>(at: &Span, rendered: Result<T, TemplateError>, o
         None => "`trialnet explain scenario/template` describes the syntax".to_owned(),
     };
     // Escapes shift the offsets in a TOML string, so the line is searched for instead.
-    let found = out.text(at).find(&error.line).filter(|_| !error.line.is_empty());
-    let at = found.map_or_else(
-        || at.clone(),
-        |start| at.start + start..at.start + start + error.line.len(),
+    let found = out.text(span).find(&error.line).filter(|_| !error.line.is_empty());
+    let span = found.map_or_else(
+        || span.clone(),
+        |start| span.start + start..span.start + start + error.line.len(),
     );
-    out.reject(code::TEMPLATE, &at, error.message, "in this template", help)
+    out.reject(code::TEMPLATE, &span, error.message, "in this template", help)
 }

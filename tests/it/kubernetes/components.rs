@@ -19,7 +19,7 @@ use trialnet_model::definition::spec::{Component, Content, File, NodeRequest, No
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::record::process::{ComponentState, RunState};
+use trialnet_model::record::process::{ComponentState, ExecutionState};
 use trialnet_model::{Ms, Persistence, Removal, Resources};
 
 use super::cluster::wait_until;
@@ -134,7 +134,10 @@ async fn deploy_network(backend: &Kubernetes) -> Result<NodeOps, InfraError> {
 async fn assert_wipe_empties_shared_volume(ops: &NodeOps, node: &str) {
     ops.nodes.control(node, ProcessOp::Kill(None)).await.unwrap();
     wait_until("all components have exited", async || {
-        components(ops, node).await.iter().all(|one| one.run == RunState::Gone)
+        components(ops, node)
+            .await
+            .iter()
+            .all(|one| one.run == ExecutionState::Gone)
     })
     .await;
     let volumes = ops.volumes().unwrap();
@@ -168,7 +171,7 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
             .await
             .unwrap();
         wait_until("the executor has exited", async || {
-            components(&ops, "node-0").await[2].run == RunState::Gone
+            components(&ops, "node-0").await[2].run == ExecutionState::Gone
         })
         .await;
         assert!(!responds(&ops, "node-0", "executor").await);
@@ -195,7 +198,7 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
                 after.container, before.container,
                 "the container must not be replaced: {after:?}"
             );
-            assert_eq!(after.run, RunState::Running);
+            assert_eq!(after.run, ExecutionState::Running);
         }
 
         // A component that exits while another is kept down restarts together with it when the lease expires.
@@ -207,12 +210,12 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         assert!(storage.signal(Signal::SIGKILL));
         wait_until("both components have exited", async || {
             let runs = components(&ops, "node-1").await;
-            runs[2].run == RunState::Gone && runs[3].run == RunState::Gone
+            runs[2].run == ExecutionState::Gone && runs[3].run == ExecutionState::Gone
         })
         .await;
         wait_until("both components are running again", async || {
             let runs = components(&ops, "node-1").await;
-            runs.iter().all(|component| component.run == RunState::Running)
+            runs.iter().all(|component| component.run == ExecutionState::Running)
         })
         .await;
         let generations: Vec<_> = components(&ops, "node-1")

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::Client;
 use kube::api::{Api, DeleteParams, LogParams, PostParams};
 use serde_json::json;
-use trialnet_kubernetes::access::{self, Need};
+use trialnet_kubernetes::access::{self, Activity};
 use trialnet_kubernetes::image::BuiltImage;
 use trialnet_kubernetes::provider::{Cluster, Flags};
 use trialnet_kubernetes::{image, provider};
@@ -287,7 +287,7 @@ async fn trialnet_creates_and_deletes_its_own_cluster() {
         provider::server_version(&client, provider::API_SERVER_TIMEOUT).await?;
         access::require(
             &trialnet_kubernetes::api::Api::new(client.clone()),
-            Need::Run("trialnet-any"),
+            Activity::Run("trialnet-any"),
             &[].into(),
         )
         .await?;

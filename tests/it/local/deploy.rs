@@ -125,7 +125,7 @@ async fn the_supervisor_tears_down_on_sigterm() {
     send_signal(supervisor_pid, Signal::SIGINT);
     send_signal(supervisor_pid, Signal::SIGHUP);
     net.local.renew_leases().await.unwrap();
-    assert_eq!(net.run_state(0).await, RunState::Running);
+    assert_eq!(net.run_state(0).await, ExecutionState::Running);
     send_signal(supervisor_pid, Signal::SIGTERM);
     net.wait_for_error("infra/supervisor-exited").await;
     assert_gone(&net.run, dir.path()).await;
@@ -149,7 +149,7 @@ async fn concurrent_runs_share_no_address() {
     one.wait_for_link(0).await;
     two.wait_for_link(0).await;
     one.down().await;
-    assert_eq!(two.run_state(0).await, RunState::Running);
+    assert_eq!(two.run_state(0).await, ExecutionState::Running);
     two.down().await;
 }
 

@@ -17,9 +17,15 @@ async fn restarting_one_component_leaves_the_other_running() {
     let socket = dir.path().join("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
-    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
+    assert_eq!(
+        states().await,
+        [(ExecutionState::Running, 1), (ExecutionState::Gone, 1)]
+    );
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
-    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
+    assert_eq!(
+        states().await,
+        [(ExecutionState::Running, 1), (ExecutionState::Running, 2)]
+    );
     assert!(socket.exists(), "the files of a running component must not change");
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
@@ -34,7 +40,10 @@ async fn restarting_one_component_leaves_the_other_running() {
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
-    assert_eq!(states().await, [(RunState::Running, 2), (RunState::Running, 2)]);
+    assert_eq!(
+        states().await,
+        [(ExecutionState::Running, 2), (ExecutionState::Running, 2)]
+    );
     assert!(
         !socket.exists(),
         "stale files of a killed component must be removed before it restarts"
@@ -58,7 +67,7 @@ async fn restarting_one_component_leaves_the_other_running() {
         "infra/io"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-    assert_eq!(states().await, [(RunState::Gone, 2), (RunState::Gone, 2)]);
+    assert_eq!(states().await, [(ExecutionState::Gone, 2), (ExecutionState::Gone, 2)]);
     net.down().await;
 }
 
@@ -79,11 +88,17 @@ async fn replacing_one_component_leaves_the_other_running() {
     std::fs::write(&socket, "of the app that runs").unwrap();
     let stop = ProcessOp::Stop(Ms::secs(30), Some("core"));
     net.local.control("two", stop).await.unwrap();
-    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Gone, 1)]);
+    assert_eq!(
+        states().await,
+        [(ExecutionState::Running, 1), (ExecutionState::Gone, 1)]
+    );
     "2".clone_into(&mut spec.components[1].version);
     let replace = ProcessOp::Replace(&spec, Some("core"));
     net.local.control("two", replace).await.unwrap();
-    assert_eq!(states().await, [(RunState::Running, 1), (RunState::Running, 2)]);
+    assert_eq!(
+        states().await,
+        [(ExecutionState::Running, 1), (ExecutionState::Running, 2)]
+    );
     assert!(socket.exists(), "the files of a running component must not change");
     let log = std::fs::read_to_string(net.local.log("two", "core")).unwrap();
     assert!(log.contains("core 2, generation 2"), "{log}");
@@ -140,7 +155,7 @@ async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
     wait_until("both are up again", async || {
         let components = net.local.state("two").await.unwrap().components;
         let up = |component: &trialnet_model::record::process::ComponentState| {
-            (component.run, component.generation) == (RunState::Running, 2)
+            (component.run, component.generation) == (ExecutionState::Running, 2)
         };
         components.iter().all(up)
     })
@@ -166,8 +181,8 @@ async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_
     })
     .await;
     for (op, expected) in [
-        (ProcessOp::Pause, RunState::Paused),
-        (ProcessOp::Resume, RunState::Running),
+        (ProcessOp::Pause, ExecutionState::Paused),
+        (ProcessOp::Resume, ExecutionState::Running),
     ] {
         net.local.control("n-0", op).await.unwrap();
         let has_state = |pid| process_table::process_status(pid).unwrap().run == expected;
@@ -235,6 +250,9 @@ async fn a_twin_is_killed_and_a_clock_is_reset_when_the_lease_expires() {
 
     let observed = net.wait_for_error("infra/lease-lost").await;
     assert!(observed.ends_with("; killed: n-1; reset the clock: n-0"), "{observed}");
-    wait_until("the twin is gone", async || net.run_state(1).await == RunState::Gone).await;
-    assert_eq!(net.run_state(0).await, RunState::Running);
+    wait_until("the twin is gone", async || {
+        net.run_state(1).await == ExecutionState::Gone
+    })
+    .await;
+    assert_eq!(net.run_state(0).await, ExecutionState::Running);
 }

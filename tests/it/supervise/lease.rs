@@ -24,7 +24,7 @@ async fn lease_expiry_reverts_every_fault() {
             // The host starved this test for a whole lease period, so the lease may have expired.
             break;
         }
-        assert_eq!(state, RunState::Paused);
+        assert_eq!(state, ExecutionState::Paused);
         assert!(client.errors.is_empty());
         renewed = renewing;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -35,7 +35,7 @@ async fn lease_expiry_reverts_every_fault() {
         error.to_string().contains("cleared 1 link") && error.to_string().contains("resumed"),
         "{error}"
     );
-    client.wait_for_state(RunState::Running).await;
+    client.wait_for_state(ExecutionState::Running).await;
     client.request_ok(SupervisorRequest::Kill).await;
 
     // With no client connected, the error is reported to the next one.
@@ -49,7 +49,7 @@ async fn lease_expiry_reverts_every_fault() {
         error.to_string().contains("cleared 1 link") && error.to_string().contains("restarted: n-0"),
         "{error}"
     );
-    client.wait_for_state(RunState::Running).await;
+    client.wait_for_state(ExecutionState::Running).await;
 }
 
 /// An exit while another component of the node is held down counts as an effect of that fault, and is reverted with it.
@@ -62,7 +62,7 @@ async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
         spec.lease = Ms::secs(3);
         let supervisor = Supervisor::start(dir.path(), spec);
         let mut client = supervisor.connect(0).await;
-        client.wait_for_state(RunState::Running).await;
+        client.wait_for_state(ExecutionState::Running).await;
         client
             .request_ok(if sibling_down {
                 SupervisorRequest::SiblingDown
@@ -75,16 +75,16 @@ async fn lease_expiry_restarts_a_process_that_exited_with_its_sibling() {
         }
         let pid = client.state().await.0.unwrap();
         crate::killed::send_signal(u64::from(pid), nix::sys::signal::Signal::SIGKILL);
-        client.wait_for_state(RunState::Gone).await;
+        client.wait_for_state(ExecutionState::Gone).await;
         if sibling_down {
             let error = client.next_error().await;
             assert!(error.to_string().contains("restarted: n-0"), "{error}");
-            client.wait_for_state(RunState::Running).await;
+            client.wait_for_state(ExecutionState::Running).await;
             assert_eq!(client.state().await.1, 2);
         } else {
             // Longer than the lease.
             tokio::time::sleep(Duration::from_secs(5)).await;
-            assert_eq!(client.state().await.2, RunState::Gone);
+            assert_eq!(client.state().await.2, ExecutionState::Gone);
         }
     }
 }

@@ -122,7 +122,7 @@ async fn files_and_environment_match_the_spec() {
         error.code() == InfraCode::Home && error.to_string().contains("mounted"),
         "{error}"
     );
-    assert_eq!(client.state().await.2, RunState::Gone);
+    assert_eq!(client.state().await.2, ExecutionState::Gone);
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn a_failed_first_start_is_reported_to_a_later_client() {
     let mut client = supervisor.connect(0).await;
     let error = client.next_error().await;
     assert_eq!((error.code().as_str(), error.node()), ("infra/home", Some("n-0")));
-    assert_eq!(client.state().await.2, RunState::Gone);
+    assert_eq!(client.state().await.2, ExecutionState::Gone);
 }
 
 #[test]
@@ -217,11 +217,11 @@ async fn the_supervisor_works_as_pid_1_of_a_namespace() {
         supervisor.log().ends_with(&format!("\n{pid} 1\n"))
     })
     .await;
-    assert_eq!(client.state().await, (Some(pid), 1, RunState::Running));
+    assert_eq!(client.state().await, (Some(pid), 1, ExecutionState::Running));
     client.request_ok(SupervisorRequest::Kill).await;
     assert_eq!(
         (client.state().await.2, supervisor.process_count()),
-        (RunState::Gone, 0)
+        (ExecutionState::Gone, 0)
     );
     client.request_ok(SupervisorRequest::Start).await;
     wait_until("the script has started", async || {

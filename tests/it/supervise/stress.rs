@@ -61,7 +61,7 @@ async fn stressors_combine_and_are_independent_of_the_node_process() {
 
     // Stressors are not paused or killed with the node's process.
     client.request_ok(SupervisorRequest::Pause).await;
-    client.wait_for_state(RunState::Paused).await;
+    client.wait_for_state(ExecutionState::Paused).await;
     assert_eq!(stressor_state(&mut client, "busy").await.unwrap().busy, 2);
     client.request_ok(SupervisorRequest::Resume).await;
     let before = stressor_pids(&supervisor);
@@ -181,7 +181,7 @@ async fn stress_does_not_outlive_its_supervisor() {
     supervisor.signal(Signal::SIGKILL);
     supervisor.wait_for_exit().await;
     wait_until("the stressor has exited", async || {
-        process_table::process_status(pids[0]).is_none_or(|process| process.run == RunState::Gone)
+        process_table::process_status(pids[0]).is_none_or(|process| process.run == ExecutionState::Gone)
     })
     .await;
 }

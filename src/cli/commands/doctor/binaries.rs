@@ -7,15 +7,15 @@ use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan, Provider};
 
-use super::Check;
+use super::CheckResult;
 use crate::installed::find_installed_version;
 
 /// Returns, for each chain that is installed, the binary that a scenario without a version runs.
-pub(super) fn list_installed() -> impl Iterator<Item = Check> {
+pub(super) fn list_installed() -> impl Iterator<Item = CheckResult> {
     Registry::current().chains().filter_map(|chain| {
         let version = find_installed_version(chain)?;
         let path = find_program(&chain.version(&version)?.binary?, None).ok()?;
-        Some(Check::pass(
+        Some(CheckResult::pass(
             chain.info().name,
             format!("version {version}, {}", path.display()),
         ))
@@ -24,7 +24,7 @@ pub(super) fn list_installed() -> impl Iterator<Item = Check> {
 
 /// Returns one check per binary that the plans run, at the start or after an upgrade. `runs_host_binaries` is `false`
 /// for a cluster into which trialnet cannot load a binary from this host.
-pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = Check> {
+pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iterator<Item = CheckResult> {
     let mut checks = Vec::new();
     for plan in plans {
         for (version, programs) in chain_by_name(&plan.network.chain).plan_programs(plan) {
@@ -34,7 +34,11 @@ pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iter
                         .iter()
                         .filter_map(|(name, program)| check_program(name, program, plan.backend, runs_host_binaries)),
                 ),
-                Err(error) => checks.push(Check::fail(&format!("version {version}"), "no binary", error.reason)),
+                Err(error) => checks.push(CheckResult::fail(
+                    &format!("version {version}"),
+                    "no binary",
+                    error.reason,
+                )),
             }
         }
     }
@@ -43,7 +47,7 @@ pub(super) fn check_plans(plans: &[Plan], runs_host_binaries: bool) -> impl Iter
 
 /// Checks that a binary or an image is available. Returns `None` for trialnet's own binary, and for one whose
 /// download has not succeeded, which is a check of its own.
-fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_binaries: bool) -> Option<Check> {
+fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_binaries: bool) -> Option<CheckResult> {
     let Program::Chain {
         binary,
         download,
@@ -71,19 +75,19 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
         None => (None, "no binary is set".to_owned()),
     };
     Some(match (path, image) {
-        (Some(path), _) => Check::pass(name, path.to_string_lossy()),
-        _ if !in_container => Check::fail(name, missing, hint),
-        (None, Some(image)) => Check::pass(
+        (Some(path), _) => CheckResult::pass(name, path.to_string_lossy()),
+        _ if !in_container => CheckResult::fail(name, missing, hint),
+        (None, Some(image)) => CheckResult::pass(
             name,
             format!("image {image}, which the cluster must have or be able to pull"),
         ),
         (None, None) if runs_host_binaries => {
             let help = format!("{hint}; or set `image` in {table}");
-            Check::fail(name, format!("{missing}, and the scenario sets no image"), help)
+            CheckResult::fail(name, format!("{missing}, and the scenario sets no image"), help)
         }
         (None, None) => {
             let help = format!("build an image with `trialnet image`, push it, and set `image` in {table}");
-            Check::fail(
+            CheckResult::fail(
                 name,
                 "the scenario sets no image, and trialnet cannot load a binary into this cluster",
                 help,

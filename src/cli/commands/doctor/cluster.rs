@@ -2,7 +2,7 @@
 
 use futures::future::OptionFuture;
 use itertools::Itertools;
-use trialnet_kubernetes::access::{Feature, MissingPermission, Need};
+use trialnet_kubernetes::access::{Activity, Feature, MissingPermission};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
@@ -16,13 +16,17 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{ObserveFrom, Plan, Provider, Resources};
 use trialnet_report::describe::count;
 
-use super::Check;
+use super::CheckResult;
 use crate::backend::used_features;
 use crate::commands::render::{PodImages, network_options, objects_with_images};
 
 /// Checks the cluster that the `networks` would use, which are an example unless the user `has_scenario`. Returns the
 /// results and the cluster's type, such as kind; the type is `None` if no cluster could be selected.
-pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool) -> (Vec<Check>, Option<Provider>) {
+pub(super) async fn checks(
+    flags: &Flags,
+    networks: &[Plan],
+    has_scenario: bool,
+) -> (Vec<CheckResult>, Option<Provider>) {
     // If the largest network fits, the others do too.
     let largest = networks
         .iter()
@@ -37,14 +41,14 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
     };
     let (client, cluster) = match connection.await {
         Ok(connection) => connection,
-        Err(error) => return (vec![Check::error("cluster", &error)], None),
+        Err(error) => return (vec![CheckResult::error("cluster", &error)], None),
     };
-    let mut checks = vec![Check::pass("cluster", format!("{cluster}, {}", cluster.server))];
+    let mut checks = vec![CheckResult::pass("cluster", format!("{cluster}, {}", cluster.server))];
     match provider::supported_version(&client, API_SERVER_TIMEOUT).await {
-        Ok(info) => checks.push(Check::pass("Kubernetes version", info.git_version)),
+        Ok(info) => checks.push(CheckResult::pass("Kubernetes version", info.git_version)),
         Err(error) => {
             let is_old = error.code() == InfraCode::ClusterVersion;
-            checks.push(Check::error(
+            checks.push(CheckResult::error(
                 if is_old { "Kubernetes version" } else { "API server" },
                 &error,
             ));
@@ -80,12 +84,12 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
     if plan.is_some_and(Plan::has_cluster_outage)
         && let Err(error) = check_outage_supported(&cluster)
     {
-        checks.push(Check::error("node failures", &error));
+        checks.push(CheckResult::error("node failures", &error));
     }
     checks.extend(security.map(check_pod_security));
     checks.push(match loading {
-        Ok(detail) => Check::pass("images", detail),
-        Err(error) => Check::fail(
+        Ok(detail) => CheckResult::pass("images", detail),
+        Err(error) => CheckResult::fail(
             "images",
             format!("cannot be loaded into the {cluster}"),
             error.to_string(),
@@ -96,8 +100,8 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
     }) {
         let exe = std::env::current_exe().unwrap_or_default();
         checks.push(match image::Agent::choose(settings, &platform, &exe) {
-            Ok(agent) => Check::pass("agent", agent.to_string()),
-            Err(error) => Check::error("agent", &error),
+            Ok(agent) => CheckResult::pass("agent", agent.to_string()),
+            Err(error) => CheckResult::error("agent", &error),
         });
     }
     let own_pods = networks.iter().filter(|network| network.network.attach.is_none());
@@ -115,25 +119,27 @@ pub(super) async fn checks(flags: &Flags, networks: &[Plan], has_scenario: bool)
 }
 
 /// Submits a network's objects and pods as a dry run, and checks that the cluster would remove a killed run.
-async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> Vec<Check> {
+async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> Vec<CheckResult> {
     let name = "admission";
     let exe = std::env::current_exe().unwrap_or_default();
     let images = |specs: &[_]| PodImages::choose(plan, specs, platform, &exe);
     let (objects, options) = match objects_with_images(plan, &crate::run::run_id(), &[], shared, images) {
         Ok(rendered) => rendered,
         // Other checks report a missing binary or image.
-        Err(error) => return vec![Check::error(name, &error).required_if(error.code() == InfraCode::ClusterConfig)],
+        Err(error) => {
+            return vec![CheckResult::error(name, &error).required_if(error.code() == InfraCode::ClusterConfig)];
+        }
     };
     let admitted = match dry_run::submit(api, objects, options).await {
         Ok(admitted) => admitted,
-        Err(error) => return vec![Check::error(name, &error)],
+        Err(error) => return vec![CheckResult::error(name, &error)],
     };
     let cleanup = match admitted.cleanup_gap {
-        Some(gap) => Check::fail("cleanup", "incomplete after trialnet is killed", gap).optional(),
-        None => Check::pass("cleanup", "the cluster removes a killed run by itself"),
+        Some(gap) => CheckResult::fail("cleanup", "incomplete after trialnet is killed", gap).optional(),
+        None => CheckResult::pass("cleanup", "the cluster removes a killed run by itself"),
     };
     vec![
-        Check::pass(
+        CheckResult::pass(
             name,
             format!("{} admitted in a dry run", count(admitted.objects, "object")),
         ),
@@ -142,7 +148,7 @@ async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform:
 }
 
 /// Checks the node agents that a network would use: the installed ones, or else the admission of its own.
-async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> Check {
+async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> CheckResult {
     let (run, exe) = (crate::run::run_id(), std::env::current_exe().unwrap_or_default());
     let existing = plan
         .network
@@ -161,41 +167,41 @@ async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform
         }
     };
     match Box::pin(check).await {
-        Ok(detail) => Check::pass("node agent", detail),
-        Err(error) => Check::error("node agent", &error),
+        Ok(detail) => CheckResult::pass("node agent", detail),
+        Err(error) => CheckResult::error("node agent", &error),
     }
 }
 
 /// Checks the permissions that a run of the network checks, and the optional ones.
-async fn check_permissions(api: &Api, plan: &Plan, shared: Option<&str>) -> Vec<Check> {
+async fn check_permissions(api: &Api, plan: &Plan, shared: Option<&str>) -> Vec<CheckResult> {
     let own = namespace_name(&plan.title(), "doctor");
-    let need = match (&plan.network.attach, shared) {
-        (Some(attach), _) => Need::Attach(&attach.namespace),
-        (None, Some(shared)) => Need::SharedNamespace(shared),
-        (None, None) => Need::Run(&own),
+    let activity = match (&plan.network.attach, shared) {
+        (Some(attach), _) => Activity::Attach(&attach.namespace),
+        (None, Some(shared)) => Activity::SharedNamespace(shared),
+        (None, None) => Activity::Run(&own),
     };
     let mut missing = Vec::new();
-    for need in need.with_kube_nodes(!plan.dedicated_nodes().is_empty() || plan.has_cluster_outage(), &own) {
-        match access::find_missing(api, need, &used_features(plan)).await {
-            Ok(found) => missing.push((need, found)),
-            Err(error) => return vec![Check::error("permissions", &error)],
+    for activity in activity.with_kube_nodes(!plan.dedicated_nodes().is_empty() || plan.has_cluster_outage(), &own) {
+        match access::find_missing(api, activity, &used_features(plan)).await {
+            Ok(found) => missing.push((activity, found)),
+            Err(error) => return vec![CheckResult::error("permissions", &error)],
         }
     }
     describe_permissions(&missing)
 }
 
-fn describe_permissions(missing: &[(Need<'_>, Vec<MissingPermission>)]) -> Vec<Check> {
+fn describe_permissions(missing: &[(Activity<'_>, Vec<MissingPermission>)]) -> Vec<CheckResult> {
     let essential = missing
         .iter()
-        .try_for_each(|(need, missing)| access::reject_missing(*need, missing));
+        .try_for_each(|(activity, missing)| access::reject_missing(*activity, missing));
     if let Err(error) = essential {
-        return vec![Check::error("permissions", &error)];
+        return vec![CheckResult::error("permissions", &error)];
     }
-    let mut checks = vec![Check::pass("permissions", "all required permissions granted")];
+    let mut checks = vec![CheckResult::pass("permissions", "all required permissions granted")];
     let optional = missing.iter().flat_map(|(_, missing)| missing).join(", ");
     if !optional.is_empty() {
         let help = "bind the role from `trialnet rbac` to these credentials";
-        checks.push(Check::fail("optional permissions", format!("missing: {optional}"), help).optional());
+        checks.push(CheckResult::fail("optional permissions", format!("missing: {optional}"), help).optional());
     }
     checks
 }
@@ -204,10 +210,10 @@ fn check_kube_nodes(
     kube_nodes: Result<Vec<KubeNode>, InfraError>,
     plan: Option<&Plan>,
     pin: Option<&Pin>,
-) -> Vec<Check> {
+) -> Vec<CheckResult> {
     let (mut usable, unusable): (Vec<_>, Vec<_>) = match kube_nodes {
         Ok(kube_nodes) => kube_nodes.into_iter().partition(|node| node.ready && node.schedulable),
-        Err(error) => return vec![Check::error("cluster nodes", &error).optional()],
+        Err(error) => return vec![CheckResult::error("cluster nodes", &error).optional()],
     };
     let total = count(usable.len() + unusable.len(), "node");
     let mut detail = format!("{} of {total} schedulable", usable.len());
@@ -217,13 +223,13 @@ fn check_kube_nodes(
         detail = format!("{detail} ({})", reasons.join(", "));
     }
     let help = "run `kubectl describe nodes` to see why no cluster node is schedulable; `patches` can add a toleration";
-    let mut checks = vec![Check::new("cluster nodes", !usable.is_empty(), detail, help)];
+    let mut checks = vec![CheckResult::new("cluster nodes", !usable.is_empty(), detail, help)];
     let host_architecture = Platform::assume(Provider::Existing).arch;
     if usable.iter().any(|node| node.architecture != host_architecture) {
         let architectures = usable.iter().map(|node| &node.architecture).sorted().dedup().join(", ");
         let help = "each `image` and `agent_image` must support these architectures; see `trialnet image --arch`";
         checks.push(
-            Check::fail(
+            CheckResult::fail(
                 "CPU architecture",
                 format!("cluster nodes use {architectures}, but this host is {host_architecture}"),
                 help,
@@ -236,11 +242,11 @@ fn check_kube_nodes(
     checks
 }
 
-fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> Check {
+fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> CheckResult {
     let zero = ResourceAmount::default();
     let free = kube_nodes.iter().map(|node| node.free).fold(zero, ResourceAmount::plus);
     let Some(pods) = plan.map(plan_requests) else {
-        return Check::pass(
+        return CheckResult::pass(
             "capacity",
             format!("free: {free}; pass a scenario file to check that its pods fit"),
         );
@@ -249,7 +255,7 @@ fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> Check {
     let fits_on_one_node = |pod: &ResourceAmount| kube_nodes.iter().any(|node| node.free.covers(*pod));
     let fits = free.covers(requested) && pods.iter().all(fits_on_one_node);
     let help = "lower `resources` in the scenario's node groups, or free up capacity: `trialnet ps` lists other runs";
-    Check::new("capacity", fits, format!("requested: {requested}; free: {free}"), help)
+    CheckResult::new("capacity", fits, format!("requested: {requested}; free: {free}"), help)
 }
 
 /// Returns the resource requests of each pod of the plan: one pod per node, and one for the observer (the process that
@@ -276,40 +282,40 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
     nodes.chain(observer).collect()
 }
 
-fn describe_storage(storage: &Result<Storage, InfraError>) -> Check {
+fn describe_storage(storage: &Result<Storage, InfraError>) -> CheckResult {
     match storage {
-        Ok(storage) => Check::pass(
+        Ok(storage) => CheckResult::pass(
             "storage class",
             storage.class.as_deref().unwrap_or("not checked, or existing volumes"),
         ),
-        Err(error) => Check::error("storage class", error),
+        Err(error) => CheckResult::error("storage class", error),
     }
 }
 
 /// Reports that the storage class restricts all pods to one cluster node (`pin`). This is only a warning, unless the
 /// plan needs several cluster nodes.
-fn check_placement(pin: &Pin, plan: Option<&Plan>) -> Check {
+fn check_placement(pin: &Pin, plan: Option<&Plan>) -> CheckResult {
     let name = "multi-node volumes";
     let help =
         format!("all pods share one cluster node, which limits capacity and rules out `drain` and `cordon`; {REMEDY}");
     let needs_several = plan.is_some_and(|plan| !plan.dedicated_nodes().is_empty());
-    Check::fail(name, pin.to_string(), help).required_if(needs_several)
+    CheckResult::fail(name, pin.to_string(), help).required_if(needs_several)
 }
 
 /// Checks that Pod Security is enforced. `rejection` is the API server's reason for rejecting a privileged test pod, or
 /// `None` if the API server admitted that pod.
-fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> Check {
+fn check_pod_security(rejection: Result<Option<String>, InfraError>) -> CheckResult {
     let name = "Pod Security";
     match rejection {
         Ok(Some(reason)) if reason.contains("PodSecurity") => {
-            Check::pass(name, "privileged pods are rejected in `restricted` namespaces")
+            CheckResult::pass(name, "privileged pods are rejected in `restricted` namespaces")
         }
-        Ok(Some(reason)) => Check::pass(name, format!("privileged pods are rejected: {reason}")),
+        Ok(Some(reason)) => CheckResult::pass(name, format!("privileged pods are rejected: {reason}")),
         Ok(None) => {
             let help = "runs still work; enable the PodSecurity admission plugin if the cluster is shared";
-            Check::fail(name, "privileged pods are admitted in `restricted` namespaces", help).optional()
+            CheckResult::fail(name, "privileged pods are admitted in `restricted` namespaces", help).optional()
         }
-        Err(error) => Check::error(name, &error).optional(),
+        Err(error) => CheckResult::error(name, &error).optional(),
     }
 }
 
@@ -328,7 +334,7 @@ mod tests {
         }
     }
 
-    fn rendered(checks: &[Check]) -> String {
+    fn rendered(checks: &[CheckResult]) -> String {
         anstream::adapter::strip_str(&doctor::render(checks)).to_string()
     }
 
@@ -348,7 +354,7 @@ mod tests {
     #[test]
     fn suitable_cluster_passes_all_checks() {
         let plan = sample_plan();
-        let checks: Vec<Check> = describe_permissions(&[])
+        let checks: Vec<CheckResult> = describe_permissions(&[])
             .into_iter()
             .chain(check_kube_nodes(
                 Ok(vec![
@@ -376,9 +382,9 @@ mod tests {
 
     #[test]
     fn unsuitable_cluster_fails_checks() {
-        let need = Need::Run("trialnet-test");
+        let activity = Activity::Run("trialnet-test");
         let missing = |resource: &str, verb| MissingPermission {
-            permission: need
+            permission: activity
                 .permissions(&[].into())
                 .into_iter()
                 .find(|one| one.resource == resource)
@@ -387,9 +393,9 @@ mod tests {
         };
         let plan = sample_plan();
         let small = ResourceAmount { cpu: 60, ..CAPACITY };
-        let checks: Vec<Check> = [missing("statefulsets.apps", "patch"), missing("nodes", "list")]
+        let checks: Vec<CheckResult> = [missing("statefulsets.apps", "patch"), missing("nodes", "list")]
             .into_iter()
-            .flat_map(|missing| describe_permissions(&[(need, vec![missing])]))
+            .flat_map(|missing| describe_permissions(&[(activity, vec![missing])]))
             .chain(check_kube_nodes(
                 Ok(vec![
                     test_kube_node("one", false, true, CAPACITY),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use trialnet_model::{Action, Disruption, Fault, LinkSet, Ms, NodeName, Plan, ScheduledFault, Step};
+use trialnet_model::{Action, Capability, Disruption, Fault, LinkSet, Ms, NodeName, Plan, ScheduledFault, Step};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use super::failure::Failure;
@@ -153,7 +153,8 @@ impl Reducer for Failure {
     /// Applies only where validation ensures that a correct chain passes with fewer nodes. It does not for the original
     /// steps, or for a schedule with `allow_halt`. Trialnet cannot remove a pod that it has not created.
     fn with_group_size(&self, case: &Case, group: &str, size: usize) -> Option<Case> {
-        if case.with_steps || self.plan.chaos.as_ref()?.allow_halt || self.plan.has_attached_nodes() {
+        let defines_nodes = self.plan.all_nodes_have(Capability::KnownSpec);
+        if case.with_steps || self.plan.chaos.as_ref()?.allow_halt || !defines_nodes {
             return None;
         }
         let mut smaller = case.clone();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use trialnet_agent::node_agent::token::RUN_NAMESPACE_PREFIX;
 use trialnet_model::PullSecret;
 
-use super::{Feature, Need, Permission, RBAC_GROUP, RUN_ROLE_SUFFIX, Scope, allow};
+use super::{Activity, Feature, Permission, RBAC_GROUP, RUN_ROLE_SUFFIX, Scope, allow};
 use crate::objects::node_agents::{NAME, SYSTEM};
 use crate::objects::{MANAGED_BY, MANAGER, Manifest, RUN};
 
@@ -93,15 +93,15 @@ impl Options<'_> {
 pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manifest> {
     let allowed = Feature::all().filter(|feature| !options.without.contains(feature));
     let features: BTreeSet<Feature> = allowed.collect();
-    let rules_of = |need: Need<'_>| need.permissions(&features).iter().map(rule).collect_vec();
+    let rules_of = |activity: Activity<'_>| activity.permissions(&features).iter().map(rule).collect_vec();
     // The rules by namespace, with those of the ClusterRole first.
     let mut rules: BTreeMap<Option<&str>, Vec<Value>> = BTreeMap::new();
     let (key_namespace, network) = match options.place {
         Place::OwnNamespace => (SYSTEM, None),
-        Place::Shared(namespace) => (namespace, Some(Need::SharedNamespace(namespace))),
-        Place::Attached(namespace) => (namespace, Some(Need::Attach(namespace))),
+        Place::Shared(namespace) => (namespace, Some(Activity::SharedNamespace(namespace))),
+        Place::Attached(namespace) => (namespace, Some(Activity::Attach(namespace))),
     };
-    rules.extend(network.map(|need| (need.namespace(), rules_of(need))));
+    rules.extend(network.map(|activity| (activity.namespace(), rules_of(activity))));
     // The role of a shared namespace can read its Secrets anyway.
     if options.node_agent || matches!(options.place, Place::Shared(_)) {
         rules.entry(Some(key_namespace)).or_default().push(rule(&AGENT_KEY));
@@ -110,10 +110,10 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
         rules
             .entry(Some(SYSTEM))
             .or_default()
-            .extend(rules_of(Need::InstalledAgents));
+            .extend(rules_of(Activity::InstalledAgents));
     }
     if options.kube_nodes {
-        rules.entry(None).or_default().extend(rules_of(Need::KubeNodes));
+        rules.entry(None).or_default().extend(rules_of(Activity::KubeNodes));
     }
     let secrets = (options.pull_secrets.iter()).map(|secret| (secret.namespace.as_str(), &secret.name));
     for (namespace, names) in secrets.into_group_map() {
@@ -123,8 +123,8 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
     }
     let mut objects = Vec::new();
     if options.creates_namespaces() {
-        let need = network.map_or(Need::Run(""), |_| Need::EmptyNamespace(""));
-        let permissions = need.permissions(&features);
+        let activity = network.map_or(Activity::Run(""), |_| Activity::EmptyNamespace(""));
+        let permissions = activity.permissions(&features);
         let (namespaced, cluster): (Vec<_>, Vec<_>) = permissions
             .iter()
             .partition(|permission| permission.scope == Scope::Namespace);
@@ -156,7 +156,7 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
 
 /// Builds the Role with which `subjects` connect to the installed node agents, and its binding.
 pub(crate) fn connect_to_agents(subjects: &[Subject]) -> [Manifest; 2] {
-    let rules = Need::InstalledAgents.permissions(&BTreeSet::new());
+    let rules = Activity::InstalledAgents.permissions(&BTreeSet::new());
     bound_role(NAME, Some(SYSTEM), &rules.iter().map(rule).collect_vec(), subjects)
 }
 

@@ -108,7 +108,7 @@ fn features_can_be_left_out_and_pull_secrets_are_granted_by_name() {
 #[test]
 fn reviews_include_subresource_and_namespace() {
     let of = |resource: &str| {
-        let all = Need::Run("").permissions(&all_features());
+        let all = Activity::Run("").permissions(&all_features());
         let permission = all
             .into_iter()
             .find(|permission| permission.resource == resource)
@@ -142,7 +142,9 @@ fn cluster(is_denied: fn(&Value) -> bool, run_role: Value) -> Api {
 #[tokio::test(start_paused = true)]
 async fn missing_permissions_are_listed_by_resource_with_the_namespace() {
     let api = cluster(|_| true, Value::Null);
-    let error = require(&api, Need::Attach("chain"), &all_features()).await.unwrap_err();
+    let error = require(&api, Activity::Attach("chain"), &all_features())
+        .await
+        .unwrap_err();
     let expected = "for the namespace chain: get, list, watch, delete pods; get pods/log;";
     assert!(error.to_string().contains(expected), "{error}");
 }
@@ -150,9 +152,9 @@ async fn missing_permissions_are_listed_by_resource_with_the_namespace() {
 #[tokio::test(start_paused = true)]
 async fn only_a_scenario_with_a_policy_needs_the_permission_for_it() {
     let api = cluster(|request| request["resource"] == "networkpolicies", Value::Null);
-    let need = Need::SharedNamespace("team");
-    require(&api, need, &[Feature::Volumes].into()).await.unwrap();
-    let error = require(&api, need, &all_features()).await.unwrap_err();
+    let activity = Activity::SharedNamespace("team");
+    require(&api, activity, &[Feature::Volumes].into()).await.unwrap();
+    let error = require(&api, activity, &all_features()).await.unwrap_err();
     assert!(error.to_string().contains("isolation = \"none\""), "{error}");
 }
 
@@ -168,7 +170,7 @@ async fn the_run_role_counts_before_it_is_bound() {
             .find(|object| object.name() == "trialnet-run")
             .unwrap();
         let api = cluster(|request| !request["namespace"].is_null(), role.value);
-        require(&api, Need::Run("trialnet-a-1"), &all_features()).await
+        require(&api, Activity::Run("trialnet-a-1"), &all_features()).await
     };
     check(&[]).await.unwrap();
     let error = check(&[Feature::Eviction]).await.unwrap_err();

@@ -82,12 +82,12 @@ pub(super) fn include_builtin<'a>(chain: &dyn Chain, out: &Reporter<'a>) -> Opti
     Some(out.source.include_builtin(info.name, info.definition_file?))
 }
 
-fn find_extensible(name: &str, at: &Span, out: &mut Reporter<'_>) -> Base {
+fn find_extensible(name: &str, span: &Span, out: &mut Reporter<'_>) -> Base {
     let known = || (Registry::current().chains()).filter(|chain| chain.info().definition_file.is_some());
     known().find(|chain| chain.info().name == name).or_else(|| {
         let message = format!("`extends` takes the path of a definition or a built-in definition, not \"{name}\"");
         let help = did_you_mean(name, known().map(|chain| chain.info().name));
-        out.reject(code::UNKNOWN_VALUE, at, message, "unknown definition", help)
+        out.reject(code::UNKNOWN_VALUE, span, message, "unknown definition", help)
     })
 }
 

@@ -57,19 +57,19 @@ impl<'a> RequestScope<'a> {
     }
 }
 
-/// Validates a chain definition's `client` and `[queries]`. `at` is the place to report that both are missing.
+/// Validates a chain definition's `client` and `[queries]`. `span` is the place to report that both are missing.
 pub(super) fn validate_queries(
     net: &CheckedNetwork,
     client: Option<&At<BuiltinClient>>,
     raw: Option<&At<raw::Queries>>,
-    at: &Span,
+    span: &Span,
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Option<Queries> {
     let before = out.error_count();
     let none = raw::Queries::default();
-    let (at, raw) = raw.map_or((at, &none), |raw| (&raw.key, &raw.value));
-    check_required_queries(net, client, raw, at, scope.layout, out);
+    let (span, raw) = raw.map_or((span, &none), |raw| (&raw.key, &raw.value));
+    check_required_queries(net, client, raw, span, scope.layout, out);
     let scope = RequestScope {
         defaults: Some(&raw.defaults),
         ..scope
@@ -240,7 +240,7 @@ pub(crate) fn describe_query_needing_host(net: &CheckedNetwork) -> Option<String
 fn validate_lookup(
     net: &CheckedNetwork,
     keys: &QueryKeys,
-    at: &Span,
+    span: &Span,
     scope: RequestScope<'_>,
     name: &str,
     examples: [Value; 2],
@@ -248,7 +248,7 @@ fn validate_lookup(
 ) -> Option<Query> {
     let [one, other] = examples.map(|example| scope.variables.clone().with(name, &example));
     let variables = &one;
-    let query = validate_query(net, keys, at, RequestScope { variables, ..scope }, out)?;
+    let query = validate_query(net, keys, span, RequestScope { variables, ..scope }, out)?;
     let render = |variables: &Variables| {
         let variables = with_responses(variables, query.request.with.keys().map(String::as_str));
         let requests = query.request.with.values().chain([&query.request]);
@@ -262,16 +262,16 @@ fn validate_lookup(
         let name = if name == "tx" { "tx.text" } else { name };
         let message = format!("this request does not depend on `{name}`");
         let help = format!("write `{{{{ {name} }}}}` in the path, the parameters, the body or the command");
-        return out.reject(code::QUERY, at, message, "always the same request", help);
+        return out.reject(code::QUERY, span, message, "always the same request", help);
     }
     Some(query)
 }
 
-/// Validates a request and the pointer into its response. `at` is the span of the table that has the keys.
+/// Validates a request and the pointer into its response. `span` is the span of the table that has the keys.
 pub(crate) fn validate_query(
     net: &CheckedNetwork,
     keys: &QueryKeys,
-    at: &Span,
+    span: &Span,
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Option<Query> {
@@ -306,21 +306,21 @@ pub(crate) fn validate_query(
     let request = Request {
         with,
         transform: keys.transform.value(),
-        ..validate_request(net, &keys.request, at, RequestScope { variables, ..scope }, out)?
+        ..validate_request(net, &keys.request, span, RequestScope { variables, ..scope }, out)?
     };
     let pointer = pointer.unwrap_or_default();
     Some(Query { request, pointer })
 }
 
-/// Validates a request, ignoring any `#POINTER`. `at` is the span of the table that has the keys.
+/// Validates a request, ignoring any `#POINTER`. `span` is the span of the table that has the keys.
 pub(crate) fn validate_request(
     net: &CheckedNetwork,
     keys: &RequestKeys,
-    at: &Span,
+    span: &Span,
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Option<Request> {
-    let (operation, given) = validate_operation(net, keys, at, scope, out)?;
+    let (operation, given) = validate_operation(net, keys, span, scope, out)?;
     reject_unused_keys(keys, &operation, out);
     let own = &keys.transport;
     let mut request = Request::new(RPC, operation);
@@ -400,7 +400,7 @@ fn validate_tls(keys: &raw::TlsKeys, variables: &Variables, out: &mut Reporter<'
 fn validate_operation(
     net: &CheckedNetwork,
     keys: &RequestKeys,
-    at: &Span,
+    span: &Span,
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Option<(Operation, Span)> {
@@ -459,7 +459,7 @@ fn validate_operation(
         // One of the keys may have an invalid value.
         (None, None, None) if out.has_parse_errors() => return None,
         _ => (
-            at,
+            span,
             "a request needs exactly one of `request`, `grpc` and `command`".to_owned(),
             "write `request = \"/status\"` for HTTP, or `request = \"getinfo\"` for JSON-RPC",
         ),
@@ -537,14 +537,14 @@ fn check_required_queries(
     net: &CheckedNetwork,
     client: Option<&At<BuiltinClient>>,
     raw: &raw::Queries,
-    at: &Span,
+    span: &Span,
     layout: &NodeLayout,
     out: &mut Reporter<'_>,
 ) {
     if client.is_none() && !raw.present.has("height") && !out.has_parse_errors() {
         let message = "trialnet cannot read the nodes' height without `client` or a `height` query";
         let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
-        out.report(code::QUERY, at, message, "missing `height` query", help);
+        out.report(code::QUERY, span, message, "missing `height` query", help);
     }
     if let Some(client) = client.filter(|client| client.value == BuiltinClient::EthereumPos)
         && !layout.ports.iter().any(|port| port.name == BEACON)
@@ -558,6 +558,6 @@ fn check_required_queries(
     if lacks_finalized && net.plan.network.consensus.builds_without_quorum() {
         let message = "`consensus = \"gasper\"` requires the nodes' finalized height";
         let help = "add a `finalized` query to `[queries]`";
-        out.report(code::QUERY, at, message, "missing `finalized` query", help);
+        out.report(code::QUERY, span, message, "missing `finalized` query", help);
     }
 }

@@ -66,11 +66,11 @@ pub(crate) fn merge_cluster_file<'a>(
     Ok(())
 }
 
-/// Returns the table `key` of `parent`, which is added at the span `at` if it is missing; `None` for another type.
-fn get_or_add_table<'t, 'a>(parent: &'t mut DeTable<'a>, key: &'a str, at: &Span) -> Option<&'t mut DeTable<'a>> {
-    let empty = Spanned::new(at.clone(), DeValue::Table(DeTable::new()));
+/// Returns the table `key` of `parent`, which is added at the span `span` if it is missing; `None` for another type.
+fn get_or_add_table<'t, 'a>(parent: &'t mut DeTable<'a>, key: &'a str, span: &Span) -> Option<&'t mut DeTable<'a>> {
+    let empty = Spanned::new(span.clone(), DeValue::Table(DeTable::new()));
     match parent
-        .entry(Spanned::new(at.clone(), key.into()))
+        .entry(Spanned::new(span.clone(), key.into()))
         .or_insert(empty)
         .get_mut()
     {
@@ -97,8 +97,8 @@ pub(crate) fn find_group_context(root: &DeTable<'_>) -> Option<Span> {
     (groups.flat_map(DeTable::values)).find_map(|group| Some(group.get_ref().get("context")?.span()))
 }
 
-/// Checks that the scenario allows the NodePorts that connect its clusters. `at` is the `context` of a group.
-fn check_node_ports(scenario: &ScenarioPlan, at: &Span, out: &mut Reporter<'_>) {
+/// Checks that the scenario allows the NodePorts that connect its clusters. `span` is the `context` of a group.
+fn check_node_ports(scenario: &ScenarioPlan, span: &Span, out: &mut Reporter<'_>) {
     let networks = scenario.networks().iter();
     let required = networks.map(|network| Placement { scenario, network }.required_node_ports());
     let required = required.max().unwrap_or_default();
@@ -114,7 +114,7 @@ fn check_node_ports(scenario: &ScenarioPlan, at: &Span, out: &mut Reporter<'_>) 
          connect to these ports",
         required.as_str()
     );
-    out.report(code::KUBERNETES, at, message, "another cluster", help);
+    out.report(code::KUBERNETES, span, message, "another cluster", help);
 }
 
 /// Adds the patches to the networks, and checks that the networks can use the `namespace` and may connect their

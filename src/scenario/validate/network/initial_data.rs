@@ -81,7 +81,7 @@ fn to_absolute(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
     std::path::absolute(resolve_path(path, out)).unwrap_or_default()
 }
 
-fn has_own_volumes(plan: &Plan, at: &Span, out: &mut Reporter<'_>) -> bool {
+fn has_own_volumes(plan: &Plan, span: &Span, out: &mut Reporter<'_>) -> bool {
     let (message, help) = if plan
         .target_names()
         .any(|name| !plan.node_has(name, Capability::Supervisor))
@@ -98,7 +98,7 @@ fn has_own_volumes(plan: &Plan, at: &Span, out: &mut Reporter<'_>) -> bool {
     } else {
         return true;
     };
-    out.report(code::DATA, at, message, "no access to the nodes' files", help);
+    out.report(code::DATA, span, message, "no access to the nodes' files", help);
     false
 }
 

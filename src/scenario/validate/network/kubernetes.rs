@@ -119,8 +119,8 @@ fn validate_link_faults(
 }
 
 /// Rejects a `feature` that adds pods which connect to the nodes, unless the network can have them.
-fn require_helper_pods(net: &CheckedNetwork, feature: &str, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    out.require_of_kind(net.plan.default_node_kind(), HELPER_POD_NEEDS, feature, at)
+fn require_helper_pods(net: &CheckedNetwork, feature: &str, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    out.require_of_kind(net.plan.default_node_kind(), HELPER_POD_NEEDS, feature, span)
 }
 
 /// Validates `[observe]`, and returns where the observer runs.

@@ -125,11 +125,11 @@ fn check_groups(groups: &At<Vec<At<String>>>, kind: PatchKind, plan: &ScenarioPl
 }
 
 /// Reports a name that matches nothing. In a cluster file this is a warning, because other scenarios may have the name.
-fn report_unmatched(at: &Span, message: String, help: String, out: &mut Reporter<'_>) {
-    let problem = Problem::new(code::OBJECT_PATCH, at, message)
+fn report_unmatched(span: &Span, message: String, help: String, out: &mut Reporter<'_>) {
+    let problem = Problem::new(code::OBJECT_PATCH, span, message)
         .label("matches nothing")
         .help(help);
-    match out.source.file_at(at).start {
+    match out.source.file_at(span).start {
         0 => out.push(problem),
         _ => out.warn(problem),
     }

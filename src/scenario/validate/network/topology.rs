@@ -89,7 +89,7 @@ fn add_seeds(
 }
 
 /// Checks that every node can get blocks from the validators: at the start, and once all nodes have started.
-fn require_routes(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn require_routes(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let model = net_of(&net.plan, net.plan.network.consensus);
     let seeds = net.plan.network.discovery.seed_nodes();
     let late = &net.nodes_where(|node| node.start == Start::Manual) | &seeds;
@@ -99,7 +99,7 @@ fn require_routes(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Op
             let message = format!("not connected to the other nodes{when}: {}", net.list(&outlying));
             let help = "add a connected node to their `peers`; a group with `peers` or `topology` has no default \
                         links, and seed nodes do not count because they do not relay blocks reliably";
-            return out.reject(code::TOPOLOGY, at, message, "the network is split", help);
+            return out.reject(code::TOPOLOGY, span, message, "the network is split", help);
         }
     }
     let members = net.nodes_where(|node| node.power > 0 && model.consensus == ConsensusModel::Raft);
@@ -107,7 +107,7 @@ fn require_routes(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Op
     if let Some(pair) = combine(&members, &members).into_iter().find(is_missing) {
         let message = format!("Raft members are not peers: {}", net.list(&[pair.0, pair.1].into()));
         let help = "Raft members do not relay messages, so each must be a peer of all others";
-        return out.reject(code::TOPOLOGY, at, message, "not a full mesh", help);
+        return out.reject(code::TOPOLOGY, span, message, "not a full mesh", help);
     }
     Some(())
 }

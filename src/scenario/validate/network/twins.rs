@@ -127,16 +127,16 @@ pub(super) fn link_twins(
     Some(())
 }
 
-pub(crate) fn require_unsafe_double_sign(is_set: bool, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(crate) fn require_unsafe_double_sign(is_set: bool, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if is_set {
         return Some(());
     }
     let message = "a twin makes its validator double-sign";
     let help = "set `unsafe_double_sign = true` to test this deliberately";
-    out.reject(code::TWIN, at, message, "needs confirmation", help)
+    out.reject(code::TWIN, span, message, "needs confirmation", help)
 }
 
-pub(crate) fn require_key_files(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(crate) fn require_key_files(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if !net.chain?.definition(&net.plan.network).key_files.is_empty() {
         return Some(());
     }
@@ -146,7 +146,7 @@ pub(crate) fn require_key_files(net: &CheckedNetwork, at: &Span, out: &mut Repor
     );
     let help = "list the files of a validator's key in `key_files` of the chain definition; on devnodes, use \
                 `misbehave`";
-    out.reject_on_chain(at, message, help)
+    out.reject_on_chain(span, message, help)
 }
 
 /// Checks that each target of a `twin` fault can get a twin at the current step.

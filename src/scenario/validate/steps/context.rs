@@ -134,12 +134,12 @@ impl StepContext<'_> {
         self.variables_with_networks(node, |_| true)
     }
 
-    /// Rejects the process at `at` if it uses a network that it cannot reach. It runs in `node` or, if that is `None`,
+    /// Rejects the process at `span` if it uses a network that it cannot reach. It runs in `node` or, if that is `None`,
     /// in a service. `check_templates` reports the errors that its templates have with the given variables.
     pub(crate) fn require_reachable_networks(
         &self,
         node: Option<usize>,
-        at: &Span,
+        span: &Span,
         check_templates: impl Fn(Variables, &mut Reporter<'_>),
         out: &mut Reporter<'_>,
     ) -> Option<()> {
@@ -166,7 +166,7 @@ impl StepContext<'_> {
             if count_errors(without) > count_errors(self.step_variables(node)?) {
                 let message = format!("this pod cannot reach `networks.{name}`: {reason}");
                 let help = "use a `run` step without `node`; the host reaches every network";
-                return out.reject(code::NETWORKS, at, message, "uses that network", help);
+                return out.reject(code::NETWORKS, span, message, "uses that network", help);
             }
         }
         Some(())
@@ -268,9 +268,9 @@ impl StepContext<'_> {
 
     /// Returns the error for exceeding `timeouts.run`. `subject` starts the message, as in "the chaos schedule takes
     /// 5m".
-    pub(crate) fn run_timeout_problem(&self, at: &Span, subject: &str, help: &str) -> Problem {
+    pub(crate) fn run_timeout_problem(&self, span: &Span, subject: &str, help: &str) -> Problem {
         let message = format!("{subject}, but `timeouts.run` is {}", self.plan.timeouts.run);
-        let mut problem = Problem::new(code::RUN_TIMEOUT, at, message).label("exceeds the run timeout");
+        let mut problem = Problem::new(code::RUN_TIMEOUT, span, message).label("exceeds the run timeout");
         if let Some(limit) = &self.steps.settings.run_limit {
             problem.add_related(limit, "run timeout set here");
         }

@@ -54,11 +54,11 @@ pub(super) fn validate_snapshot(
 
 /// Rejects a snapshot of nodes that consist of several processes, because one snapshot cannot cover all of their
 /// data.
-pub(super) fn require_single_component(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(super) fn require_single_component(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.chain?.layout(&net.plan.network).components.len() > 1 {
         let message = "cannot snapshot nodes whose data is spread over several components";
         let help = "use an application that runs inside the node's process";
-        return out.reject(code::SNAPSHOT, at, message, "more than one component", help);
+        return out.reject(code::SNAPSHOT, span, message, "more than one component", help);
     }
     Some(())
 }
@@ -144,7 +144,7 @@ fn require_down(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,
-    at: &Span,
+    span: &Span,
     (code, operation): (&'static str, &str),
     out: &mut Reporter<'_>,
 ) -> Option<()> {
@@ -165,5 +165,5 @@ fn require_down(
     let help = format!(
         "add `kill = {{ nodes = [\"{name}\"] }}` without a duration before this step, and `heal` it afterwards"
     );
-    out.reject(code, at, message, "may be running here", help)
+    out.reject(code, span, message, "may be running here", help)
 }

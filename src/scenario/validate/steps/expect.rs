@@ -91,16 +91,16 @@ fn validate_condition(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
     keyword: &str,
-    at: &Span,
+    span: &Span,
     expect: &raw::Expect,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
     match keyword {
-        "peers" => require_query(ctx.net, RpcData::Peers, at, out)?,
-        "version" => require_query(ctx.net, RpcData::Version, at, out)?,
-        "validators" => require_query(ctx.net, RpcData::Validators, at, out)?,
-        "reorg" => super::mining::require_reorgs(ctx, at, out)?,
-        "tx" if !ctx.plan.network.queries().is_none_or(Queries::can_find_tx) => reject_missing_query("tx", at, out)?,
+        "peers" => require_query(ctx.net, RpcData::Peers, span, out)?,
+        "version" => require_query(ctx.net, RpcData::Version, span, out)?,
+        "validators" => require_query(ctx.net, RpcData::Validators, span, out)?,
+        "reorg" => super::mining::require_reorgs(ctx, span, out)?,
+        "tx" if !ctx.plan.network.queries().is_none_or(Queries::can_find_tx) => reject_missing_query("tx", span, out)?,
         _ => {}
     }
     match keyword {
@@ -337,16 +337,16 @@ fn expect_log(
 }
 
 /// Checks that every node can report account balances.
-fn require_balances(net: &CheckedNetwork, timeline: &Timeline, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn require_balances(net: &CheckedNetwork, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let help = "remove this expectation; use `expect.tx` to check individual transactions";
-    require_of_network(net, need::ACCOUNTS, "`expect.balances`", at, out)?;
+    require_of_network(net, need::ACCOUNTS, "`expect.balances`", span, out)?;
     let Some(queries) = net.chain?.capabilities().balances else {
-        return out.reject_on_chain(at, "this chain has no account balances", help);
+        return out.reject_on_chain(span, "this chain has no account balances", help);
     };
     let overrides = &net.plan.network.overrides;
     if !queries.sums_unknown_accounts() && (!overrides.accounts.is_empty() || overrides.genesis_file.is_some()) {
         let message = "this chain cannot list the recipients of the scenario's own accounts, so the sum is unknown";
-        return out.reject_on_chain(at, message, help);
+        return out.reject_on_chain(span, message, help);
     }
     // A version without `reported_version` is assumed to be recent enough.
     let reported_version = |version: &String| net.plan.versions.get(version)?.reported_version.clone();
@@ -359,7 +359,7 @@ fn require_balances(net: &CheckedNetwork, timeline: &Timeline, at: &Span, out: &
     };
     let message = format!("version {version} does not report account balances");
     let help = "use a later version, or upgrade the nodes before this step";
-    out.reject(code::UNSUPPORTED, at, message, "not available over RPC", help)
+    out.reject(code::UNSUPPORTED, span, message, "not available over RPC", help)
 }
 
 fn non_empty_text(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {

@@ -301,8 +301,8 @@ pub(super) fn require_schedulable(
     None
 }
 
-fn report_kube_nodes(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) {
-    out.report(code::KUBE_NODES, at, message, "cluster node conflict", help);
+fn report_kube_nodes(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) {
+    out.report(code::KUBE_NODES, span, message, "cluster node conflict", help);
 }
 
 /// Returns the action for a step with `expect_blocked = true`. Such a step only attempts the evictions and removes

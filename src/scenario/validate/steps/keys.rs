@@ -33,12 +33,12 @@ pub(super) fn action_key<'s>(step: &'s At<raw::Step>, out: &mut Reporter<'_>) ->
     only_key(&step.present, &ACTIONS, &step.at, ("step", "action"), out)
 }
 
-/// Returns the one key of `choices` that the table at the span `at` has. Reports a table with none or several.
+/// Returns the one key of `choices` that the table at the span `span` has. Reports a table with none or several.
 /// `table` and `choice` are the nouns for the messages.
 pub(super) fn only_key<'s>(
     present: &'s raw::PresentKeys,
     choices: &[&'static str],
-    at: &Span,
+    span: &Span,
     (table, choice): (&str, &str),
     out: &mut Reporter<'_>,
 ) -> Option<(&'static str, &'s Span)> {
@@ -49,15 +49,15 @@ pub(super) fn only_key<'s>(
         [] => {
             let message = format!("this {table} has no {choice}");
             let help = format!("add one of: {}", choices.join(", "));
-            out.report(code::ONE_ACTION, at, message, &format!("missing {choice}"), help);
+            out.report(code::ONE_ACTION, span, message, &format!("missing {choice}"), help);
         }
-        [(first, first_at), (second, at), rest @ ..] => {
+        [(first, first_at), (second, span), rest @ ..] => {
             let message = format!("each {table} takes exactly one {choice}, found `{first}` and `{second}`");
             let help = "use a separate [[steps]] entry for each; steps run in file order";
-            let problem = out.report(code::ONE_ACTION, at, message, &format!("second {choice}"), help);
+            let problem = out.report(code::ONE_ACTION, span, message, &format!("second {choice}"), help);
             problem.add_related(first_at, format!("first {choice}"));
-            for (_, at) in rest {
-                problem.add_related(at, format!("another {choice}"));
+            for (_, span) in rest {
+                problem.add_related(span, format!("another {choice}"));
             }
         }
     }

@@ -156,7 +156,7 @@ fn require_unit_power(
     net: &CheckedNetwork,
     power: u64,
     equal_weights: bool,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     if !equal_weights || power <= 1 {
@@ -165,7 +165,7 @@ fn require_unit_power(
     let name = net.plan.network.chain_name();
     let message = format!("every validator has voting power 1 on {name}");
     let help = "use `add` and `remove` without a power";
-    out.reject(code::POWER, at, message, "weighted voting is not supported", help)
+    out.reject(code::POWER, span, message, "weighted voting is not supported", help)
 }
 
 /// Reports a voting power change that has no effect or would halt the chain.

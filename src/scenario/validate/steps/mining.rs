@@ -31,12 +31,12 @@ pub(super) fn validate_mine(
 }
 
 /// Rejects `expect.reorg` unless the observer detects reorganizations on this chain.
-pub(super) fn require_reorgs(ctx: &StepContext<'_>, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(super) fn require_reorgs(ctx: &StepContext<'_>, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     ctx.net.chain?;
     let network = &ctx.plan.network;
     if network.records_branches() || network.reports_finalized() && network.exposes(trialnet_model::RpcData::Blocks) {
         return Some(());
     }
     let help = "the chain needs a `block` query, and either `consensus = \"longest-chain\"` or a `finalized` query";
-    out.reject_on_chain(at, "trialnet does not detect reorganizations on this chain", help)
+    out.reject_on_chain(span, "trialnet does not detect reorganizations on this chain", help)
 }

@@ -105,10 +105,10 @@ pub(crate) fn id_span(ids: &[NamedStep], id: &str) -> Option<Span> {
     ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
 }
 
-/// Reports that the ID at `at` is already in use. `first` is its first definition, if known.
-pub(crate) fn report_duplicate_id(at: &Span, message: String, first: Option<Span>, out: &mut Reporter<'_>) {
+/// Reports that the ID at `span` is already in use. `first` is its first definition, if known.
+pub(crate) fn report_duplicate_id(span: &Span, message: String, first: Option<Span>, out: &mut Reporter<'_>) {
     let help = "give one of them a different `id`";
-    let problem = out.report(code::DUPLICATE_ID, at, message, "redefined here", help);
+    let problem = out.report(code::DUPLICATE_ID, span, message, "redefined here", help);
     problem
         .related
         .extend(first.map(|first| (first, "first defined here".into())));

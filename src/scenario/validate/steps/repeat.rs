@@ -92,6 +92,6 @@ pub(super) fn plan_fault(
     Action::Fault(fault)
 }
 
-fn reject_repeat<T>(at: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
-    out.reject(code::REPEAT, at, message, "invalid repetition", help)
+fn reject_repeat<T>(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> Option<T> {
+    out.reject(code::REPEAT, span, message, "invalid repetition", help)
 }

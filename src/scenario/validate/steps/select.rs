@@ -152,11 +152,11 @@ pub(super) fn require_running(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    require_started(ctx, timeline, nodes, at, out)?;
-    require_up(ctx.net, timeline, nodes, at, true, out)
+    require_started(ctx, timeline, nodes, span, out)?;
+    require_up(ctx.net, timeline, nodes, span, true, out)
 }
 
 /// Resolves one selector, given without its `!` prefix.
@@ -368,10 +368,10 @@ pub(super) fn require_started(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    require_running_twins(ctx, timeline, nodes, at, out)?;
+    require_running_twins(ctx, timeline, nodes, span, out)?;
     let mut late = &(nodes - &timeline.started) - &timeline.services;
     late.retain(|node| !ctx.plan.is_twin(*node));
     if late.is_empty() {
@@ -386,7 +386,7 @@ pub(super) fn require_started(
     let quoted = names.replace(", ", "\", \"");
     let help = format!("add `start = {{ nodes = [\"{quoted}\"] }}` before this step, or exclude these nodes");
     let label = "selects nodes that are not running yet";
-    out.reject(code::NOT_STARTED, at, message, label, help)
+    out.reject(code::NOT_STARTED, span, message, label, help)
 }
 
 /// Checks that no earlier fault keeps any of the nodes down, or paused if `or_paused` is set.
@@ -394,7 +394,7 @@ pub(super) fn require_up(
     net: &CheckedNetwork,
     timeline: &Timeline,
     nodes: &Nodes,
-    at: &Span,
+    span: &Span,
     or_paused: bool,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
@@ -405,7 +405,13 @@ pub(super) fn require_up(
     let name = net.name(node);
     let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
     let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
-    out.reject(code::ALREADY_DOWN, at, message, &format!("`{name}` is down here"), help)
+    out.reject(
+        code::ALREADY_DOWN,
+        span,
+        message,
+        &format!("`{name}` is down here"),
+        help,
+    )
 }
 
 /// Resolves an exact node name to its index.
@@ -432,17 +438,17 @@ pub(crate) fn resolve_node_or_twin(net: &CheckedNetwork, name: &At<String>, out:
 }
 
 /// Rejects a selection that has a twin.
-fn forbid_twins(net: &CheckedNetwork, selected: &Nodes, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn forbid_twins(net: &CheckedNetwork, selected: &Nodes, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let Some(&twin) = selected.iter().find(|node| net.plan.is_twin(**node)) else {
         return Some(());
     };
     let message = format!("the twin `{}` cannot be selected here", net.name(twin));
     let help = "link faults and expectations can select a twin; to stop it, heal its `twin` fault";
-    out.reject(code::TWIN, at, message, "selects a twin", help)
+    out.reject(code::TWIN, span, message, "selects a twin", help)
 }
 
 /// Rejects a selection that has a service.
-fn forbid_services(net: &CheckedNetwork, selected: &Nodes, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn forbid_services(net: &CheckedNetwork, selected: &Nodes, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let service = selected.iter().find_map(|target| net.plan.service_at(*target));
     let Some(service) = service else {
         return Some(());
@@ -450,7 +456,7 @@ fn forbid_services(net: &CheckedNetwork, selected: &Nodes, at: &Span, out: &mut 
     let message = format!("`{}` is a service, but only nodes can be selected here", service.name);
     let help = "services support `kill`, `stop`, `restart`, `pause`, `stress` and disk faults without `pick` or \
                 `component`, as well as `start`, `run` and `expect.log`, `restarts`, `rpc` and `metric`";
-    out.reject(code::SERVICE, at, message, "selects a service", help)
+    out.reject(code::SERVICE, span, message, "selects a service", help)
 }
 
 /// Checks that a fault may be running each twin among `nodes`.
@@ -458,7 +464,7 @@ fn require_running_twins(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     let stopped = nodes
@@ -469,7 +475,7 @@ fn require_running_twins(
     };
     let message = format!("`{}` is not running at this step", ctx.net.name(twin));
     let help = "move this step between the `twin` step and its `heal`";
-    out.reject(code::TWIN, at, message, "not running", help)
+    out.reject(code::TWIN, span, message, "not running", help)
 }
 
 /// Resolves the nodes that receive transactions: those selected, or all started nodes without an active fault.

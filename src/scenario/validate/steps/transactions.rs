@@ -359,10 +359,10 @@ fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Re
     out.reject(code::TX, &input.key, message, "no effect", help)
 }
 
-/// Rejects the Ethereum transactions at `at`, unless the chain definition's genesis funds their senders and has the
+/// Rejects the Ethereum transactions at `span`, unless the chain definition's genesis funds their senders and has the
 /// chain ID for which trialnet signs them.
-fn require_funded_senders(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
+fn require_funded_senders(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
     let definition = net.plan.network.definition.as_ref()?;
     let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
         .into_iter()
@@ -373,7 +373,7 @@ fn require_funded_senders(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_
     let message = format!("no template of the chain definition uses `{name}`, so nodes would refuse transactions");
     let help = "in the genesis, set `alloc` to `{{ genesis_alloc | tojson }}` and `chainId` to `{{ network_id }}`; \
                 or add `send_tx` to `[queries]`";
-    out.reject(code::UNSUPPORTED, at, message, "needs funded senders", help)
+    out.reject(code::UNSUPPORTED, span, message, "needs funded senders", help)
 }
 
 fn require_contracts(net: &CheckedNetwork, at: &At<String>, out: &mut Reporter<'_>) -> Option<()> {
@@ -399,16 +399,16 @@ fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     out.reject(code::TX, &text.at, message, "invalid hex data", help)
 }
 
-/// Rejects the key at `at` if trialnet cannot build transactions for the scenario's chain.
-fn require_transactions(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+/// Rejects the key at `span` if trialnet cannot build transactions for the scenario's chain.
+fn require_transactions(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
-        require_of_network(net, need::ACCOUNTS, "a transaction", at, out)?;
+        require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
     }
     if net.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
-        return require_funded_senders(net, at, out);
+        return require_funded_senders(net, span, out);
     }
     if !net.plan.network.queries().is_none_or(Queries::can_send_tx) {
-        return reject_missing_query("send_tx", at, out);
+        return reject_missing_query("send_tx", span, out);
     }
     if net
         .chain
@@ -417,5 +417,5 @@ fn require_transactions(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>)
         return Some(());
     }
     let help = "remove this key, or send transactions with an external tool during the run";
-    out.reject_on_chain(at, "trialnet cannot build transactions for this chain", help)
+    out.reject_on_chain(span, "trialnet cannot build transactions for this chain", help)
 }

@@ -755,18 +755,21 @@ fn check_kept_components(net: &CheckedNetwork, from: &str, to: &At<String>, out:
 fn batches(id: &str, strategy: Strategy, names: &[NodeName], size: usize) -> Vec<Batch> {
     let (first, rest) = names.split_at(usize::from(strategy == Strategy::Canary));
     let parts = first.chunks(1).chain(rest.chunks(size.min(names.len()).max(1)));
-    parts.enumerate().map(|(at, nodes)| batch(id, at, nodes)).collect()
+    parts
+        .enumerate()
+        .map(|(index, nodes)| batch(id, index, nodes))
+        .collect()
 }
 
-pub(super) fn batch(id: &str, at: usize, nodes: &[NodeName]) -> Batch {
+pub(super) fn batch(id: &str, index: usize, nodes: &[NodeName]) -> Batch {
     let fault = |id: String| {
         let upgrade = Disruption::Process(ProcessAction::Upgrade);
         let targets = Targets::Nodes(nodes.to_vec());
         Fault::new(&id, "upgrade", vec![upgrade], targets, FaultDuration::Immediate)
     };
     Batch {
-        forward: fault(format!("{id}.{}", at + 1)),
-        rollback: fault(format!("{id}.back.{}", at + 1)),
+        forward: fault(format!("{id}.{}", index + 1)),
+        rollback: fault(format!("{id}.back.{}", index + 1)),
     }
 }
 

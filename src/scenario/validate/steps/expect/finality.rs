@@ -84,13 +84,13 @@ fn finality_duration(net: &CheckedNetwork, time: &At<Ms>, out: &mut Reporter<'_>
     Some(time.value)
 }
 
-/// Returns the duration of an epoch, or rejects the key at the span `at` if the chain has no epochs.
-fn require_epoch(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<Ms> {
+/// Returns the duration of an epoch, or rejects the key at the span `span` if the chain has no epochs.
+fn require_epoch(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<Ms> {
     net.chain?;
     net.plan.network.epoch().or_else(|| {
         let message = "this chain does not finalize blocks by epoch, as `consensus = \"gasper\"` does";
         out.reject_on_chain(
-            at,
+            span,
             message,
             "use `expect.progress`, `expect.halt` or `max_stall` instead",
         )

@@ -54,19 +54,19 @@ pub(super) fn expect_latency(
     Some(to_expect(of, LoadGoal::Latency(percentile?, at_most.value), time))
 }
 
-/// Returns the ID and the rate of the load that the expectation at `at` measures, and for how long it does.
+/// Returns the ID and the rate of the load that the expectation at `span` measures, and for how long it does.
 fn resolve_measured_load(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
     raw: &raw::LoadKeys,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<(String, f64, Ms)> {
     if !ctx.plan.network.queries().is_none_or(Queries::can_list_txs) {
         let message = "the chain definition does not say how to list a block's transactions";
         return out.reject(
             code::UNSUPPORTED,
-            at,
+            span,
             message,
             "needs that list",
             "add `txs` to `block` in `[queries]`",
@@ -86,7 +86,7 @@ fn resolve_measured_load(
         let rate = ctx.steps.settings.steady_rate.or_else(|| {
             out.reject(
                 code::UNKNOWN_ID,
-                at,
+                span,
                 "there is no load to measure",
                 "needs a load",
                 help,

@@ -144,7 +144,7 @@ pub(crate) fn require_not_jailed(
     net: &CheckedNetwork,
     timeline: &Timeline,
     node: usize,
-    at: &Span,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     if !timeline.jailed.contains_key(&node) {
@@ -153,5 +153,5 @@ pub(crate) fn require_not_jailed(
     let name = net.name(node);
     let message = format!("`{name}` is jailed at this step, so it has no voting power regardless of its stake");
     let help = format!("unjail it first: `validators = {{ unjail = [\"{name}\"] }}`");
-    out.reject(code::VALIDATORS, at, message, "still jailed", help)
+    out.reject(code::VALIDATORS, span, message, "still jailed", help)
 }

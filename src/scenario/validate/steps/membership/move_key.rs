@@ -90,7 +90,7 @@ pub(super) fn validate_move_key(
 
 /// Rejects `validators.move` if the chain or the `keys` setting does not allow a key to move with its signing
 /// state.
-fn require_movable_key(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn require_movable_key(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let chain = net.chain?;
     let help = "replace the validator instead: `validators = { add = [\"full-0\"], remove = [\"validator-0\"] }`";
     if chain.info().files_moved_with_key.is_none() {
@@ -99,12 +99,12 @@ fn require_movable_key(net: &CheckedNetwork, at: &Span, out: &mut Reporter<'_>) 
              could double-sign",
             chain.info().name
         );
-        return out.reject_on_chain(at, message, help);
+        return out.reject_on_chain(span, message, help);
     }
     if net.plan.network.keys == Keys::InPlace {
         let message = "cannot move a key with `keys = \"in-place\"`: the only copy is on its node's volume";
         let help = "use `keys = \"random\"`";
-        return out.reject(code::VALIDATORS, at, message, "cannot be moved", help);
+        return out.reject(code::VALIDATORS, span, message, "cannot be moved", help);
     }
     Some(())
 }
