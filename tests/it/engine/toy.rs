@@ -101,7 +101,7 @@ async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
     ]);
     plan.network.links = Toy.topology(&plan.network.nodes);
     plan.network.block_time = Ms(100);
-    run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {}).await
+    Box::pin(run_with_chain(&Toy, plan, Tamper::None, |_, _, _| {})).await
 }
 
 #[tokio::test(start_paused = true)]
