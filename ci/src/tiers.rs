@@ -84,7 +84,12 @@ fn run_scenarios(profile: &str, arguments: &[&str]) -> Result<(), String> {
         _ => "kubernetes",
     };
     let required = std::env::var("TRIALNET_REQUIRE").unwrap_or_else(|_| "chains,cluster,multi-node".to_owned());
-    let env = [("TRIALNET_BACKEND", backend), ("TRIALNET_REQUIRE", &required)];
+    let env = [
+        ("TRIALNET_BACKEND", backend),
+        ("TRIALNET_REQUIRE", &required),
+        // This would replace the `seed` in a file, on which its expectations may depend.
+        ("TRIALNET_SEED", ""),
+    ];
     run_nextest(profile, &["--test=scenarios"], &env, arguments)
 }
 

@@ -21,7 +21,7 @@ pub(crate) mod exemptions;
 pub(crate) mod fault_scope;
 pub(crate) mod faults;
 pub(crate) mod load;
-mod logs;
+pub(crate) mod logs;
 mod membership;
 pub(crate) mod nodes;
 mod processes;

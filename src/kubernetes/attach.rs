@@ -261,8 +261,14 @@ async fn watch_pods(api: &Api, attach: &Attach, nodes: Vec<NodeName>) -> Result<
         watcher.add_group(PodGroup::new(selector, nodes, nodes.len())?);
     }
     let synced = watcher.wait_until(SYNC_TIMEOUT, |view| view.synced.then_some(()).ok_or("no response"));
+    let synced = synced.await;
+    if synced.is_err() {
+        // The watch only retries. A single request fails with the cause and its code.
+        api.list::<k8s_openapi::api::core::v1::Pod>(Some(&attach.namespace), &attach.selector)
+            .await?;
+    }
     let failure = format!("cannot list the pods of {}", attach.namespace);
-    synced.await.context(InfraCode::ClusterUnreachable, failure)?;
+    synced.context(InfraCode::ClusterUnreachable, failure)?;
     watcher.with_view(|view| check_groups(api, attach, &parts, view))?;
     Ok(watcher)
 }

@@ -23,6 +23,8 @@ pub(crate) const STEP_HEADER: &str = "[[steps]]\n";
 #[derive(Clone, Debug, Default)]
 pub struct Document {
     tables: DocumentMut,
+    /// A seed that is too large for `tables`, whose integers are signed.
+    large_seed: Option<u64>,
     /// The keys of each step that has been added, as TOML.
     added_steps: Vec<String>,
 }
@@ -87,10 +89,12 @@ impl Document {
         }
     }
 
-    /// Sets the seed, unless it is so large that only the command line can give it.
+    /// Sets the top-level `seed`.
     pub fn set_seed(&mut self, seed: u64) {
-        if let Ok(seed) = i64::try_from(seed) {
-            self.set(&["seed"], seed);
+        self.large_seed = i64::try_from(seed).is_err().then_some(seed);
+        match i64::try_from(seed) {
+            Ok(seed) => self.set(&["seed"], seed),
+            Err(_) => self.remove(&["seed"]),
         }
     }
 
@@ -150,13 +154,16 @@ impl FromStr for Document {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         Ok(Self {
             tables: text.parse()?,
-            added_steps: Vec::new(),
+            ..Self::default()
         })
     }
 }
 
 impl fmt::Display for Document {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(seed) = self.large_seed {
+            writeln!(f, "seed = {seed}")?;
+        }
         writeln!(f, "{}", self.tables.to_string().trim_end())?;
         for keys in &self.added_steps {
             write!(f, "\n{STEP_HEADER}{keys}\n")?;

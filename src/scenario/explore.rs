@@ -19,6 +19,7 @@ use trialnet_model::plan::explore::{Candidate, Feature};
 pub use self::base::Base;
 use self::builder::Builder;
 use self::features::Features;
+pub use self::rules::makes_targets_faulty;
 use crate::LoadedScenario;
 
 /// The source of candidates for one base scenario.

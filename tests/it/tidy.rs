@@ -109,7 +109,14 @@ fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
     for (name, text) in product_sources() {
         let forbidden = match name.split('/').next().unwrap() {
             // These files build the plans of tests, and derive the kind of nodes from a scenario's keys.
-            _ if ["chain/sample.rs", "report/sample.rs", "scenario/validate/needs.rs"].contains(&name.as_str()) => {
+            _ if [
+                "chain/sample.rs",
+                "report/sample.rs",
+                "scenario/sample.rs",
+                "scenario/validate/needs.rs",
+            ]
+            .contains(&name.as_str()) =>
+            {
                 &compares_backend
             }
             "judge" | "engine" | "scenario" | "report" | "chain" => &names_kind,

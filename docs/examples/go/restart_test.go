@@ -8,6 +8,6 @@ func TestAKilledValidatorCatchesUp(t *testing.T) {
 
 	network.Step(`kill = { nodes = ["validator-3"] }`)
 	network.Step(`expect.progress = { blocks = 3, within = "60s" }`)
-	network.Step(`heal = ["kill-1"]`)
-	network.Step(`expect.recovery = { of = "kill-1", within = "60s" }`)
+	network.Step(`heal = "all"`)
+	network.Step(`expect.recovery = { within = "60s" }`)
 }

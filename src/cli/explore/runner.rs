@@ -13,6 +13,7 @@ use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};
 use trialnet_report::run_dir::LOGS;
+use trialnet_report::summary::format_leftovers;
 use trialnet_scenario::explore::Generator;
 
 use super::signature::{LastStates, id_of};
@@ -84,7 +85,12 @@ impl Runner {
             ..self.options.clone()
         };
         let begun = Instant::now();
-        let (report, observations) = run_trial(scenario, options, Observations::observe).await?;
+        let (outcome, observations) = run_trial(scenario, options, Observations::observe).await?;
+        // An exploration is resumable, and would otherwise leave more behind with each candidate.
+        if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
+            return Err(CommandError::new(exit::INFRASTRUCTURE, leftovers));
+        }
+        let report = outcome.report;
         if self.is_cancelled() && !blames_chain(report.verdict) {
             return Ok(None);
         }

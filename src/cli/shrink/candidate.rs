@@ -81,7 +81,7 @@ mod tests {
     use crate::shrink::minimize::minimize_with;
 
     fn generator() -> Generator {
-        let text = "format = 2\n[network]\nchain = 'devnode'\nvalidators = 7\n[[steps]]\nwait = '1s'";
+        let text = "format = 2\n[network]\nchain = 'cometbft'\nvalidators = 7\n[[steps]]\nwait = '1s'";
         let runs = trialnet_scenario::load_all_text("base", text, &crate::run::options(BackendKind::Local, None));
         Generator::new(&runs.unwrap()[0], true).unwrap()
     }

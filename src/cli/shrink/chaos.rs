@@ -1,4 +1,4 @@
-//! Shrinks a failed chaos run to an ordinary scenario that reproduces the failure with fewer and shorter faults.
+//! Shrinks a failed chaos run to an ordinary scenario that reproduces the failure with fewer faults and nodes.
 //!
 //! A smaller case is kept only if a run produces a finding with the original code. Such a run stops as soon as it has
 //! the finding. The smallest case is written as a scenario, which is run again to confirm that it fails.
@@ -18,6 +18,7 @@ use trialnet_model::verdict::{FaultReport, Report};
 use trialnet_model::{Ms, ScheduledFault};
 use trialnet_report::describe::{count, elapsed};
 use trialnet_report::run_dir::is_network_path;
+use trialnet_report::summary::format_leftovers;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 
@@ -131,8 +132,8 @@ impl Search<'_> {
     }
 
     async fn find_failing_scenario(&mut self, scenarios: &[LoadedScenario]) -> Result<Option<usize>> {
-        let (failure, options) = (self.failure, self.options);
-        let run = async |scenario: &LoadedScenario, cancel| reproduce(failure, scenario, options, cancel).await;
+        let (failure, options, ui) = (self.failure, self.options, self.ui);
+        let run = async |scenario: &LoadedScenario, cancel| reproduce(failure, scenario, options, ui, cancel).await;
         let Some((index, report)) = self.trials.find_failing(scenarios, run).await? else {
             return Ok(None);
         };
@@ -190,6 +191,7 @@ async fn reproduce(
     failure: &Failure,
     scenario: &LoadedScenario,
     options: &ShrinkOptions,
+    ui: &Ui,
     cancel: Cancel,
 ) -> Result<Option<Report>> {
     let run_dir = options.dir.join(run::run_id());
@@ -207,11 +209,14 @@ async fn reproduce(
             cancel.stop("the failure was reproduced");
         }
     };
-    let (report, ()) = run_trial(scenario.clone(), options, stop_at_failure).await?;
+    let (outcome, ()) = run_trial(scenario.clone(), options, stop_at_failure).await?;
+    if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
+        ui.err(&leftovers);
+    }
     if let Err(error) = fs_err::remove_dir_all(&run_dir) {
         tracing::debug!("{error}");
     }
     // Check the final report: a finding is not attributed to the chain if a fault turned out to have no effect.
     let is_reproduced = |report: &&Report| report.findings.iter().any(|finding| failure.matches(finding));
-    Ok(report.of_network(&failure.plan).filter(is_reproduced).cloned())
+    Ok(outcome.report.of_network(&failure.plan).filter(is_reproduced).cloned())
 }

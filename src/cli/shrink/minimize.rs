@@ -150,8 +150,9 @@ impl<R: Reducer, F: AsyncFnMut(&[R::Case]) -> Result<Option<usize>>> Minimizer<'
     async fn reduce_each_fault(&mut self, reductions: impl Fn(&R::Case, &Fault) -> Vec<R::Case>) -> Result<()> {
         let reducer = self.reducer;
         for index in 0..reducer.faults(&self.smallest).len() {
-            self.reduce(|case| reductions(case, &reducer.faults(case)[index]))
-                .await?;
+            // A case has no faults if it has become invalid, because a file that it includes was changed.
+            let of_fault = |case: &R::Case| Some(reductions(case, reducer.faults(case).get(index)?));
+            self.reduce(|case| of_fault(case).unwrap_or_default()).await?;
         }
         Ok(())
     }

@@ -6,23 +6,21 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use trialnet_engine::Cancel;
 use trialnet_model::record::Event;
-use trialnet_model::verdict::Report;
-use trialnet_report::summary::format_leftovers;
 use trialnet_scenario::LoadedScenario;
 
 use crate::error::{CommandError, Result};
 use crate::exit;
-use crate::run::{self, RunOptions};
+use crate::run::{self, RunOptions, RunOutcome};
 
 /// Runs a scenario in its own task. `observe` folds the events of each network's directory into a `State`.
 ///
 /// # Errors
-/// If the run directory cannot be created, the run panics, or its teardown leaves something behind.
+/// If the run directory cannot be created, or the run panics.
 pub(crate) async fn run_trial<State: Default + Send + 'static>(
     mut scenario: LoadedScenario,
     options: RunOptions,
     observe: impl Fn(&mut State, &Path, &Event) + Send + 'static,
-) -> Result<(Report, State)> {
+) -> Result<(RunOutcome, State)> {
     // A trial must not overwrite the user's archive.
     for plan in scenario.plan.networks_mut() {
         plan.network.data.save = None;
@@ -36,11 +34,7 @@ pub(crate) async fn run_trial<State: Default + Send + 'static>(
     let (outcome, state) = running
         .await
         .map_err(|panic| CommandError::wrap(exit::INTERNAL_ERROR, &panic))?;
-    let outcome = outcome.map_err(CommandError::during_run)?;
-    match format_leftovers(&outcome.leftovers) {
-        Some(leftovers) => Err(CommandError::new(exit::INFRASTRUCTURE, leftovers)),
-        None => Ok((outcome.report, state)),
-    }
+    Ok((outcome.map_err(CommandError::during_run)?, state))
 }
 
 /// The limits for shrinking one failure.

@@ -19,6 +19,7 @@ use crate::ledger::Ledger;
 use crate::obligations::Obligations;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
+use crate::view::logs::is_recovered_panic;
 use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::MAX_GAP;
 
@@ -127,13 +128,6 @@ impl FatalLines {
         };
         view.faults.iter().any(applies)
     }
-}
-
-/// Whether `line` matched a `pattern` for panics only because it quotes one that the node has handled. CometBFT rejects
-/// some messages of its peers in this way, and logs `err="recovered from panic: …"`.
-fn is_recovered_panic(pattern: &str, line: &str) -> bool {
-    let before_match = line.split_once(pattern).map(|(before, _)| before.to_lowercase());
-    pattern.starts_with("panic") && before_match.is_some_and(|before| before.contains("recovered"))
 }
 
 /// Returns the index, the pattern and the window of each `expect.log` step that searches the log of `node`.

@@ -32,6 +32,13 @@ fn a_panic_that_the_node_has_handled_is_not_fatal() {
     for (pattern, line, codes) in [
         ("panic: ", recovered, &[][..]),
         ("panic: ", "panic: nil map [recovered]", &["liveness/fatal-error"]),
+        ("panic: ", "unrecovered panic: nil map", &["liveness/fatal-error"]),
+        (
+            "panic: ",
+            "not recovered from panic: nil map",
+            &["liveness/fatal-error"],
+        ),
+        ("panic: ", "WAL recovered: panic: nil map", &["liveness/fatal-error"]),
         ("panic: ", "[launcher] panic: nil map", &["liveness/fatal-error"]),
         ("CONSENSUS FAILURE!!!", halted, &["liveness/fatal-error"]),
     ] {

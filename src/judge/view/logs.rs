@@ -49,7 +49,7 @@ impl Logs {
         if run.closed().is_some() || trialnet_model::record::assertions::PATTERNS.contains(&pattern) {
             return;
         }
-        if !is_expected && self.fatal_lines.len() < MAX_FATAL_LINES {
+        if !is_expected && !is_recovered_panic(pattern, line) && self.fatal_lines.len() < MAX_FATAL_LINES {
             self.fatal_lines.push((at, node, line.to_owned()));
         }
     }
@@ -97,5 +97,19 @@ impl Logs {
     pub(crate) fn last_matches(&self, node_id: NodeId) -> impl Iterator<Item = &str> {
         let own = self.matches.iter().filter(move |((_, node), _)| *node == node_id);
         own.map(|(_, (_, line))| line.as_str())
+    }
+}
+
+/// Whether `line` matched a `pattern` for panics only because it quotes one that the node has handled. CometBFT rejects
+/// some messages of its peers in this way, and logs `err="recovered from panic: …"`.
+pub(crate) fn is_recovered_panic(pattern: &str, line: &str) -> bool {
+    let Some((before, _)) = line.split_once(pattern).filter(|_| pattern.starts_with("panic")) else {
+        return false;
+    };
+    let before = before.to_lowercase();
+    let words: Vec<&str> = before.trim_end().split(|char: char| !char.is_alphabetic()).collect();
+    match words.strip_suffix(&["from"]).unwrap_or(&words) {
+        [.., "not", "recovered"] => false,
+        words => words.ends_with(&["recovered"]),
     }
 }

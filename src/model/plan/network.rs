@@ -38,7 +38,7 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
     /// The definition of a chain that is written in Rust, whose code supplies the client, the keys and the genesis.
-    #[serde(default, alias = "extension", skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adapter_definition: Option<Box<Definition>>,
     /// Whether the scenario's own definition extends the chain's file in `adapter_definition`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

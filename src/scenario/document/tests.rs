@@ -62,3 +62,19 @@ fn a_network_gets_its_own_copy_of_a_shared_table() {
     let senders = edited.networks().iter().map(|plan| plan.network.preparation.senders);
     assert_eq!(senders.collect::<Vec<_>>(), [9, 7]);
 }
+
+#[test]
+fn a_seed_of_any_size_replaces_the_old_one() {
+    let mut document: Document = "seed = 1\n[network]\nchain = 'devnode'\nvalidators = 4"
+        .parse()
+        .unwrap();
+    for seed in [u64::MAX, 7] {
+        document.set_seed(seed);
+        let options = crate::Options {
+            seed: None,
+            ..options()
+        };
+        let plan = crate::load_text("seeded", &document.to_string(), &options).unwrap();
+        assert_eq!(plan.seed, seed);
+    }
+}

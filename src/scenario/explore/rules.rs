@@ -35,7 +35,8 @@ pub(super) fn is_exclusive(fault: &Fault) -> bool {
 }
 
 /// Returns whether a fault goes beyond crashes and lost messages, from any number of which a chain must recover.
-fn makes_targets_faulty(fault: &Fault) -> bool {
+#[must_use]
+pub fn makes_targets_faulty(fault: &Fault) -> bool {
     let impact = fault.impact();
     fault.wipe || impact.byzantine || impact.twins || impact.may_stay_online
 }

@@ -211,7 +211,7 @@ fn add_links_and_queries(
         // The topology of attached pods is unknown, so assume a full mesh.
         let all = 0..nodes.len();
         all.flat_map(|a| (a + 1..nodes.len()).map(move |b| (a, b))).collect()
-    } else if net.plan.network.peer_ports.is_empty() {
+    } else if net.plan.network.peer_ports.is_empty() && !net.plan.network.is_plain_adapter() {
         Vec::new()
     } else {
         chain.adapter.topology(nodes)

@@ -44,7 +44,7 @@ pub(super) fn render() -> String {
         writeln!(page, "| {} | {} |", capability.describe(), render_cells(cell)).unwrap();
     }
 
-    page += "\n## Uses of the capabilities\n\n| capability | needed to | without it |\n|---|---|---|\n";
+    page += "\n## What needs each capability\n\n| capability | needed to | without it |\n|---|---|---|\n";
     for Need {
         capability,
         purpose,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trialnet_model::{Action, Capability, Disruption, Fault, LinkSet, Ms, NodeName, Plan, ScheduledFault, Step};
+use trialnet_scenario::explore::makes_targets_faulty;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use super::failure::Failure;
@@ -151,10 +152,12 @@ impl Reducer for Failure {
     }
 
     /// Applies only where validation ensures that a correct chain passes with fewer nodes. It does not for the original
-    /// steps, or for a schedule with `allow_halt`. Trialnet cannot remove a pod that it has not created.
+    /// steps, for a schedule with `allow_halt`, or for faulty validators such as twins, of which a smaller network
+    /// tolerates fewer. Trialnet cannot remove a pod that it has not created.
     fn with_group_size(&self, case: &Case, group: &str, size: usize) -> Option<Case> {
         let defines_nodes = self.plan.all_nodes_have(Capability::KnownSpec);
-        if case.with_steps || self.plan.chaos.as_ref()?.allow_halt || !defines_nodes {
+        let has_faulty_nodes = case.schedule.iter().any(|timed| makes_targets_faulty(&timed.fault));
+        if case.with_steps || self.plan.chaos.as_ref()?.allow_halt || has_faulty_nodes || !defines_nodes {
             return None;
         }
         let mut smaller = case.clone();

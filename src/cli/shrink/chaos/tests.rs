@@ -77,6 +77,16 @@ async fn nodes_that_do_not_matter_are_dropped_while_a_quorum_remains() {
 }
 
 #[tokio::test]
+async fn a_network_with_a_twin_keeps_its_size() {
+    let failure = failure_of(
+        "[network]\nchain = 'cometbft'\nvalidators = 7\n[chaos]\n[[chaos.schedule]]\nat = '1s'\n\
+         twin = { nodes = ['validator-0'], unsafe_double_sign = true, for = '30s' }\n[[steps]]\nwait = '1s'",
+    );
+    let (case, _) = shrunk(&failure, |case| !case.schedule.is_empty()).await;
+    assert!(case.removed_nodes(&failure.plan).is_empty());
+}
+
+#[tokio::test]
 async fn a_removed_node_leaves_its_side_of_a_partition() {
     let partition = "partition = { sides = [['!validator-0'], ['validator-0']], for = '1s' }";
     let failure = failure_with(7, "", [partition.to_owned()]);

@@ -23,8 +23,8 @@ use crate::tx_results::{POLL_INTERVAL, digest};
 const MAX_AGE: Duration = Duration::from_secs(600);
 /// The deepest reorganization, in blocks, after which the replacing blocks are read.
 const MAX_REORG: usize = 128;
-/// How often the results of a block are requested. A node stores a block before it executes it.
-const RESULT_ATTEMPTS: u32 = 10;
+/// For how long the results of a block are requested again. A node stores a block before it executes it.
+const RESULT_WAIT: Duration = Duration::from_secs(1);
 
 /// A transaction in a block.
 struct Included {
@@ -202,23 +202,21 @@ impl TxReader {
         if block.txs.is_empty() {
             return Some(Vec::new());
         }
-        let attempts = if self.had_results { RESULT_ATTEMPTS } else { 1 };
+        let retry_until = self.had_results.then(|| Instant::now() + RESULT_WAIT);
         let request = |rpc: Rpc| async move { rpc.tx_results(height, block).await };
         self.had_results = false;
-        for attempt in 0..attempts {
-            if attempt > 0 {
-                sleep(POLL_INTERVAL.duration()).await;
-            }
+        loop {
             match self.follower.read(height, request).await {
                 Ok(results) if results.len() == block.txs.len() => {
                     self.had_results = true;
                     return Some(results);
                 }
-                Ok(_) | Err(ReadError::Unsupported) => break,
-                Err(ReadError::Unavailable) => {}
+                Err(ReadError::Unavailable) if retry_until.is_some_and(|end| Instant::now() < end) => {
+                    sleep(POLL_INTERVAL.duration()).await;
+                }
+                Ok(_) | Err(_) => return None,
             }
         }
-        None
     }
 
     async fn read_block(&mut self, height: u64) -> Option<BlockTxs> {

@@ -32,7 +32,7 @@ pub(super) fn validate_versions(
         out.require_non_empty(&[&version.reported_version]);
         let own = validate_executable(&version.executable, out);
         let known = match net.plan.versions.get(&name.value) {
-            Some(of_extension) if net.plan.network.adapter_definition.is_some() => of_extension.clone(),
+            Some(of_definition) if net.plan.network.adapter_definition.is_some() => of_definition.clone(),
             _ => net.chain.and_then(|chain| chain.version(name)).unwrap_or_default(),
         };
         let of_binary = own.binary.as_deref().and_then(|binary| find_by_binary(net, binary));
