@@ -201,8 +201,10 @@ fn verdict_mismatch(plan: &Plan, defect: Defect, report: &Report) -> Option<Stri
         Defect::Node(node, NodeDefect::Stalls | NodeDefect::Late(_)) => {
             // Until the chain has recovered from a delay, any node may lag, so an expectation can fail first.
             let name = &plan.network.nodes[node].name;
+            // A finding about several nodes has `NAME: VALUE` for each one that failed.
             let misses_expectation = |finding: &Finding| {
-                finding.code.family() == "expect" && finding.node.as_ref().unwrap_or(&finding.observed).contains(name)
+                let is_listed = finding.node.is_none() && finding.observed.contains(&format!("{name}: "));
+                finding.code.family() == "expect" && (finding.node.as_ref() == Some(name) || is_listed)
             };
             // Without a quorum, a validator that returns from a fault cannot recover, and that may be detected first.
             let shows_halt = |finding: &Finding| {
@@ -513,7 +515,7 @@ fn run_next_valid(number: u64, refused: &AtomicU64) -> Result<String, String> {
         refused.fetch_add(1, Ordering::Relaxed);
         // Generated scenarios are well-formed, so only static analysis may reject them: for the quorum, for a
         // predictable failure, or because a short chaos schedule has no faults.
-        let known = ["scenario/already-down", "scenario/chaos"];
+        let known = ["scenario/already-down", "scenario/fault-too-short", "scenario/chaos"];
         let is_unexpected = |code: &&&str| !code.starts_with("quorum/") && !known.contains(code);
         if let Some(code) = codes.iter().find(is_unexpected) {
             return Err(format!("seed {seed} was rejected: {code}"));

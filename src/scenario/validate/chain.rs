@@ -445,7 +445,7 @@ pub(super) fn check_definition(
     let mut definition = network.stored_definition()?.clone();
     let (addresses, outputs) = match plan.network_has(Capability::GeneratedFiles) {
         false => (Addresses::default(), BTreeMap::new()),
-        // The chain's own templates are not the scenario's concern, and computing their variables is slow.
+        // The chain's own templates are not the scenario's concern, and rendering them all is slow.
         true if network.is_plain_adapter() => (placeholder_addresses(chain, plan), chain.placeholder_outputs(plan)),
         true => (
             placeholder_addresses(chain, plan),
