@@ -55,7 +55,8 @@ pub(crate) fn run_full(profile: &str, arguments: &[&str]) -> Result<(), String> 
         return run_scenarios(profile, arguments);
     }
     let flags: &[&str] = match profile {
-        // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
+        // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are
+        // reused.
         "seeded" => &[
             "--release",
             "--config=profile.release.package.trialnet-model.overflow-checks=true",

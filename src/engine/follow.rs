@@ -3,9 +3,9 @@
 //! A [`BlockFollower`](blocks::BlockFollower) announces each new block, and reads it from any node that has it. The
 //! [`signers`] and the commits of a load are read that way.
 //!
-//! The network's [`TxTracker`](txs::TxTracker) holds every commit that a node has reported. [`step_txs`] polls all nodes
-//! for the transaction of a `tx` step, and [`load_txs`] polls one node for each sampled transaction of a load. At the end
-//! of a run, [`recheck`] asks the nodes for all of these commits again.
+//! The network's [`TxTracker`](txs::TxTracker) holds every commit that a node has reported. [`step_txs`] polls all
+//! nodes for the transaction of a `tx` step, and [`load_txs`] polls one node for each sampled transaction of a load. At
+//! the end of a run, [`recheck`] asks the nodes for all of these commits again.
 
 pub(crate) mod blocks;
 pub(crate) mod load_txs;

@@ -46,8 +46,8 @@ pub enum AgentRequest {
         /// The IDs of the containers, without a runtime prefix such as `containerd://`.
         containers: Vec<String>,
     },
-    /// Inspects containers. Returns, for each in order, the PID of its oldest process and its `ExecutionState`, or `None` if
-    /// it has no process.
+    /// Inspects containers. Returns, for each in order, the PID of its oldest process and its `ExecutionState`, or
+    /// `None` if it has no process.
     Processes {
         /// The UID of the pod that the containers belong to.
         pod: String,

@@ -156,8 +156,8 @@ impl<'a> ProbeChecks<'a> {
         checks
     }
 
-    /// Returns a [`ProbeCheck`] that applies `check` to each target that the fault still affects and whose desired state
-    /// satisfies `matches`.
+    /// Returns a [`ProbeCheck`] that applies `check` to each target that the fault still affects and whose desired
+    /// state satisfies `matches`.
     fn on(&self, matches: impl Fn(&DesiredNode) -> bool, check: NodeCheck) -> ProbeCheck {
         ProbeCheck::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }

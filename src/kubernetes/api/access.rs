@@ -327,7 +327,8 @@ impl<'a> Activity<'a> {
     }
 }
 
-/// Returns the permissions for `activity` that the credentials lack, including optional ones. The namespace need not exist.
+/// Returns the permissions for `activity` that the credentials lack, including optional ones. The namespace need not
+/// exist.
 ///
 /// # Errors
 /// If the API server does not respond, or rejects the credentials.

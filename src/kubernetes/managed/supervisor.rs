@@ -116,7 +116,8 @@ impl Supervisor {
         }
     }
 
-    /// Reads the state of the component's process from its supervisor; [`ExecutionState::Gone`] if the container is down.
+    /// Reads the state of the component's process from its supervisor; [`ExecutionState::Gone`] if the container is
+    /// down.
     pub(super) async fn state(&self) -> Result<ComponentState, InfraError> {
         let status = self.control.status();
         let mut state = ComponentState {

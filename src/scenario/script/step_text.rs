@@ -83,7 +83,8 @@ impl StepText {
         true
     }
 
-    /// Makes the step, and thereby all later ones, begin after `delay`. Returns `false` if the step cannot express that.
+    /// Makes the step, and thereby all later ones, begin after `delay`. Returns `false` if the step cannot express
+    /// that.
     pub(super) fn delay(&mut self, delay: Ms) -> bool {
         let can_delay = !self.keys.contains_key("background") && !self.keys.contains_key("join");
         can_delay && self.set_default("when", InlineTable::from_iter([("after", delay.to_string())]))

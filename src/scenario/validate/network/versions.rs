@@ -136,8 +136,8 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
     }
 }
 
-/// Extends the `help` for a rejected value, if a variant of the scenario's chain `accepts` it. The name of a variant has
-/// a suffix, like `ethereum-clique`.
+/// Extends the `help` for a rejected value, if a variant of the scenario's chain `accepts` it. The name of a variant
+/// has a suffix, like `ethereum-clique`.
 fn suggest_variant(net: &CheckedNetwork, accepts: impl Fn(&dyn Chain) -> bool, help: String) -> String {
     let prefix = format!("{}-", net.plan.network.chain_name());
     let mut chains = Registry::current().chains();

@@ -134,8 +134,8 @@ impl StepContext<'_> {
         self.variables_with_networks(node, |_| true)
     }
 
-    /// Rejects the process at `span` if it uses a network that it cannot reach. It runs in `node` or, if that is `None`,
-    /// in a service. `check_templates` reports the errors that its templates have with the given variables.
+    /// Rejects the process at `span` if it uses a network that it cannot reach. It runs in `node` or, if that is
+    /// `None`, in a service. `check_templates` reports the errors that its templates have with the given variables.
     pub(crate) fn require_reachable_networks(
         &self,
         node: Option<usize>,
