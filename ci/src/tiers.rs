@@ -24,7 +24,9 @@ pub(crate) fn run_static() -> Result<(), String> {
 /// Checks that the tests use each crate of the binary with the same features, so that `cargo test` compiles none again.
 fn check_shared_features() -> Result<(), String> {
     let list_crates = |selection: [&str; 2]| {
-        let tree = command::read_output(cargo(&["tree", "--prefix=none", "--format={p} {f}"]).args(selection));
+        // Without a target, cargo merges a macro's dependency with that of the binary, and omits its features.
+        let mut tree = cargo(&["tree", "--target=host-tuple", "--prefix=none", "--format={p} {f}"]);
+        let tree = command::read_output(tree.args(selection));
         // Cargo marks a crate that it has listed before.
         tree.map(|tree| tree.replace(" (*)", ""))
     };
