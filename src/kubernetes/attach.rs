@@ -2,7 +2,7 @@
 //! never modifies their objects.
 //!
 //! The pods are followed like those of a group with `deploy`, whose objects exist already: each selector is a
-//! [`PodGroup`] of the pod watch, and [`AttachedNetwork`] acts on its nodes. The pods have no supervisor. Instead, the
+//! `PodGroup` of the pod watch, and `AttachedNetwork` acts on its nodes. The pods have no supervisor. Instead, the
 //! node agents cut links and pause or kill processes, under leases that the kernel enforces, and run probes from inside
 //! the pods.
 //!
