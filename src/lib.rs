@@ -139,7 +139,7 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 pub mod chain {
     pub use trialnet_chain::rpc::{
         AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
-        Misbehavior, NodeClient, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
+        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
     };
     pub use trialnet_chain::template::PLACEHOLDER;
     pub use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
@@ -159,5 +159,6 @@ pub mod chain {
     pub use trialnet_model::plan::upgrade::Proposal;
     pub use trialnet_model::quorum::ConsensusModel;
     pub use trialnet_model::record::{Header, RpcFailure};
+    pub use trialnet_model::series::BuiltinSeries;
     pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
 }

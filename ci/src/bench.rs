@@ -18,6 +18,7 @@ mod kubernetes;
 mod local;
 mod logs;
 mod records;
+mod report;
 mod results;
 mod scale;
 
@@ -39,6 +40,8 @@ const DEFAULT: &[Benchmark] = &[
     ("observe", scale::bench_observer),
     ("load", scale::bench_load),
     ("proxies", local::bench_proxies),
+    ("sampling", |_, results| local::bench_sampling(results)),
+    ("report", report::bench_large_logs),
 ];
 
 /// The benchmarks that run only if they are named.

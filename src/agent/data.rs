@@ -6,3 +6,14 @@ pub mod disk;
 pub mod files;
 pub mod large_files;
 pub mod snapshots;
+
+/// Returns the disk space of the files in a node's `volumes` in bytes, without trialnet's own, such as snapshots.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub fn measure_size(volumes: &[std::path::PathBuf]) -> std::io::Result<u64> {
+    use trialnet_model::files::confined::ConfinedDir;
+
+    let size = |volume: &std::path::PathBuf| ConfinedDir::open(volume)?.disk_usage(&snapshots::NOT_DATA);
+    volumes.iter().map(size).sum()
+}

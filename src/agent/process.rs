@@ -11,4 +11,5 @@ pub(crate) mod secrets;
 pub mod shim;
 pub mod stress;
 #[cfg(target_os = "linux")]
-pub(crate) mod usage;
+pub(crate) mod stress_usage;
+pub mod usage;

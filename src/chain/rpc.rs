@@ -33,6 +33,7 @@ pub use request::{RESPONSE, RenderedRequest};
 pub use tls::is_dns_name;
 use trialnet_model::Ms;
 use trialnet_model::record::Header;
+use trialnet_model::series::BuiltinSeries;
 
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
@@ -79,15 +80,19 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Returns whether [`Self::signers`] works, and regularly lists every validator that takes part in consensus.
-    fn shows_signers(&self) -> bool {
+    /// Returns whether the client provides one of the series that only some chains have:
+    ///
+    /// - `proposed`, if [`Self::participants`] has the proposer;
+    /// - `signed`, if it has the signers, and regularly lists every validator that takes part in consensus;
+    /// - `round`, if [`Self::leader`] has the node's consensus round.
+    fn shows(&self, _series: BuiltinSeries) -> bool {
         false
     }
 
-    /// Returns the addresses of the validators that signed the block at `height`. The engine requests this only from a
-    /// node that has the next block.
-    fn signers(&self, _height: u64) -> RpcFuture<'_, Vec<String>> {
-        Box::pin(async { Err(RpcError::unsupported("signers")) })
+    /// Returns the validators that proposed and signed the block at `height`. The engine requests this only from a node
+    /// that has the next block.
+    fn participants(&self, _height: u64) -> RpcFuture<'_, Participants> {
+        Box::pin(async { Err(RpcError::unsupported("participants")) })
     }
 
     /// Returns the node's peers.
@@ -185,6 +190,13 @@ impl ClientFactory {
     pub fn new(create: impl Fn(Connection) -> Box<dyn NodeClient> + Send + Sync + 'static) -> Self {
         Self(Arc::new(create))
     }
+
+    /// Returns [`NodeClient::shows`] of the clients, without a request to any node.
+    #[must_use]
+    pub fn shows(&self, series: BuiltinSeries) -> bool {
+        let unused = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+        Client::default().node(unused, self.clone(), Ms(0)).shows(series)
+    }
 }
 
 impl fmt::Debug for ClientFactory {
@@ -230,6 +242,17 @@ pub struct DoubleSign {
     pub address: String,
     /// The height of the conflicting votes.
     pub height: u64,
+}
+
+/// The validators that took part in a block, by their addresses in upper-case hex.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Participants {
+    /// The validator that proposed the block, if the chain shows it.
+    pub proposer: Option<String>,
+    /// The consensus round in which the block was committed, if the chain has rounds.
+    pub round: Option<u64>,
+    /// The validators that signed the block.
+    pub signers: Vec<String>,
 }
 
 /// The peers that a node is currently connected to.

@@ -25,7 +25,7 @@ use trialnet_model::fault::link::{
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::kubernetes::objects::{Change, ComponentImage};
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, Stress};
 
@@ -271,6 +271,16 @@ pub trait Nodes: Send + Sync {
     /// is killed at its timeout, when the future is dropped, and when trialnet dies.
     async fn exec_on_host(&self, _exec: &Exec, _directory: &Path) -> Result<ExecOutput, InfraError> {
         Err(unsupported("run commands on the host"))
+    }
+
+    /// Measures the running processes of all nodes and services. Omits those that are down or cannot be measured.
+    async fn measure_processes(&self) -> BTreeMap<NodeName, ProcessUsage> {
+        BTreeMap::new()
+    }
+
+    /// Returns the disk space of the files in each node's volumes, in bytes. Omits the nodes that cannot be measured.
+    async fn measure_data(&self) -> BTreeMap<NodeName, u64> {
+        BTreeMap::new()
     }
 
     /// Renews the leases that keep all faults in effect. The engine calls it every two seconds. If trialnet dies, the

@@ -33,13 +33,13 @@ use crate::dispatcher::{EngineHandle, bug};
 use crate::download::download_binaries;
 use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
-use crate::follow::signers::start_following_signers;
+use crate::follow::participation::start_following_participation;
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::saved_state;
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
-use crate::{Cancel, Control, Inspector, Keep, diagnostics};
+use crate::{Cancel, Control, Inspector, Keep, diagnostics, usage};
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -257,6 +257,7 @@ impl RunDriver {
         // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
         let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
         engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
+        usage::measure_data(&network).await;
         Box::pin(crate::ibc::audit_escrows(&network, &environment)).await;
         let _late = timeout(
             (timeouts.settle + timeouts.run).duration(),
@@ -363,6 +364,7 @@ impl RunDriver {
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
         let network = self.connect(ops, prepared, dialer)?;
+        usage::start_measuring(&network);
         environment.publish(&network);
         self.control.set_inspector(Some(Inspector {
             network: Arc::clone(&network),
@@ -412,7 +414,7 @@ impl RunDriver {
         Box::pin(services.start_services(network, ServiceStart::Auto)).await?;
         // The reports count time from `Ready`, so all networks record it at once.
         self.coordinator.synchronize(Stage::Running).await;
-        start_following_signers(network);
+        start_following_participation(network);
         self.engine.record(Record::Ready);
         Ok(())
     }

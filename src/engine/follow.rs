@@ -1,7 +1,7 @@
 //! Follows the chain for data that the observer does not poll: the contents of blocks, and the fate of transactions.
 //!
 //! A [`BlockFollower`](blocks::BlockFollower) announces each new block, and reads it from any node that has it. The
-//! [`signers`] and the commits of a load are read that way.
+//! [`participation`] of the validators and the commits of a load are read that way.
 //!
 //! The network's [`TxTracker`](txs::TxTracker) holds every commit that a node has reported. [`step_txs`] polls all
 //! nodes for the transaction of a `tx` step, and [`load_txs`] polls one node for each sampled transaction of a load. At
@@ -9,7 +9,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod load_txs;
+pub(crate) mod participation;
 pub(crate) mod recheck;
-pub(crate) mod signers;
 pub(crate) mod step_txs;
 pub(crate) mod txs;

@@ -32,6 +32,7 @@ mod probe;
 mod saved_state;
 mod steps;
 mod tx_results;
+mod usage;
 
 use std::sync::Arc;
 

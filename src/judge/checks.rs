@@ -10,6 +10,7 @@ mod lag;
 mod latency;
 mod load;
 pub(crate) mod minority;
+mod participation;
 pub(crate) mod processes;
 mod recovery;
 mod regression;
@@ -43,6 +44,7 @@ impl Checks {
                 Box::new(stall::Stall::default()),
                 Box::new(finality::FinalityStall::default()),
                 Box::new(lag::Lag::default()),
+                Box::new(participation::Participation::default()),
                 Box::new(processes::Restarts),
                 Box::new(responses::Responses::default()),
                 Box::new(transactions::Transactions::default()),

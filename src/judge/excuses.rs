@@ -109,7 +109,7 @@ impl Excuse {
     }
 
     fn covers(&self, view: &View, draft: &DraftFinding) -> bool {
-        let is_deadline = matches!(draft.symptom, Symptom::MissedDeadline { .. } | Symptom::SlowLoad { .. });
+        let is_deadline = matches!(draft.symptom, Symptom::MissedDeadline { .. } | Symptom::TooSlow { .. });
         let blames_chain = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed);
         let dependency = draft.code.dependency();
         let is_recovery = matches!(dependency, Dependency::Recovery | Dependency::Upgrade);
@@ -216,7 +216,7 @@ impl Excuses {
     /// Returns the excuse for a finding that was detected just now.
     pub(crate) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         let unread_signers = view
-            .signatures
+            .participation
             .unread_above(&view.run, &view.chain)
             .map(|height| Excuse {
                 cause: Cause::UnreadSigners,

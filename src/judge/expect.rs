@@ -10,6 +10,7 @@ mod load_goals;
 mod metrics;
 mod readings;
 mod rule;
+mod series;
 pub(crate) mod window;
 
 use std::collections::BTreeMap;
@@ -173,6 +174,11 @@ impl Expectations {
             self.find_failed_fault(view, step)
                 .map_or(outcome, |excuse| StepOutcome::Inconclusive(excuse.description)),
         )
+    }
+
+    /// Returns the indices of the steps whose expectation has begun, and is not decided yet.
+    pub(crate) fn open_steps(&self) -> impl Iterator<Item = usize> {
+        self.open.keys().copied()
     }
 
     pub(crate) fn decided_at(&self, step: usize) -> Option<Ms> {

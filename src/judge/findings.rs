@@ -20,8 +20,8 @@ pub(crate) enum Symptom {
     Error,
     /// Something did not happen within `timeout` after the time `since`.
     MissedDeadline { since: Ms, timeout: Ms },
-    /// A load was served too slowly from the time `since` on, although blocks may have kept their pace.
-    SlowLoad { since: Ms },
+    /// The chain kept working, but too slowly from the time `since` on, for example for a load or for its votes.
+    TooSlow { since: Ms },
 }
 
 /// A finding in the judge's internal form, with node IDs and absolute times. The report converts it to a `Finding`.

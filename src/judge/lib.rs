@@ -33,6 +33,7 @@ mod tests;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::{AuditRequest, Record, TimedRecord};
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, NodeName, Plan};
 
@@ -45,8 +46,10 @@ use crate::findings::{DraftFinding, FindingEntry};
 use crate::ledger::Ledger;
 use crate::obligations::Conclusion;
 pub use crate::view::View;
+use crate::view::load::rates::LoadView;
 use crate::view::nodes::NodeId;
 pub use crate::view::recovery::GateStatus;
+pub use crate::view::series::{Point, SeriesId};
 pub use crate::view::upgrade_halts::HaltStatus;
 
 /// Processes a run's records in order, and derives the findings and the verdict from them.
@@ -197,6 +200,20 @@ impl Judge {
     #[must_use]
     pub fn awaits_readings(&self) -> bool {
         self.checks.expectations.awaits_final_readings(&self.view)
+    }
+
+    /// Whether an expectation on `series` has begun, and is not decided yet.
+    #[must_use]
+    pub fn tests(&self, series: BuiltinSeries) -> bool {
+        let mut open = (self.checks.expectations.open_steps()).filter_map(|step| self.view.run.expectation(step));
+        open.any(|expect| expect.condition.builtin_series() == Some(series))
+    }
+
+    /// Whether the chain has not kept up with a stage of the ramp with this ID, so that the load can end.
+    #[must_use]
+    pub fn has_found_limit(&self, load: &str) -> bool {
+        let ramp = LoadView::find(&self.view, load).and_then(|load| load.ramp(self.ledger.findings().starvation()));
+        ramp.is_some_and(|ramp| ramp.limit.is_some())
     }
 
     /// Returns the nodes that trialnet must still stop at the end of the run, to check their shutdown.

@@ -47,6 +47,8 @@ impl Judge {
             .faults
             .iter()
             .filter(|tracked| tracked.planned().is_some() || !tracked.impact().upgrades);
+        let starvation = self.ledger.findings().starvation();
+        let load = LoadView::all_periods(view, starvation);
         Report {
             format: FORMAT,
             verdict: derive_verdict(view, &findings, &checks),
@@ -59,7 +61,10 @@ impl Judge {
             checks,
             steps: steps.map(|step| self.step_report(step)).collect(),
             faults: faults.map(|tracked| fault_report(view, tracked)).collect(),
-            load: LoadView::all_periods(view, self.ledger.findings().starvation()),
+            ramps: LoadView::all(view).filter_map(|load| load.ramp(starvation)).collect(),
+            series: view.series_reports(&load),
+            participation_blocks: view.participation.blocks(),
+            load,
             upgrades: view.upgrades.reports(&view.run),
             mixed_versions: view.upgrades.mixed_periods(),
             versions: view.upgrades.current_versions(&view.nodes),

@@ -34,6 +34,7 @@ mod logs;
 mod longest_chain;
 mod obligations;
 mod overrules;
+mod participation;
 mod process_events;
 mod properties;
 mod queries;
@@ -43,6 +44,7 @@ mod repeated_heights;
 mod rollouts;
 mod run_state;
 mod saved_state;
+mod series;
 mod services;
 mod starvation;
 mod topology;
@@ -57,6 +59,7 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
     FaultState, Header, NodeEvent, Phase, Query, Record, RpcFailure, Sample, StepState, TimedRecord,
 };
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding, ObligationState, Report, Verdict};
 use trialnet_model::*;
 
@@ -102,6 +105,8 @@ struct Sim {
     finalized: Option<u64>,
     /// The height beyond which each node finalizes nothing.
     highest_finalized: Vec<u64>,
+    /// The validators that sign each new block, if the chain shows them.
+    signers: Option<Vec<usize>>,
     /// The last peers and validators of each node, which the observer records again if an expectation tests them.
     repeated: BTreeMap<(String, Query), Record>,
     records: Vec<TimedRecord>,
@@ -259,6 +264,7 @@ impl PlanExt for Plan {
             checked: false,
             id: "l".to_owned(),
             rate,
+            ramp: Vec::new(),
             size: 100,
             nodes: names(nodes),
             duration: Some(Ms(duration)),
@@ -318,6 +324,7 @@ impl Sim {
             states: true,
             finalized: None,
             highest_finalized: vec![u64::MAX; nodes],
+            signers: None,
             repeated: BTreeMap::new(),
             records: Vec::new(),
             judge: Judge::new(plan),
@@ -387,14 +394,37 @@ impl Sim {
             for i in 0..self.height.len() {
                 self.poll(i);
             }
+            if let Some(signers) = self.signers.clone().filter(|_| self.live) {
+                self.sign(&signers);
+            }
             self.repeat_tested_queries();
             self.push(Record::Tick);
         }
     }
 
+    /// Records the participants of every further block.
+    fn follow_participation(&mut self, signers: &[usize]) {
+        self.push(Record::ParticipationFollowed {
+            proposers: true,
+            signers: true,
+        });
+        self.signers = Some(signers.to_vec());
+    }
+
+    /// Records who has signed the block below the tip. The signers take turns to propose.
+    fn sign(&mut self, signers: &[usize]) {
+        let (height, signers) = (self.tip - 1, names(signers));
+        self.push(Record::Participation {
+            height,
+            proposer: signers.get(height as usize % signers.len()).cloned(),
+            round: Some(0),
+            signers,
+        });
+    }
+
     fn repeat_tested_queries(&mut self) {
         let is_tested = |step: &Step| match &step.action {
-            Action::Expect(expect) => matches!(expect.condition, Condition::Peers(_) | Condition::Validators { .. }),
+            Action::Expect(expect) => expect.condition.tested_query().is_some(),
             _ => false,
         };
         if !self.at.is_multiple_of(1000) || !self.plan.steps.iter().any(is_tested) {

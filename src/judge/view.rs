@@ -24,6 +24,7 @@ pub(crate) mod load;
 pub(crate) mod logs;
 mod membership;
 pub(crate) mod nodes;
+mod participation;
 mod processes;
 mod queries;
 pub(crate) mod quorum;
@@ -31,8 +32,8 @@ mod quorum_calculator;
 mod records;
 pub(crate) mod recovery;
 mod run;
+pub(crate) mod series;
 pub(crate) mod settle;
-mod signatures;
 pub(crate) mod steps;
 pub(crate) mod txs;
 mod upgrade;
@@ -51,13 +52,14 @@ use crate::view::faults::Faults;
 use crate::view::logs::Logs;
 use crate::view::membership::Memberships;
 use crate::view::nodes::{NodeId, Nodes};
+use crate::view::participation::Participation;
 use crate::view::quorum::Quorum;
 use crate::view::quorum::inputs::QuorumInputs;
 use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::recovery::RecoveryStatus;
 use crate::view::run::Run;
+use crate::view::series::SeriesTracks;
 use crate::view::settle::Settle;
-use crate::view::signatures::Signatures;
 use crate::view::steps::Steps;
 use crate::view::txs::Txs;
 use crate::view::upgrade::Upgrades;
@@ -79,7 +81,8 @@ pub struct View {
     pub(crate) logs: Logs,
     pub(crate) txs: Txs,
     pub(crate) double_signs: DoubleSigns,
-    pub(crate) signatures: Signatures,
+    pub(crate) participation: Participation,
+    pub(crate) series: SeriesTracks,
     pub(crate) settle: Settle,
     /// What the latest record has changed, where the record alone does not show that.
     pub(crate) change: Option<Change>,
@@ -105,7 +108,8 @@ impl View {
             logs: Logs::default(),
             txs: Txs::default(),
             double_signs: DoubleSigns::default(),
-            signatures: Signatures::default(),
+            participation: Participation::default(),
+            series: SeriesTracks::default(),
             settle: Settle::default(),
             change: None,
             quorum_inputs: QuorumInputs::default(),
@@ -170,7 +174,7 @@ impl View {
             chain: &self.chain,
             faults: &self.faults,
             branches: &self.branches,
-            signatures: &self.signatures,
+            participation: &self.participation,
             settle: &self.settle,
             calculator: self.calculator(),
         }

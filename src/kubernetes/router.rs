@@ -20,7 +20,7 @@ use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, Packet
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::kubernetes::objects::Change;
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{KubeNodeEvidence, NodeState, Replacement, StressEvidence};
+use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Removal, Stress};
@@ -119,6 +119,24 @@ impl Nodes for Router {
 
     async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
         self.backends[0].nodes.exec_on_host(exec, directory).await
+    }
+
+    async fn measure_processes(&self) -> BTreeMap<NodeName, ProcessUsage> {
+        let measurements = self.backends.iter().map(|backend| backend.nodes.measure_processes());
+        join_all(measurements.collect_vec())
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    async fn measure_data(&self) -> BTreeMap<NodeName, u64> {
+        let measurements = self.backends.iter().map(|backend| backend.nodes.measure_data());
+        join_all(measurements.collect_vec())
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

@@ -34,12 +34,14 @@ use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::host::{self, OomKills};
 use trialnet_agent::process::cpu_wait::CpuWaitMeter;
 use trialnet_agent::process::process_table::{self, ProcessId};
-use trialnet_agent::registry;
+use trialnet_agent::process::usage::UsageMeter;
 use trialnet_agent::supervise::local::protocol::{LocalRequest, SUBCOMMAND, Setup};
 use trialnet_agent::supervise::protocol::Event;
 use trialnet_agent::wire::Helper;
+use trialnet_agent::{data, registry};
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::record::process::ProcessUsage;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
@@ -129,6 +131,7 @@ struct Shared {
     homes_open: Mutex<bool>,
     oom_kills: Mutex<OomKills>,
     cpu_wait: Mutex<CpuWaitMeter>,
+    usage: Mutex<UsageMeter>,
     #[cfg(target_os = "linux")]
     disk_servers: Mutex<BTreeMap<NodeName, Arc<disks::DiskServer>>>,
 }
@@ -168,6 +171,7 @@ impl Local {
                 homes_open: Mutex::new(true),
                 oom_kills: Mutex::default(),
                 cpu_wait: Mutex::default(),
+                usage: Mutex::default(),
                 #[cfg(target_os = "linux")]
                 disk_servers: Mutex::default(),
             }),
@@ -252,21 +256,47 @@ impl Local {
 }
 
 impl Shared {
+    /// Returns the node and the component of each process group that a component has had last.
+    fn process_groups(&self) -> BTreeMap<u32, (NodeName, String)> {
+        let mut groups = BTreeMap::new();
+        for (name, tracked) in lock(&self.nodes).iter() {
+            for (component, (_, process)) in &tracked.processes {
+                // The main process of a component leads its process group.
+                groups.insert(process.pid, (name.clone(), component.clone()));
+            }
+        }
+        groups
+    }
+
+    /// Measures the processes of each node. Blocks while it reads the process table.
+    fn measure_processes(&self) -> BTreeMap<NodeName, ProcessUsage> {
+        let groups = self.process_groups();
+        let mut nodes = BTreeMap::new();
+        for (group, usage) in lock(&self.usage).measure(&groups.keys().copied().collect::<Vec<_>>()) {
+            let node = nodes.entry(groups[&group].0.clone());
+            node.and_modify(|sum| *sum = *sum + usage).or_insert(usage);
+        }
+        nodes
+    }
+
+    /// Measures the volumes of each node. Blocks while it reads their directories.
+    fn measure_data(&self) -> BTreeMap<NodeName, u64> {
+        let homes = self.options.homes();
+        let volumes_of = |(name, tracked): (&NodeName, &TrackedNode)| {
+            let paths = tracked.spec.volumes.iter().map(|volume| homes.join(name).join(volume));
+            (name.clone(), paths.collect::<Vec<_>>())
+        };
+        let volumes: Vec<_> = lock(&self.nodes).iter().map(volumes_of).collect();
+        let measure = |(name, paths): (NodeName, Vec<_>)| Some((name, data::measure_size(&paths).ok()?));
+        volumes.into_iter().filter_map(measure).collect()
+    }
+
     /// Records each node that has been starved of CPU since the last call. Blocks while it reads the process table.
     fn record_cpu_waits(&self) {
         let Ok(mut meter) = self.cpu_wait.try_lock() else {
             return;
         };
-        // The main process of a component leads its process group.
-        let mut nodes = BTreeMap::new();
-        for (name, tracked) in lock(&self.nodes).iter() {
-            nodes.extend(
-                tracked
-                    .processes
-                    .iter()
-                    .map(|(component, (_, process))| (process.pid, (name.clone(), component.clone()))),
-            );
-        }
+        let mut nodes = self.process_groups();
         // A node that waits for its disk server is not ready to run, so only the server shows the lack of CPU time.
         #[cfg(target_os = "linux")]
         for (name, server) in lock(&self.disk_servers).iter() {

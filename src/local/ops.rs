@@ -21,7 +21,7 @@ use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp};
 use trialnet_model::plan::command::{Exec, ExecOutput};
-use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState};
+use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, ProcessUsage};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
 
@@ -134,6 +134,16 @@ impl Nodes for Local {
     async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
         let (options, task) = (&self.shared.options, Task::from_exec(exec, directory));
         Ok(runner::run_on_host(&options.exe, &options.run_id, task).await?.last)
+    }
+
+    async fn measure_processes(&self) -> BTreeMap<NodeName, ProcessUsage> {
+        let shared = self.shared.clone();
+        blocking(move || shared.measure_processes()).await.unwrap_or_default()
+    }
+
+    async fn measure_data(&self) -> BTreeMap<NodeName, u64> {
+        let shared = self.shared.clone();
+        blocking(move || shared.measure_data()).await.unwrap_or_default()
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

@@ -52,6 +52,9 @@ pub struct Definition {
     /// The queries whose results are saved from every node when the chain has failed, by file name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub diagnostics: BTreeMap<String, Query>,
+    /// The Prometheus metrics that the engine scrapes in every run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<crate::record::reading::MetricSelector>,
     /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
     pub blocks_need_txs: bool,
     /// Whether only steps make blocks.

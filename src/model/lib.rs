@@ -18,6 +18,7 @@ pub mod quorum;
 pub mod record;
 #[doc(hidden)]
 pub mod sample;
+pub mod series;
 pub mod sync;
 pub mod verdict;
 

@@ -216,14 +216,45 @@ pub enum Record {
         /// Voting power by node name, or by key if no node of the plan has that key.
         powers: BTreeMap<String, u64>,
     },
-    /// The chain shows who signed its blocks, and the engine has begun to record that as [`Record::Signers`].
-    SignersFollowed,
-    /// The validators that signed a block. Heights ascend, but some may be skipped.
-    Signers {
+    /// A node's consensus round. Recorded while the node's height stands still, or at each poll if an expectation tests
+    /// it.
+    Round {
+        /// The node that reported its round.
+        node: NodeName,
+        /// When the request was sent.
+        sent: Ms,
+        /// The round within the height that the node is deciding, from 0.
+        round: u64,
+    },
+    /// The engine has begun to record [`Record::Participation`].
+    ParticipationFollowed {
+        /// Whether the chain shows who proposed a block.
+        proposers: bool,
+        /// Whether the chain shows who signed a block.
+        signers: bool,
+    },
+    /// The validators that took part in a block. Heights ascend, but some may be skipped. A key is named by the node
+    /// that first had it, and keys of no node are omitted.
+    Participation {
         /// The block's height.
         height: u64,
-        /// For each signing key, the node that first had it; sorted. Keys of no node are omitted.
-        validators: Vec<NodeName>,
+        /// The validator that proposed the block.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        proposer: Option<NodeName>,
+        /// The consensus round in which the block was committed, if the chain has rounds.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        round: Option<u64>,
+        /// The validators that signed the block, sorted.
+        signers: Vec<NodeName>,
+    },
+    /// The backend has measured the resources that the nodes and services use.
+    Usage {
+        /// The resource: CPU, memory or data size.
+        series: crate::series::BuiltinSeries,
+        /// How long ago the measurement began.
+        took: Ms,
+        /// The value of each node that could be measured, in the series' unit.
+        values: BTreeMap<NodeName, f64>,
     },
     /// A poll was late by more than a tenth of the poll interval, because trialnet's process on the host or in a node's
     /// container did not get CPU time.
@@ -437,7 +468,7 @@ pub enum Record {
         /// The result as text, with the cause that the command printed.
         observed: String,
     },
-    /// A periodic scrape of a node's metrics. The HTML report plots it, and the judge ignores it.
+    /// A periodic scrape of a node's metrics. It gives the values of their series.
     Metrics {
         /// The node that was scraped.
         node: NodeName,
@@ -545,6 +576,7 @@ impl Record {
             | Self::Headers { sent, .. }
             | Self::AppState { sent, .. }
             | Self::Peers { sent, .. }
+            | Self::Round { sent, .. }
             | Self::Validators { sent, .. } => *sent = convert(*sent),
             Self::Begin { .. }
             | Self::Phase(_)
@@ -558,8 +590,9 @@ impl Record {
             | Self::Escrow { .. }
             | Self::DoubleSign { .. }
             | Self::Tombstoned { .. }
-            | Self::SignersFollowed
-            | Self::Signers { .. }
+            | Self::ParticipationFollowed { .. }
+            | Self::Participation { .. }
+            | Self::Usage { .. }
             | Self::PollDelay { .. }
             | Self::CpuWait { .. }
             | Self::Milestone(_)
@@ -760,6 +793,15 @@ pub struct Header {
     pub has_evidence: bool,
 }
 
+impl Header {
+    /// Returns the block's timestamp as Unix time in milliseconds; `None` unless it is in the format of RFC 3339.
+    #[must_use]
+    pub fn unix_time(&self) -> Option<Ms> {
+        let time = humantime::parse_rfc3339(&self.time).ok()?;
+        Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.into())
+    }
+}
+
 /// The data that the observer requests from a node besides its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -772,6 +814,8 @@ pub enum Query {
     Peers,
     /// The validator set.
     Validators,
+    /// The node's consensus round.
+    Round,
 }
 
 /// The reason why a request to a node failed.

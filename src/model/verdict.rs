@@ -166,6 +166,16 @@ pub struct Report {
     /// The performance of each load: in total, and before, during and after each fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub load: Vec<crate::record::load::LoadPeriod>,
+    /// The result of each load whose rate rises in stages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ramps: Vec<crate::record::load::RampReport>,
+    /// The statistics of everything that the run has measured.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub series: Vec<crate::series::SeriesReport>,
+    /// The number of blocks whose proposer or signers were read, of which the series `proposed` and `signed` count a
+    /// part.
+    #[serde(default)]
+    pub participation_blocks: u64,
     /// The result of each `upgrade` step, with a timeline for each node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrades: Vec<UpgradeReport>,

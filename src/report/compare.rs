@@ -1,21 +1,32 @@
-//! Compares runs in a table: Markdown for pull requests, or HTML.
+//! Compares the measurements of runs in a table, as Markdown for pull requests or as HTML, and tests thresholds.
+//!
+//! Each column is a *side*: one run, or the repetitions of `trialnet run --repeat`. The first side is the base.
+
+pub(crate) mod measurement;
+mod threshold;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
-use trialnet_model::verdict::Report;
+use serde_json::json;
+use trialnet_judge::Judge;
+use trialnet_model::verdict::{Report, Verdict};
+use trialnet_model::{Ms, count};
 
-use crate::describe::{format_duration, keyword};
-use crate::finding;
-use crate::page::collector::Collector;
-use crate::run_dir::RunDirError;
+use self::measurement::{Measurement, Spread};
+pub use self::threshold::{Threshold, ThresholdResult};
+use crate::describe::keyword;
+use crate::run_dir::{PLAN, RunDirError};
 use crate::stored_run::StoredRun;
+use crate::{finding, html, suite};
 
-/// Cells of the HTML table that are longer than this many bytes may wrap.
-const WRAP_WIDTH: usize = 40;
+/// The note below the table.
+const LEGEND: &str = "Changes are relative to the first column. A repeated side shows its median and [its range]. \
+    A ~ marks noise: the ranges overlap, or the change is below the resolution of the measurement. \
+    A series of each node shows its worst node.";
 
-/// The metrics by which runs are compared: verdict, block intervals and recovery times. Times are in milliseconds.
+/// The result of one network in one run.
 #[derive(Clone, Debug)]
 pub struct RunMetrics {
     pub(crate) run_dir: PathBuf,
@@ -24,11 +35,8 @@ pub struct RunMetrics {
     pub(crate) report: Report,
     /// The IDs of the faults that upgrade steps use internally to upgrade or roll back a batch of nodes.
     pub(crate) upgrade_faults: BTreeSet<String>,
-    /// Histogram of the times between blocks, as (milliseconds, number of blocks) in ascending order. It covers the
-    /// period from when the network is ready until teardown.
-    pub(crate) block_intervals: Vec<(u64, u64)>,
-    /// The longest time without a new block, in milliseconds; `None` if the chain was not observed.
-    pub(crate) longest_stall: Option<u64>,
+    /// The interval at which the nodes were polled, which limits the precision of times.
+    pub(crate) poll_interval: Ms,
 }
 
 impl RunMetrics {
@@ -42,209 +50,217 @@ impl RunMetrics {
     }
 
     fn read_network(mut run: StoredRun) -> Result<Self, RunDirError> {
-        let collector = Collector::read(&mut run)?;
-        let timeline = &collector.timeline;
-        let judged = collector.ready().unwrap_or(i64::MAX)..collector.teardown().unwrap_or(i64::MAX);
-        let increases = timeline
-            .height_increases()
-            .filter(|increase| judged.contains(&increase.at));
-        let intervals = increases.map(|increase| (increase.interval.max(0).unsigned_abs(), increase.blocks));
-        let nodes = &collector.state.plan.network.nodes;
+        let plan = run.plan.first().clone();
+        let mut judge = Judge::new(&plan);
+        run.read_all(|record| judge.feed(&record))?;
         Ok(Self {
             run_dir: run.path,
-            versions: nodes.iter().map(|node| node.version.clone()).collect(),
-            report: collector.judge.report(),
-            upgrade_faults: collector
-                .state
-                .plan
-                .upgrade_faults()
-                .map(|fault| fault.id.clone())
-                .collect(),
-            block_intervals: intervals.sorted().collect(),
-            longest_stall: collector.longest_stall().map(|(_, time)| time.unsigned_abs()),
+            versions: plan.network.nodes.iter().map(|node| node.version.clone()).collect(),
+            report: judge.report(),
+            upgrade_faults: plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
+            poll_interval: plan.poll_interval(),
         })
+    }
+
+    /// Whether the verdict is about the chain, rather than about trialnet or the host.
+    fn is_conclusive(&self) -> bool {
+        self.report.verdict == Verdict::Passed || self.report.verdict < Verdict::Infrastructure
     }
 }
 
-/// Renders a Markdown table that compares `runs`. Times also show their change from the first run.
-#[must_use]
-pub fn markdown(runs: &[RunMetrics]) -> String {
-    // Markdown passes HTML through, so escape that too.
-    let cell = |text: &String| format!(" {} |", escape(text).replace('|', "\\|").replace('\n', " "));
-    let line = |cells: &[String]| cells.iter().map(cell).join("");
-    let (header, rule) = (line(&names(runs)), "---|".repeat(runs.len() + 1));
-    let body = rows(runs)
-        .into_iter()
-        .map(|(name, cells)| format!("|{}{}\n", cell(&name), line(&cells)));
-    format!("| |{header}\n|{rule}\n{}", body.format(""))
+/// One column of a comparison.
+#[derive(Clone, Debug)]
+pub struct Side {
+    name: String,
+    runs: Vec<RunMetrics>,
 }
 
-/// Renders a table that compares `runs` as a standalone HTML page.
-#[must_use]
-pub fn html(runs: &[RunMetrics]) -> String {
-    let cells = |tag: &str, cells: &[String]| {
-        let class = |cell: &str| if cell.len() > WRAP_WIDTH { " class=\"wide\"" } else { "" };
-        let cells = cells.iter();
-        cells
-            .map(|cell| format!("<{tag}{}>{}</{tag}>", class(cell), escape(cell)))
-            .join("")
-    };
-    let head = format!("<th></th>{}", cells("th", &names(runs)));
-    let body = (rows(runs).iter())
-        .map(|(name, values)| {
-            format!(
-                "<tr><th scope=\"row\">{}</th>{}</tr>\n",
-                escape(name),
-                cells("td", values)
-            )
-        })
-        .join("");
-    format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
-         content=\"width=device-width, initial-scale=1\">\n<meta http-equiv=\"Content-Security-Policy\" \
-         content=\"default-src 'none'; style-src 'unsafe-inline'\">\n<title>runs compared · trialnet</title>\n\
-         <style>{}</style>\n</head>\n<body>\n<h1>Runs compared</h1>\n<p class=\"soft\">Changes are relative to the \
-         first run.</p>\n<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n\
-         </table></div>\n</body>\n</html>\n",
-        include_str!("page/page.css")
-    )
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
-
-/// Returns the column headings: the names of the run directories.
-fn names(runs: &[RunMetrics]) -> Vec<String> {
-    let name = |dir: &Path| dir.file_name().unwrap_or(dir.as_os_str()).display().to_string();
-    runs.iter().map(|run| name(&run.run_dir)).collect()
-}
-
-/// Returns the rows of the comparison table, each as a metric's name and one cell per run.
-fn rows(runs: &[RunMetrics]) -> Vec<(String, Vec<String>)> {
-    let texts = |name: &str, of: fn(&RunMetrics) -> String| (name.to_owned(), runs.iter().map(of).collect());
-    let times = |name: &str, of: &dyn Fn(&RunMetrics) -> Option<u64>| {
-        (name.to_owned(), format_with_change(&runs.iter().map(of).collect_vec()))
-    };
-    let mut rows = vec![
-        texts("verdict", |run| run.report.verdict.to_string()),
-        texts("scenario", |run| run.report.scenario.clone()),
-        texts("backend", |run| keyword(&run.report.backend)),
-        texts("seed", |run| run.report.seed.to_string()),
-        texts("versions", |run| run.versions.iter().join(", ")),
-        texts("blocks", |run| total_count(&run.block_intervals).to_string()),
-        times("time between blocks, median", &|run| {
-            percentile(&run.block_intervals, 50)
-        }),
-        times("time between blocks, p95", &|run| percentile(&run.block_intervals, 95)),
-        times("longest time without a block", &|run| run.longest_stall),
-    ];
-    // Upgrade batches are modeled as faults, but are not compared.
-    let faults = runs.iter().flat_map(|run| {
-        let faults = run.report.faults.iter();
-        faults.filter(|fault| !run.upgrade_faults.contains(&fault.id))
-    });
-    for fault in faults.unique_by(|fault| &fault.id) {
-        let recovery = |run: &RunMetrics| run.report.faults.iter().find(|other| other.id == fault.id)?.recovery_ms;
-        rows.push(times(
-            &format!("recovery from {} ({})", fault.id, fault.kind),
-            &recovery,
-        ));
+impl Side {
+    /// Reads a run directory, or all runs in the directory of a suite. Of a suite, the runs without a verdict about the
+    /// chain, such as retried attempts, are left out unless their scenario has no others.
+    ///
+    /// # Errors
+    /// If a run directory cannot be read.
+    pub fn read(dir: &Path) -> Result<Self, RunDirError> {
+        let mut run_dirs = vec![dir.to_owned()];
+        if dir.join(suite::INDEX).is_file() {
+            let entries = fs_err::read_dir(dir)?.flatten().map(|entry| entry.path());
+            run_dirs = entries.filter(|path| path.join(PLAN).is_file()).sorted().collect();
+        }
+        let mut runs: Vec<_> = run_dirs
+            .iter()
+            .map(|dir| RunMetrics::read(dir))
+            .flatten_ok()
+            .try_collect()?;
+        let conclusive = runs.iter().filter(|run| run.is_conclusive());
+        let judged: BTreeSet<String> = conclusive.map(|run| run.report.scenario.clone()).collect();
+        runs.retain(|run| run.is_conclusive() || !judged.contains(&run.report.scenario));
+        let name = dir.file_name().unwrap_or(dir.as_os_str()).display().to_string();
+        Ok(Self { name, runs })
     }
-    rows.push(texts("findings", |run| match run.report.findings.as_slice() {
-        [] => "none".to_owned(),
-        findings => findings.iter().map(finding::label).join("; "),
-    }));
-    rows.push(texts("heights compared", |run| {
-        format!("{} of {}", run.report.coverage.compared, run.report.coverage.total)
-    }));
-    rows
+
+    /// Lists the distinct texts that `describe` gives for the runs.
+    fn list(&self, describe: impl Fn(&RunMetrics) -> Vec<String>) -> String {
+        match self.runs.iter().flat_map(describe).unique().collect_vec() {
+            texts if texts.is_empty() => "none".to_owned(),
+            texts => trialnet_model::list(&texts, 5),
+        }
+    }
+
+    fn describe_verdicts(&self) -> String {
+        let counts = self
+            .runs
+            .iter()
+            .map(|run| run.report.verdict)
+            .sorted()
+            .dedup_with_count();
+        match &self.runs[..] {
+            [only] => only.report.verdict.to_string(),
+            _ => counts
+                .map(|(runs, verdict)| format!("{} {verdict}", count(runs, "run")))
+                .join(", "),
+        }
+    }
 }
 
-/// Formats times in milliseconds. Each time after the first also shows its change from the first, in percent.
-fn format_with_change(times: &[Option<u64>]) -> Vec<String> {
-    let first = times.first().copied().flatten().filter(|first| *first > 0);
-    let cell = |(index, time): (usize, &Option<u64>)| match (*time, first.filter(|_| index > 0)) {
-        (None, _) => "–".to_owned(),
-        (Some(time), None) => format_duration(time),
-        (Some(time), Some(first)) => match (100.0 * (time as f64 - first as f64) / first as f64).round() {
-            0.0 => format!("{} (±0 %)", format_duration(time)),
-            change => format!("{} ({change:+} %)", format_duration(time)),
-        },
-    };
-    times.iter().enumerate().map(cell).collect()
+/// The values of one measurement on all sides.
+#[derive(Clone, Debug)]
+struct Row {
+    /// The measurement of the first run that has it, for its name and its unit.
+    first: Measurement,
+    /// For each side, the values of its runs; `None` if no run has one.
+    spreads: Vec<Option<Spread>>,
 }
 
-/// Returns the total count of a histogram.
-fn total_count(histogram: &[(u64, u64)]) -> u64 {
-    histogram.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
+impl Row {
+    /// Returns the change of a side's median from that of the base in percent, and whether it is only noise.
+    fn change(&self, side: usize) -> Option<(f64, bool)> {
+        let (base, other) = self.spreads[0].zip(self.spreads[side])?;
+        let difference = other.median - base.median;
+        let percent = if difference == 0.0 {
+            0.0
+        } else {
+            100.0 * difference / base.median.abs()
+        };
+        let overlaps = other.min <= base.max && base.min <= other.max;
+        Some((percent, overlaps || difference.abs() <= self.first.resolution))
+    }
+
+    fn format_cell(&self, side: usize) -> String {
+        let Some(spread) = self.spreads[side] else {
+            return "–".to_owned();
+        };
+        let mut text = self.first.format(spread.median);
+        if spread.min < spread.max {
+            text += &format!(
+                " [{} to {}]",
+                self.first.format(spread.min),
+                self.first.format(spread.max)
+            );
+        }
+        match self.change(side).filter(|_| side > 0) {
+            Some((percent, _)) if percent.round() == 0.0 => text + " (±0 %)",
+            Some((percent, is_noise)) if percent.is_finite() => {
+                format!("{text} ({}{:+} %)", if is_noise { "~" } else { "" }, percent.round())
+            }
+            _ => text,
+        }
+    }
 }
 
-/// Returns a percentile (0 to 100) of a sorted (value, count) histogram; `None` if it is empty.
-pub(crate) fn percentile(histogram: &[(u64, u64)], percent: u64) -> Option<u64> {
-    let total = total_count(histogram);
-    let rank = (total / 100 * percent + total % 100 * percent / 100).min(total.checked_sub(1)?);
-    let mut seen = 0_u64;
-    histogram.iter().find_map(|(value, count)| {
-        seen = seen.saturating_add(*count);
-        (seen > rank).then_some(*value)
-    })
+/// A table of the measurements of several sides.
+#[derive(Clone, Debug)]
+pub struct Comparison {
+    sides: Vec<Side>,
+    rows: Vec<Row>,
+}
+
+impl Comparison {
+    /// Compares each of `sides` with the first.
+    #[must_use]
+    pub fn new(sides: Vec<Side>) -> Self {
+        let has_one_scenario = |side: &Side| side.runs.iter().map(|run| &run.report.scenario).all_equal();
+        let names_scenario = !sides.iter().all(has_one_scenario);
+        let measure = |run: &RunMetrics| {
+            let mut measurements = run.measurements();
+            for measurement in measurements.iter_mut().filter(|_| names_scenario) {
+                measurement.label = format!("{}: {}", run.report.scenario, measurement.label);
+            }
+            measurements
+        };
+        let measured = sides
+            .iter()
+            .map(|side| side.runs.iter().flat_map(measure).collect_vec())
+            .collect_vec();
+        let row = |first: &Measurement| Row {
+            first: first.clone(),
+            spreads: measured.iter().map(|all| Spread::of(all, &first.label)).collect(),
+        };
+        let rows = measured.iter().flatten().unique_by(|one| &one.label).map(row).collect();
+        Self { sides, rows }
+    }
+
+    /// Returns the rows as text, each with its label first.
+    fn cells(&self) -> Vec<Vec<String>> {
+        let texts = |label: &str, describe: &dyn Fn(&Side) -> String| {
+            let cells = self.sides.iter().map(describe);
+            std::iter::once(label.to_owned()).chain(cells).collect_vec()
+        };
+        let mut rows = vec![
+            texts("", &|side| side.name.clone()),
+            texts("verdict", &Side::describe_verdicts),
+            texts("scenario", &|side| side.list(|run| vec![run.report.scenario.clone()])),
+            texts("backend", &|side| side.list(|run| vec![keyword(&run.report.backend)])),
+            texts("seed", &|side| side.list(|run| vec![run.report.seed.to_string()])),
+            texts("versions", &|side| {
+                side.list(|run| run.versions.iter().cloned().collect())
+            }),
+        ];
+        for row in &self.rows {
+            let cells = (0..self.sides.len()).map(|side| row.format_cell(side));
+            rows.push(std::iter::once(row.first.label.clone()).chain(cells).collect());
+        }
+        rows.push(texts("findings", &|side| {
+            side.list(|run| run.report.findings.iter().map(finding::label).collect())
+        }));
+        rows
+    }
+
+    /// Renders the table as Markdown, followed by the `results` of its thresholds.
+    #[must_use]
+    pub fn to_markdown(&self, results: &[ThresholdResult]) -> String {
+        // Markdown passes HTML through, so escape that too.
+        let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('\n', " ");
+        let line = |cells: &Vec<String>| {
+            let mut cells = cells.iter().map(|cell| escape(cell).replace('|', "\\|"));
+            format!("| {} |", cells.join(" | "))
+        };
+        let mut lines = self.cells().iter().map(line).collect_vec();
+        lines.insert(1, format!("|{}", "---|".repeat(self.sides.len() + 1)));
+        lines.extend([String::new(), LEGEND.to_owned()]);
+        lines.extend((!results.is_empty()).then(String::new));
+        lines.extend(results.iter().map(|result| {
+            let (headline, threshold) = (result.headline(), result.threshold.replace('`', ""));
+            format!("- **{headline}** `{threshold}`: {}", escape(&result.detail))
+        }));
+        lines.join("\n")
+    }
+
+    /// Renders the table and the `results` of its thresholds as a standalone HTML page.
+    #[must_use]
+    pub fn to_html(&self, results: &[ThresholdResult]) -> String {
+        let results = results.iter().map(|result| {
+            let ThresholdResult {
+                threshold,
+                detail,
+                verdict,
+            } = result;
+            json!({ "headline": result.headline(), "threshold": threshold, "detail": detail, "verdict": verdict })
+        });
+        let values = json!({ "rows": self.cells(), "legend": LEGEND, "results": results.collect_vec() });
+        html::render("Runs compared", include_str!("html/comparison.html"), &values, None)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::sample;
-    use super::*;
-
-    fn runs() -> Vec<RunMetrics> {
-        let run = |name: &str, report: Report, blocks: &[u64], longest: u64| RunMetrics {
-            run_dir: name.into(),
-            versions: ["0.38.17".to_owned()].into(),
-            report,
-            upgrade_faults: BTreeSet::new(),
-            block_intervals: blocks.iter().map(|time| (*time, 1)).collect(),
-            longest_stall: Some(longest),
-        };
-        vec![
-            run("before", sample::passed(), &[100, 100, 200, 400], 400),
-            run("after|<b>", sample::violated(), &[100, 110, 150, 3_000], 10_000),
-        ]
-    }
-
-    #[test]
-    fn renders_markdown_comparison() {
-        insta::assert_snapshot!("compared", markdown(&runs()));
-    }
-
-    #[test]
-    fn html_escapes_names() {
-        let page = html(&runs());
-        assert!(
-            page.contains("<th>after|&lt;b&gt;</th>") && !page.contains("<b>"),
-            "{page}"
-        );
-        assert!(!page.contains("http:") && !page.contains("<script"));
-    }
-
-    #[test]
-    fn computes_changes_and_percentiles() {
-        let times = [Some(200), Some(250), Some(100), Some(201), None, Some(2_500)];
-        let cells = [
-            "200 ms",
-            "250 ms (+25 %)",
-            "100 ms (-50 %)",
-            "201 ms (+1 %)",
-            "–",
-            "2.5s (+1150 %)",
-        ];
-        assert_eq!(format_with_change(&times), cells);
-        assert_eq!(format_with_change(&[None, Some(5)]), ["–", "5 ms"]);
-        assert_eq!(percentile(&[], 50), None);
-        assert_eq!(percentile(&[(1, 1), (2, 1), (3, 1), (4, 1)], 50), Some(3));
-        assert_eq!(
-            [0, 50, 95, 100].map(|share| percentile(&[(1, 2), (9, 30)], share)),
-            [Some(1), Some(9), Some(9), Some(9)]
-        );
-        assert_eq!(percentile(&[(1, u64::MAX), (9, u64::MAX)], 99), Some(1));
-    }
-}
+pub(crate) mod tests;

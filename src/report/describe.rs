@@ -249,7 +249,7 @@ pub fn describe_action(action: &Action) -> String {
                 .map_or("until the steps end".to_owned(), |duration| format!("for {duration}"));
             format!(
                 "load of {} {subject} {duration} on {}",
-                load.rate,
+                load.describe_rate().trim_end_matches(" tx/s"),
                 format_node_names(&load.nodes)
             )
         }
@@ -451,8 +451,7 @@ pub(crate) fn describe_condition(condition: &Condition) -> String {
         Condition::Finality(finality) => finality.to_string(),
         Condition::Halt { of } => format!("halt caused by {of}"),
         Condition::Recovery { of } => format!("recovery from {of}"),
-        Condition::Lag(bounds) => format!("lag {bounds}"),
-        Condition::Peers(bounds) => format!("peers {bounds}"),
+        Condition::Series(tested) => ellipsize(&tested.to_string(), 120),
         Condition::Version { is } => format!("version {is}"),
         Condition::Validators { count: number, powers } => {
             let number = number.map(|number| format!("{number} in total"));
@@ -461,7 +460,7 @@ pub(crate) fn describe_condition(condition: &Condition) -> String {
             format!("validators {}", ellipsize(&parts, NAMES_WIDTH))
         }
         Condition::Log(pattern) => format!("log line with `{}`", ellipsize(&pattern.to_string(), 40)),
-        Condition::Value(source, predicate) => format!("{source} {}", ellipsize(&predicate.to_string(), 60)),
+        Condition::Response(query, predicate) => format!("{query} {}", ellipsize(&predicate.to_string(), 60)),
         Condition::Packet { of, state } => format!("the packet of {of} {}", state.as_str()),
         Condition::Reorg(bounds) => format!("reorg depth {bounds}"),
         Condition::Restarts(bounds) => format!("restarts {bounds}"),

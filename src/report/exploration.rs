@@ -234,13 +234,12 @@ impl Results {
             "features": Value::from_iter(features.iter().map(describe_feature)),
             "goals": self.goals,
         });
-        // The name of the template turns HTML escaping on.
-        let page = minijinja::Environment::new().render_named_str(
-            PAGE,
-            include_str!("exploration.html"),
-            minijinja::value::Serde(variables),
-        );
-        page.expect("the template is valid")
+        crate::html::render(
+            &format!("Exploration of {name}"),
+            include_str!("html/exploration.html"),
+            &variables,
+            None,
+        )
     }
 }
 

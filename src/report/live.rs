@@ -25,11 +25,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::Collector;
 use super::page::{Document, html};
+use crate::logs::{LogIndex, MAX_REPORT_BYTES};
 use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
 
 /// Interval at which the live report server checks the run directory for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The bytes from the end of the logs that each update has. The last update has as many as `report.html`.
+const LIVE_LOG_BYTES: u64 = 512 * 1024;
 /// Time that browsers get to receive the final update before the live report server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -126,12 +129,15 @@ struct Snapshot {
 /// Reads the records of a run as they are written, and collects the report data from them.
 struct Follower {
     run: StoredRun,
-    networks: Vec<(Collector, StoredRun)>,
+    networks: Vec<(Collector, LogIndex, StoredRun)>,
 }
 
 impl Follower {
     fn new(run: StoredRun) -> Result<Self, RunDirError> {
-        let with_collector = |network: StoredRun| (Collector::new(network.plan.first().clone()), network);
+        let with_collector = |network: StoredRun| {
+            let collector = Collector::new(network.plan.first().clone());
+            (collector, LogIndex::open(&network.path), network)
+        };
         let networks = run.open_networks()?.into_iter().map(with_collector).collect();
         Ok(Self { run, networks })
     }
@@ -141,13 +147,18 @@ impl Follower {
         // Check the progress first, so that the final snapshot has all records.
         let progress = self.run.progress();
         let mut networks = Vec::new();
-        for (collector, network) in &mut self.networks {
+        let log_bytes = match progress {
+            RunProgress::Live => LIVE_LOG_BYTES,
+            _ => MAX_REPORT_BYTES / self.networks.len() as u64,
+        };
+        for (collector, logs, network) in &mut self.networks {
             while let Some(record) = network.read_next()? {
                 collector.feed(&record);
             }
-            networks.push(collector.data(&network.path, progress));
+            logs.refresh();
+            networks.push(collector.data(logs, log_bytes, progress));
         }
-        let data = Document::new(&self.run.plan, networks);
+        let data = Document::new(&self.run, networks);
         Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
             is_final: progress != RunProgress::Live,
@@ -219,17 +230,15 @@ async fn request_heal(
     heal: Heal,
 ) -> Json<Result<(), String>> {
     let snapshot = Arc::clone(&page.borrow());
-    let mut run = &snapshot.data["run"];
+    let networks = &snapshot.data["networks"];
     // With several networks, the fault is written as `POSITION OF THE NETWORK:ID`, and the run has the ID of the first.
     if let Some((position, id)) = fault.split_once(':')
         && let Ok(position) = position.parse::<usize>()
     {
-        let networks = &snapshot.data["networks"];
         let network = networks[position]["network_name"].as_str().unwrap_or_default();
         fault = format!("{network}/{id}");
-        run = &networks[0]["run"];
     }
-    Json(match run.as_str() {
+    Json(match networks[0]["run"].as_str() {
         None | Some("") => Err("the run has not started".to_owned()),
         Some(run) => heal(run.to_owned(), fault).await,
     })

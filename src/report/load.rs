@@ -2,38 +2,52 @@
 
 use trialnet_model::Ms;
 use trialnet_model::record::load::{LoadPeriod, format_rate};
+use trialnet_model::verdict::Report;
 
 use crate::describe::{prefixed, table_with_header};
 
 /// The most periods that are shown for one load.
 const MAX_ROWS: usize = 12;
 
-/// Returns one table for each load, without a trailing newline.
-pub(crate) fn tables(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
-    periods.chunk_by(|a, b| a.load == b.load).map(|periods| {
-        let title = format!("{} (tx/s)", periods[0].load);
-        let header = [
-            &title,
-            "offered",
-            "sent",
-            "accepted",
-            "committed",
-            "p50",
-            "p95",
-            "p99",
-            "limit",
-        ];
-        let table = table_with_header("  ", header, periods.iter().take(MAX_ROWS).map(to_row));
-        match periods.len().saturating_sub(MAX_ROWS) {
-            0 => table,
-            more => format!("{table}\n  and {more} more in the HTML report"),
-        }
-    })
+/// Returns one table for each load, or with `only_ramps` for each ramp, without a trailing newline.
+pub(crate) fn tables(report: &Report, only_ramps: bool) -> impl Iterator<Item = String> {
+    let loads = report.load.chunk_by(|a, b| a.load == b.load);
+    loads
+        .filter(move |periods| !only_ramps || is_ramp(report, &periods[0]))
+        .map(|periods| {
+            let title = format!("{} (tx/s)", periods[0].load);
+            let header = [
+                &title,
+                "offered",
+                "sent",
+                "accepted",
+                "committed",
+                "p50",
+                "p95",
+                "p99",
+                "limit",
+            ];
+            // The last stages of a ramp are its result.
+            let skipped = if is_ramp(report, &periods[0]) {
+                periods.len().saturating_sub(MAX_ROWS)
+            } else {
+                0
+            };
+            let table = table_with_header("  ", header, periods.iter().skip(skipped).take(MAX_ROWS).map(to_row));
+            match periods.len().saturating_sub(MAX_ROWS) {
+                0 => table,
+                more => format!("{table}\n  and {more} more in the HTML report"),
+            }
+        })
 }
 
-/// Describes each load over its whole duration: `20.0 tx/s offered, 19.8 committed, p95 latency 400ms`.
-pub(crate) fn totals(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
-    periods.chunk_by(|a, b| a.load == b.load).map(|periods| {
+/// Describes each load over its whole duration, such as `20.0 tx/s offered, 19.8 committed, p95 latency 400ms`, or the
+/// result of a ramp.
+pub(crate) fn totals(report: &Report) -> impl Iterator<Item = String> {
+    report.load.chunk_by(|a, b| a.load == b.load).map(|periods| {
+        if let Some(ramp) = report.ramps.iter().find(|ramp| ramp.load == periods[0].load) {
+            return ramp.to_string();
+        }
         let total = &periods[0];
         let reached = match total.committed {
             Some(rate) => format!("{} committed", format_rate(rate)),
@@ -43,6 +57,10 @@ pub(crate) fn totals(periods: &[LoadPeriod]) -> impl Iterator<Item = String> {
         let limit = prefixed("; limit: ", total.limit);
         format!("{} tx/s offered, {reached}{latency}{limit}", format_rate(total.offered))
     })
+}
+
+fn is_ramp(report: &Report, period: &LoadPeriod) -> bool {
+    report.ramps.iter().any(|ramp| ramp.load == period.load)
 }
 
 fn to_row(period: &LoadPeriod) -> [String; 9] {

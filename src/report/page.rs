@@ -2,21 +2,25 @@
 //!
 //! It is built from the run directory of a finished or incomplete run; [`super::live`] serves the same page for a
 //! run in progress. The records are downsampled into series (100 nodes for an hour give a page of a few megabytes),
-//! which the script draws as SVG. There is no charting library: they do not draw lanes, gaps and curves on one
+//! which the script draws as SVG above the merged logs. There is no charting library: they do not draw lanes, gaps and curves on one
 //! shared axis, and each is several times larger than the script.
 
 pub(super) mod collector;
-mod metrics;
-mod series;
+mod lanes;
+mod log_data;
+pub(crate) mod series;
 mod track;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use collector::{Collector, PageData};
+use itertools::Itertools as _;
 use serde::Serialize;
-use trialnet_model::ScenarioPlan;
+use serde_json::json;
+use trialnet_model::definition::Definition;
 
-use crate::run_dir::RunDirError;
+use crate::logs::{LogIndex, MAX_REPORT_BYTES};
+use crate::run_dir::{LOGS, RunDirError};
 use crate::stored_run::{RunProgress, StoredRun};
 
 /// The report's file name in the run directory.
@@ -28,6 +32,8 @@ const SCRIPT: &str = concat!(
     include_str!("page/common.js"),
     include_str!("page/verdict.js"),
     include_str!("page/chart.js"),
+    include_str!("page/lanes.js"),
+    include_str!("page/logs.js"),
     include_str!("page/page.js"),
     "})();\n",
 );
@@ -42,33 +48,56 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
         Some(_) => RunProgress::Finished,
         None => RunProgress::Incomplete,
     };
-    let mut networks = Vec::new();
+    let (mut networks, mut files) = (Vec::new(), Vec::new());
+    let log_bytes = MAX_REPORT_BYTES / run.plan.networks().len() as u64;
     for mut network in run.open_networks()? {
-        networks.push(Collector::read(&mut network)?.data(&network.path, progress));
+        let logs = LogIndex::open(&network.path).with_unindexed_text();
+        networks.push(Collector::read(&mut network)?.data(&logs, log_bytes, progress));
+        for directory in [Definition::DIAGNOSTICS_DIR, LOGS] {
+            list_files(&network.path.join(directory), &mut files);
+        }
     }
-    Ok(html(&Document::new(&run.plan, networks), run.plan.name()))
+    let relative = |path: &PathBuf| Some(path.strip_prefix(&run.path).ok()?.to_str()?.to_owned());
+    let document = Document {
+        files: files.iter().filter_map(relative).collect(),
+        ..Document::new(&run, networks)
+    };
+    Ok(html(&document, run.plan.name()))
+}
+
+/// Adds the files in `directory` and its subdirectories that are not empty, sorted by name.
+fn list_files(directory: &Path, files: &mut Vec<PathBuf>) {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    for entry in entries.sorted_by_key(std::fs::DirEntry::file_name) {
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => list_files(&entry.path(), files),
+            Ok(metadata) if metadata.len() > 0 => files.push(entry.path()),
+            _ => {}
+        }
+    }
 }
 
 /// The data of the whole page.
 #[derive(Serialize)]
-#[serde(untagged)]
-pub(super) enum Document {
-    One(Box<PageData>),
-    /// A scenario with `[networks]`. The networks become ready at the same time, so their times are comparable.
-    Several {
-        scenario: String,
-        networks: Vec<PageData>,
-    },
+pub(super) struct Document {
+    scenario: String,
+    /// The scenario file; empty if it cannot be read.
+    scenario_text: String,
+    /// The paths of the logs and diagnostics, relative to the page. The live page has none.
+    files: Vec<String>,
+    /// The data of each network. They become ready at the same time, so their times are comparable.
+    networks: Vec<PageData>,
 }
 
 impl Document {
-    /// Combines the data of each of [`ScenarioPlan::networks`].
-    pub(super) fn new(plan: &ScenarioPlan, mut networks: Vec<PageData>) -> Self {
-        if !plan.is_combined() {
-            return Self::One(Box::new(networks.remove(0)));
+    /// Combines the data of each of the run's networks.
+    pub(super) fn new(run: &StoredRun, networks: Vec<PageData>) -> Self {
+        Self {
+            scenario: run.plan.name().to_owned(),
+            scenario_text: run.scenario_text().unwrap_or_default(),
+            files: Vec::new(),
+            networks,
         }
-        let scenario = plan.name().to_owned();
-        Self::Several { scenario, networks }
     }
 }
 
@@ -76,12 +105,12 @@ impl Document {
 pub(super) fn html(data: &impl Serialize, scenario: &str) -> String {
     let json = serde_json::to_string(data).expect("the report data has only string keys and finite numbers");
     let json = json.replace('<', "\\u003c");
-    let title: String = scenario.chars().filter(|char| !"<>&\"".contains(*char)).collect();
-    include_str!("page/page.html")
-        .replace("/*STYLE*/", include_str!("page/page.css"))
-        .replace("/*SCRIPT*/", SCRIPT)
-        .replace("TITLE", &title)
-        .replace("/*DATA*/", &json)
+    crate::html::render(
+        scenario,
+        include_str!("html/report.html"),
+        &json!({ "data": json }),
+        Some(SCRIPT),
+    )
 }
 
 #[cfg(test)]
@@ -103,12 +132,12 @@ mod tests {
         temp
     }
 
-    /// Extracts the data embedded in the page.
+    /// Extracts the data of the network that is embedded in the page.
     fn data(page: &str) -> Value {
         let (_, rest) = page
             .split_once(r#"<script type="application/json" id="data">"#)
             .unwrap();
-        serde_json::from_str(rest.split_once("</script>").unwrap().0).unwrap()
+        serde_json::from_str::<Value>(rest.split_once("</script>").unwrap().0).unwrap()["networks"][0].take()
     }
 
     #[test]
@@ -116,15 +145,7 @@ mod tests {
         let temp = write_run_dir(&sample::plan(), &sample::records());
         let page = page(temp.path()).unwrap();
         // No placeholders and no external resources remain.
-        for text in [
-            "/*STYLE*/",
-            "/*SCRIPT*/",
-            "/*DATA*/",
-            "TITLE",
-            "src=",
-            "@import",
-            "url(",
-        ] {
+        for text in ["{{", "src=", "@import", "url("] {
             assert!(!page.contains(text), "{text}");
         }
         let links = page.matches("http").count() - page.matches("http-equiv").count();
@@ -159,6 +180,6 @@ mod tests {
         let page = page(temp.path()).unwrap();
         assert!(!page.contains("alert(1)</script>"));
         assert_eq!(data(&page)["description"], "</script><script>alert(1)</script>");
-        assert!(page.contains("<title>ab · trialnet</title>"));
+        assert!(page.contains("<title>a&lt;b&gt; · trialnet</title>"));
     }
 }

@@ -1,10 +1,12 @@
 //! The summary of repeated runs: pass rate and spread of timings.
 
 use itertools::Itertools;
+use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::Verdict;
 
-use crate::compare::{RunMetrics, percentile};
-use crate::describe::{count, format_duration, table_with_header, wrap_indented};
+use crate::compare::RunMetrics;
+use crate::compare::measurement::{Measurement, RECOVERY, SUSTAINED_RATE, Spread};
+use crate::describe::{count, table_with_header, wrap_indented};
 use crate::finding;
 use crate::ui::paint;
 
@@ -61,27 +63,25 @@ fn scenario_summary(name: &str, runs: &[&RunMetrics]) -> String {
     lines.join("\n")
 }
 
-/// Returns the name, median, minimum and maximum of each timing that at least one run has.
+/// Returns the label, median, minimum and maximum of the main measurements that at least one run has.
 fn timing_rows(runs: &[&RunMetrics]) -> Vec<[String; 4]> {
-    let row = |name: &str, of: &dyn Fn(&RunMetrics) -> Option<u64>| {
-        let times = runs.iter().filter_map(|run| of(run)).sorted().collect_vec();
-        let spread = [*times.get(times.len() / 2)?, *times.first()?, *times.last()?];
-        let [median, min, max] = spread.map(format_duration);
-        Some([name.to_owned(), median, min, max])
+    let is_main = |one: &&Measurement| match BuiltinSeries::named(&one.name) {
+        Some(BuiltinSeries::BlockTime) => matches!(one.statistic, Statistic::Percentile(50) | Statistic::Max),
+        Some(BuiltinSeries::Latency) => one.statistic == Statistic::Percentile(95),
+        Some(series) => series == BuiltinSeries::Throughput,
+        None => [RECOVERY, SUSTAINED_RATE].contains(&one.name.as_str()),
     };
-    let blocks = [
-        row("time between blocks", &|run| percentile(&run.block_intervals, 50)),
-        row("longest time without a block", &|run| run.longest_stall),
-    ];
-    // In a chaos run, the kind of the fault with a given ID depends on the seed.
-    let faults = runs.iter().flat_map(|run| &run.report.faults);
-    let recoveries = faults.map(|fault| (&fault.id, &fault.kind)).unique().map(|(id, kind)| {
-        row(&format!("recovery from {id} ({kind})"), &|run| {
-            let mut faults = run.report.faults.iter();
-            faults.find(|fault| (&fault.id, &fault.kind) == (id, kind))?.recovery_ms
-        })
-    });
-    blocks.into_iter().chain(recoveries).flatten().collect()
+    let all = runs.iter().flat_map(|run| run.measurements()).collect_vec();
+    let row = |one: &Measurement| {
+        let spread = Spread::of(&all, &one.label)?;
+        let [median, min, max] = [spread.median, spread.min, spread.max].map(|value| one.format(value));
+        Some([one.label.clone(), median, min, max])
+    };
+    all.iter()
+        .filter(is_main)
+        .unique_by(|one| &one.label)
+        .filter_map(row)
+        .collect()
 }
 
 #[cfg(test)]
@@ -98,11 +98,7 @@ mod tests {
         }
         RunMetrics {
             run_dir: format!("out/kill-one-{number}").into(),
-            versions: std::collections::BTreeSet::new(),
-            report,
-            upgrade_faults: std::collections::BTreeSet::new(),
-            block_intervals: [200, 200 + number, 1_000 * number].map(|time| (time, 1)).into(),
-            longest_stall: Some(1_000 * number),
+            ..crate::compare::tests::run(report, 60.0 + number as f64, 0.5)
         }
     }
 

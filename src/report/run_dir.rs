@@ -8,6 +8,7 @@
 //! | `records.jsonl` | one record per line, written unbuffered |
 //! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
 //! | `logs/` | node output, as `<node>.<component>.log` |
+//! | `log-times.tsv` | when each log reached which length, so that every line has a time |
 //! | `diagnostics/` | if the chain failed: the responses to its diagnostic requests, as `<node>/<name>` |
 //! | `networks/<name>/` | for a scenario with `[networks]`: each network's run directory, with its records and logs |
 
@@ -21,6 +22,7 @@ use sha2::{Digest, Sha256};
 use trialnet_model::record::{Event, json_line};
 use trialnet_model::{FORMAT, Plan, ScenarioPlan};
 
+use crate::logs::TimesWriter;
 use crate::stored_run::StoredRun;
 use crate::{junit, page};
 
@@ -123,6 +125,8 @@ impl RunDirError {
 pub struct RunDir {
     path: PathBuf,
     records: fs::File,
+    /// Runs until the verdict is written. The directory of several networks has no logs of its own.
+    log_times: Option<TimesWriter>,
 }
 
 impl RunDir {
@@ -131,7 +135,9 @@ impl RunDir {
     /// # Errors
     /// If the directory is not empty, or on an I/O error.
     pub fn create(path: &Path, plan: &Plan, scenario: &str) -> Result<Self, RunDirError> {
-        Self::create_with(path, plan, scenario, LOGS)
+        let mut run_dir = Self::create_with(path, plan, scenario, LOGS)?;
+        run_dir.log_times = Some(TimesWriter::start(path)?);
+        Ok(run_dir)
     }
 
     /// Creates the directory of a run with `[networks]`, which will contain those of its networks.
@@ -166,6 +172,7 @@ impl RunDir {
         Ok(Self {
             path: path.to_owned(),
             records,
+            log_times: None,
         })
     }
 
@@ -186,6 +193,7 @@ impl RunDir {
             // These follow from the records; the report holds them.
             Event::Finding(_) | Event::Step(_) => {}
             Event::Done(report) => {
+                self.log_times = None;
                 write_json(&self.path.join(VERDICT), report)?;
                 let plan = StoredRun::open(&self.path)?.plan;
                 let xml = junit::xml(junit::suites(&plan, report)).map_err(Error::other)?;

@@ -426,6 +426,9 @@ pub fn passed() -> Report {
             fault_report("victim", "kill", vec!["validator-2".into()], 1_100),
             fault_report("split", "partition", names("validator", 4), 10_300),
         ],
+        ramps: Vec::new(),
+        series: Vec::new(),
+        participation_blocks: 0,
         load: Vec::new(),
         upgrades: Vec::new(),
         mixed_versions: Vec::new(),
@@ -599,22 +602,6 @@ pub fn oversized() -> Report {
         })
         .collect();
     report
-}
-
-#[cfg(test)]
-pub(crate) fn logs() -> Vec<crate::logs::Excerpt> {
-    let lines = [
-        "height 12",
-        "height 13",
-        "signing another block for height 13",
-        "height 14",
-        "peer validator-0 hung up",
-    ];
-    vec![crate::logs::Excerpt {
-        file: "logs/validator-2.devnode.log".into(),
-        timed: false,
-        lines: lines.map(str::to_owned).to_vec(),
-    }]
 }
 
 /// Validates a scenario for the local backend.

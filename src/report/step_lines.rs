@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
+use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window};
 
@@ -49,6 +50,7 @@ impl StepLines {
         let note = match (result.state, &result.overlap) {
             (StepEnd::NotReached, _) => " (not finished)".to_owned(),
             (_, Some(overlap)) => format!(" ({})", describe_overlap(step, overlap)),
+            (StepEnd::Ok, None) if tests_statistic(step) => format!(": {}", result.observed),
             (_, None) => String::new(),
         };
         let time = elapsed(result.began_ms, result.ended_ms);
@@ -95,6 +97,21 @@ impl StepLines {
             }
             None => format!("  {mark} {text}"),
         }
+    }
+}
+
+/// Returns whether a step measures one number over a period, which is of interest although the step has passed.
+fn tests_statistic(step: &Step) -> bool {
+    let Action::Expect(expect) = &step.action else {
+        return false;
+    };
+    let is_of_one = |nodes: &Vec<_>| nodes.len() == 1;
+    match &expect.condition {
+        Condition::Series(tested) if tested.builtin() == Some(BuiltinSeries::BlockTime) => true,
+        Condition::Series(tested) => {
+            tested.statistic != Statistic::Last && expect.nodes.as_ref().is_some_and(is_of_one)
+        }
+        _ => false,
     }
 }
 
@@ -147,7 +164,10 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
         }
         (None, Action::Load(load)) => {
             let kind = if load.checked { "checked load" } else { "load" };
-            format!("{kind} of {} tx/s{}", load.rate, prefixed(" for ", load.duration))
+            match load.ramp.len() {
+                0 => format!("{kind} of {}{}", load.describe_rate(), prefixed(" for ", load.duration)),
+                _ => format!("ramp from {}", load.describe_rate()),
+            }
         }
         (None, Action::Expect(expect)) => {
             let subject = match &expect.condition {

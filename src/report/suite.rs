@@ -303,7 +303,7 @@ impl Suite {
     /// On an I/O error.
     pub fn write_reports(&self) -> std::io::Result<()> {
         write_atomically(&self.dir.join(JUNIT), self.junit().map_err(Error::other)?.as_bytes())?;
-        write_atomically(&self.dir.join(INDEX), self.index().map_err(Error::other)?.as_bytes())
+        write_atomically(&self.dir.join(INDEX), self.index().as_bytes())
     }
 
     fn junit(&self) -> Result<String, quick_junit::SerializeError> {
@@ -329,7 +329,7 @@ impl Suite {
         junit::xml(self.results.iter().flat_map(of_result).chain(not_run))
     }
 
-    fn index(&self) -> Result<String, minijinja::Error> {
+    fn index(&self) -> String {
         // Run directories are named after scenarios, so a link needs no escaping.
         let link = |attempt: &Attempt| {
             let dir = attempt.dir.file_name().map_or(Path::new(""), Path::new);
@@ -349,18 +349,12 @@ impl Suite {
         };
         let worst_first = (self.results.iter()).sorted_by_key(|result| std::cmp::Reverse(result.status()));
         let context = json!({
-            "style": include_str!("page/page.css"),
             "status": self.worst_status(),
             "totals": self.count_statuses(),
             "runs": worst_first.map(row).collect_vec(),
             "not_run": self.not_run,
         });
-        // The name of the template turns HTML escaping on.
-        minijinja::Environment::new().render_named_str(
-            INDEX,
-            include_str!("suite.html"),
-            minijinja::value::Serde(context),
-        )
+        crate::html::render(&self.count_statuses(), include_str!("html/suite.html"), &context, None)
     }
 }
 
@@ -472,7 +466,7 @@ pub(crate) mod tests {
             (4, 1)
         );
         assert!(xml.contains("<flakyError ") && xml.contains("passed on attempt 2 (infra/binary-not-found)"));
-        let index = suite.index().unwrap().replace("&#x2f;", "/");
+        let index = suite.index().replace("&#x2f;", "/");
         assert!(index.contains(r#"href="kill-one-2/report.html""#), "{index}");
     }
 }

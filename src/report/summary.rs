@@ -12,6 +12,7 @@ use trialnet_model::error::InfraCode;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
@@ -21,12 +22,12 @@ use crate::describe::{
     count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, from_ready, prefixed, step_result,
     strip_controls, wrap, wrap_indented,
 };
-use crate::logs::{self, Excerpt};
+use crate::logs::quotes::Quotes;
 use crate::outcome::check_outcome;
 use crate::run_dir::{RECORDS, REPLAY, network_path, short_path};
 use crate::step_lines::{describe_overlap, label};
 use crate::ui::{MAX_WIDTH, Ui, paint};
-use crate::{checks, finding, load, page};
+use crate::{checks, finding, load, page, series_lines};
 
 /// The most lines of a brief summary: a terminal of 24 lines also shows the line before it and the prompt.
 pub(crate) const SCREEN_LINES: usize = 22;
@@ -111,12 +112,11 @@ pub(crate) fn details(
             continue;
         };
         let run_dir = short_path(&network_path(run_dir, network));
-        let node = own.findings.first().and_then(|finding| finding.node.as_deref());
-        let logs = node.map(|node| logs::tails(&run_dir, node, TAIL_LINES));
+        let logs = Quotes::read(&run_dir, own, network, TAIL_LINES);
         let section = match own.verdict {
             // The failure of another network has stopped this one.
             verdict if plan.is_combined() && verdict != Verdict::Passed && own.findings.is_empty() => Vec::new(),
-            _ => render(own, network, (file, &run_dir), &logs.unwrap_or_default(), layout),
+            _ => render(own, network, (file, &run_dir), &logs, layout),
         };
         if let Some(name) = network.network_name().filter(|_| !section.is_empty()) {
             lines.extend((!lines.is_empty()).then(String::new));
@@ -164,15 +164,8 @@ pub(crate) fn duration_ms(report: &Report) -> u64 {
     of_networks.fold(report.timings.values().sum(), u64::max)
 }
 
-/// Renders the details of one network. `logs` are excerpts from the logs of the node that the most severe finding
-/// names.
-fn render(
-    report: &Report,
-    plan: &Plan,
-    (file, run_dir): (&Path, &Path),
-    logs: &[Excerpt],
-    layout: Layout,
-) -> Vec<String> {
+/// Renders the details of one network.
+fn render(report: &Report, plan: &Plan, (file, run_dir): (&Path, &Path), logs: &Quotes, layout: Layout) -> Vec<String> {
     let lines = Vec::new();
     let mut summary = Summary {
         report,
@@ -208,7 +201,7 @@ fn render(
     ending.push_alerts();
     let ending = ending.lines;
     if !has_passed {
-        summary.push_cause(run_dir, logs, ending.len());
+        summary.push_cause(logs, ending.len());
     }
     summary.lines.extend(ending);
     summary.lines
@@ -377,16 +370,31 @@ impl Summary<'_> {
         self.push_list("dropped", dropped.take(MAX_LIST_LINES).map(format_fault));
     }
 
-    /// Adds the throughput of the loads, and the times of the migrations.
+    /// Adds the throughput of the loads, the validators' participation, a large growth of memory, and the times of the
+    /// migrations.
     fn push_measurements(&mut self) {
         let report = self.report;
-        self.push_list("load", load::totals(&report.load).take(MAX_LIST_LINES));
+        let is_full = self.layout.lines.is_none();
+        self.push_list("load", load::totals(report).take(MAX_LIST_LINES));
+        // A failure needs the lines for its cause. A chain that shows no signers has no check of participation.
+        let signed = series_lines::participation(report, BuiltinSeries::Signed);
+        if is_full || report.verdict == Verdict::Passed && signed.is_some() {
+            self.push_list(
+                "proposed",
+                series_lines::participation(report, BuiltinSeries::Proposed).into_iter(),
+            );
+            self.push_list("signed", signed.into_iter());
+        }
+        if is_full {
+            self.push_list("usage", series_lines::highest_usage(report));
+        }
+        self.push_list("memory", series_lines::memory_growth(report).take(MAX_LIST_LINES));
         let migrations = report.upgrades.iter().filter_map(format_migrations);
         self.push_list("migration", migrations.take(MAX_LIST_LINES));
     }
 
     /// Adds the most severe finding. `reserved` is the number of lines that will follow it.
-    fn push_cause(&mut self, run_dir: &Path, logs: &[Excerpt], reserved: usize) {
+    fn push_cause(&mut self, logs: &Quotes, reserved: usize) {
         let report = self.report;
         let Some(first) = report.findings.first() else { return };
         if !self.lines.is_empty() {
@@ -411,6 +419,14 @@ impl Summary<'_> {
             (!first.faults.is_empty()).then(|| finding::fault_names(report, &first.faults)),
         );
         self.push_row("since", &(from_ready(first.since_ms) + &faults), 2);
+        // After a crash the log ends in a stack trace, and the finding has the cause.
+        let has_cause = first.observed.contains(CAUSE_LABEL) || first.observed.contains(FATAL_LINE_LABEL);
+        let blames_chain = first.class < Verdict::Infrastructure;
+        let message = logs.message.as_ref().filter(|_| blames_chain && !has_cause);
+        if let Some(message) = message {
+            self.push_row("logged", &message.text, 2);
+            self.push_row("", &format!("({})", message.describe()), 1);
+        }
         if report.verdict == Verdict::Inconclusive && self.layout.lines.is_none() {
             self.push_reasons("unchecked", ObligationState::Unchecked);
         }
@@ -420,24 +436,22 @@ impl Summary<'_> {
             .layout
             .lines
             .map_or(usize::MAX, |lines| lines.saturating_sub(reserved));
-        let logs = &logs[..logs.len().min(LOG_FILES)];
+        let logs = &logs.tails[..logs.tails.len().min(LOG_FILES)];
         let required = self.lines.len();
         self.push_list(
             "state",
             first.diagnosis.iter().take(finding::MAX_DIAGNOSIS_LINES).cloned(),
         );
         self.lines.truncate(limit.saturating_sub(logs.len()).max(required));
-        // After a crash the log ends in a stack trace, and the finding has the cause.
-        let has_cause = first.observed.contains(CAUSE_LABEL) || first.observed.contains(FATAL_LINE_LABEL);
         let room = limit.saturating_sub(self.lines.len() + logs.len());
-        let tail_lines = if has_cause {
+        let tail_lines = if has_cause || message.is_some() {
             0
         } else {
             room.min(TAIL_LINES) / logs.len().max(1)
         };
-        for log in logs {
-            self.push_unwrapped("log", run_dir.join(&log.file).display());
-            for line in &log.lines[log.lines.len().saturating_sub(tail_lines)..] {
+        for (path, lines) in logs {
+            self.push_unwrapped("log", path.display());
+            for line in &lines[lines.len().saturating_sub(tail_lines)..] {
                 let line = format!("  {:LABEL$}  | {}", "", ellipsize(line, self.text_width() - 2));
                 self.lines.push(paint::dim(&line));
             }
@@ -661,13 +675,18 @@ mod tests {
         lines: Some(SCREEN_LINES),
     };
 
-    /// Returns the summary of `report`, with `logs` in its run directory.
-    fn shown(report: &Report, logs: &[Excerpt], layout: Layout) -> String {
+    const LOG: &[&str] = &[
+        "height 12",
+        "height 13",
+        "signing another block for height 13",
+        "height 14",
+        "peer validator-0 hung up",
+    ];
+
+    /// Returns the summary of `report`, with `log` as that of `validator-2` in its run directory.
+    fn shown(report: &Report, log: &[&str], layout: Layout) -> String {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(dir.path().join("logs")).unwrap();
-        for log in logs {
-            std::fs::write(dir.path().join(&log.file), log.lines.join("\n")).unwrap();
-        }
+        crate::logs::append_at(dir.path(), "validator-2.devnode", -1_000_000, &log.join("\n")).unwrap();
         let file = Path::new("scenarios/devnode/kill-one.toml");
         let text = summary(report, &sample::plan().into(), file, dir.path(), layout);
         let text = anstream::adapter::strip_str(&text).to_string();
@@ -705,7 +724,7 @@ mod tests {
     #[test]
     fn every_verdict_fits_on_one_screen() {
         for report in sample::every_verdict() {
-            let text = shown(&report, &sample::logs(), BRIEF);
+            let text = shown(&report, LOG, BRIEF);
             assert_fits(&text, SCREEN_LINES, 80);
             insta::assert_snapshot!(report.verdict.to_string().replace(' ', "-"), text);
         }
@@ -739,10 +758,10 @@ mod tests {
 
     #[test]
     fn the_size_of_a_summary_is_bounded() {
-        let text = shown(&sample::oversized(), &sample::logs(), BRIEF);
+        let text = shown(&sample::oversized(), LOG, BRIEF);
         assert_fits(&text, 30, 80);
         insta::assert_snapshot!(text);
-        assert_fits(&shown(&sample::oversized(), &sample::logs(), Layout::FULL), 80, 100);
+        assert_fits(&shown(&sample::oversized(), LOG, Layout::FULL), 80, 100);
     }
 
     #[test]
@@ -754,7 +773,7 @@ mod tests {
                  [[steps]]\n{after_kill}\n"
             );
             let paths = (Path::new("a"), Path::new("b"));
-            let lines = render(&sample::passed(), &load_plan(&text), paths, &[], BRIEF);
+            let lines = render(&sample::passed(), &load_plan(&text), paths, &Quotes::default(), BRIEF);
             lines
                 .concat()
                 .contains("halted     the chain halted at step 2, as the quorum analysis predicted")

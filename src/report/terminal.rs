@@ -200,10 +200,12 @@ impl NetworkReporter {
         self.print_heading(None);
         let lines = self.steps.as_mut().map(|steps| steps.finish(&self.run.plan, report));
         lines.iter().flatten().for_each(|line| self.print(line));
-        if !self.verbosity.is_verbose {
+        let is_verbose = self.verbosity.is_verbose;
+        if !is_verbose && lines.is_none() {
             return;
         }
-        for table in std::iter::once(self.timings.table()).chain(crate::load::tables(&report.load)) {
+        let timings = is_verbose.then(|| self.timings.table());
+        for table in timings.into_iter().chain(crate::load::tables(report, !is_verbose)) {
             self.ui.err("");
             table
                 .lines()

@@ -528,6 +528,7 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
             checked: false,
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
+            ramp: Vec::new(),
             duration: None,
             size: 16,
             call: None,

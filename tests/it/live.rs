@@ -2,6 +2,7 @@
 
 mod browser;
 mod static_report;
+mod trace_viewer;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

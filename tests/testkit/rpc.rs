@@ -8,12 +8,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 use trialnet_chain::rpc::BlockTxs;
 use trialnet_chain::rpc::{
-    Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Peers, RpcError, Status, Validator,
-    ValidatorSet,
+    Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Participants, Peers, RpcError, Status,
+    Validator, ValidatorSet,
 };
 use trialnet_model::Ms;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{Header, RpcFailure};
+use trialnet_model::series::BuiltinSeries;
 
 use crate::world::MemoryNode;
 use crate::{Degradation, Memory, NodeDefect, Request, Tamper};
@@ -247,12 +248,12 @@ impl NodeClient for Rpc {
         .boxed()
     }
 
-    fn shows_signers(&self) -> bool {
+    fn shows(&self, series: BuiltinSeries) -> bool {
         let world = self.memory.lock();
-        !world.keys.is_empty() && world.plan.network.epoch().is_none()
+        series == BuiltinSeries::Signed && !world.keys.is_empty() && world.plan.network.epoch().is_none()
     }
 
-    fn signers(&self, height: u64) -> BoxFuture<'_, Result<Vec<String>, RpcError>> {
+    fn participants(&self, height: u64) -> BoxFuture<'_, Result<Participants, RpcError>> {
         async move {
             if *self.served(Request::Signers).await?.end() <= height {
                 return Err(refused("the node does not have the next block"));
@@ -260,7 +261,10 @@ impl NodeClient for Rpc {
 
             let world = self.memory.lock();
             let signers = world.signers.get(&height).into_iter().flatten();
-            Ok(signers.map(|node| world.keys[*node].1.clone()).collect())
+            Ok(Participants {
+                signers: signers.map(|node| world.keys[*node].1.clone()).collect(),
+                ..Participants::default()
+            })
         }
         .boxed()
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::results::{Results, Target};
 use super::{
     COMET_SCENARIO, COMETBFT, LOCAL, POLL_TIMEOUT, Usage, devnode_scenario, http_get, measure, median, parse_height,
-    poll_until, read_report, spawn_trialnet, wait_until_ready,
+    poll_until, read_report, require_pass, spawn_trialnet, wait_until_ready,
 };
 
 pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Result<(), String> {
@@ -31,6 +31,24 @@ pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Resu
         None,
         Target::AtMost(1000.0),
     );
+    Ok(())
+}
+
+/// The supervisor samples the CPU, the memory and the data size of the nodes. All of its CPU time is counted.
+pub(super) fn bench_sampling(results: &mut Results) -> Result<(), String> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let scenario = devnode_scenario(4, 96, "35s").replace("200ms", "2s");
+    let (mut child, records) = spawn_trialnet(&scenario, dir.path(), LOCAL)?;
+    wait_until_ready(&mut child, &records)?;
+    let tasks = fs::read_dir(format!("/proc/{}/task", child.id())).map_err(|error| error.to_string())?;
+    let children = tasks
+        .flatten()
+        .filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
+    let supervisor: Vec<u32> = children.filter_map(|list| list.trim().parse().ok()).collect();
+    let usage = Usage::measure(&supervisor, "VmRSS", 30);
+    require_pass(child, &records)?;
+    let name = "sampling 100 local nodes (% of one CPU)";
+    results.add_size(name, usage.cpu_percent, None, Target::AtMost(2.0));
     Ok(())
 }
 

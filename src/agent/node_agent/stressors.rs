@@ -19,7 +19,7 @@ use trialnet_model::sync::lock;
 use super::pods;
 use super::protocol::CpuStressor;
 use crate::process::process_table::ProcessId;
-use crate::process::{process_table, stress, usage};
+use crate::process::{process_table, stress, stress_usage};
 
 /// The cluster node's cgroup root, accessed through PID 1 because a container may see only its own cgroups.
 const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";
@@ -99,7 +99,7 @@ impl Stressors {
             // The parent process only waits for the worker, so measure the worker.
             let worker = parent.and_then(|parent| ProcessId::from_pid(*process_table::descendants(parent).last()?));
             usages.push(match worker {
-                Some(worker) => usage::measure(worker).await,
+                Some(worker) => stress_usage::measure(worker).await,
                 None if parent.is_some() => {
                     return Err(io::Error::other(
                         "the CPU stressor has not started in the container yet",

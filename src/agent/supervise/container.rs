@@ -31,11 +31,12 @@ use super::node::{Exit, Node};
 use super::probe::ProberRequest;
 use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, check_token};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
-use crate::data::{files, large_files};
+use crate::data::{self, files, large_files};
 use crate::net::link_probe::LinkProbe;
 use crate::net::{proxy, tunnel};
 use crate::process::cpu_wait::CpuWaitMeter;
 use crate::process::launch;
+use crate::process::usage::UsageMeter;
 use crate::wire::{self, Responder, Server};
 use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 
@@ -187,6 +188,7 @@ struct ContainerSupervisor {
     sibling_down: bool,
     exit_plan: Option<ExitPlan>,
     cpu_wait: CpuWaitMeter,
+    usage: UsageMeter,
 }
 
 impl ContainerSupervisor {
@@ -220,6 +222,7 @@ impl ContainerSupervisor {
             sibling_down: false,
             exit_plan: None,
             cpu_wait: CpuWaitMeter::default(),
+            usage: UsageMeter::default(),
         })
     }
 
@@ -241,6 +244,19 @@ impl ContainerSupervisor {
                     .find_starved(&groups)
                     .into_values()
                     .max_by_key(|wait| wait.waited)));
+            }
+            SupervisorRequest::MeasureProcesses => {
+                let groups: Vec<_> = self.node().groups().collect();
+                return responder.respond(Ok(self.usage.measure(&groups).into_values().next()));
+            }
+            SupervisorRequest::MeasureData => {
+                let volumes = core.platform.spec.volumes.clone();
+                // A disk fault can block this thread. Unlike a blocking task, it does not delay the supervisor's exit.
+                let measure = move || {
+                    responder.respond(data::measure_size(&volumes).context(InfraCode::Io, "cannot measure the data"));
+                };
+                // Without a thread, the request times out.
+                return drop(std::thread::Builder::new().spawn(measure));
             }
             SupervisorRequest::Crash => {
                 self.exit_container();

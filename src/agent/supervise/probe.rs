@@ -89,7 +89,7 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
             encode(check_writable(&root).context(InfraCode::Prober, "cannot test whether the volume is writable")?)
         }
         #[cfg(target_os = "linux")]
-        ProberRequest::MeasureStress(Some(process)) => encode(crate::process::usage::measure(process).await),
+        ProberRequest::MeasureStress(Some(process)) => encode(crate::process::stress_usage::measure(process).await),
         ProberRequest::MeasureStress(_) => encode(None::<()>),
         #[cfg(target_os = "linux")]
         ProberRequest::MeasureDisk(root, operation) => {

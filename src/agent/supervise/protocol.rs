@@ -215,6 +215,10 @@ pub enum SupervisorRequest {
     /// Renews the fault lease, so that active faults are not reverted. The response is an `Option<Ms>`: how long the
     /// node has waited for a CPU since the last renewal, if it was [starved](crate::process::cpu_wait).
     Renew,
+    /// Measures the component's processes. Returns a `ProcessUsage`, or `None` if they are not running.
+    MeasureProcesses,
+    /// Returns the disk space of the files in the node's volumes, in bytes.
+    MeasureData,
     /// Kills the node's process and exits the supervisor with code 137, so that the kubelet restarts the container.
     Crash,
     /// Saves a new configuration for the pod's later containers of this component. The next of them starts the process.

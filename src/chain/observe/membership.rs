@@ -1,4 +1,4 @@
-//! Polls the peers and the validator set of one node.
+//! Polls the peers, the validator set and the consensus round of one node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use trialnet_model::record::{Query, Record};
+use trialnet_model::series::BuiltinSeries;
 
 use super::{Closed, Config, HEARTBEAT, NodeView, QueryRecorder};
-use crate::rpc::{Peers, Rpc};
+use crate::rpc::{Leader, Peers, Rpc};
 
 pub(super) struct Membership {
     recorder: QueryRecorder,
@@ -17,6 +18,7 @@ pub(super) struct Membership {
     config: Arc<Config>,
     last_peers: Option<Peers>,
     last_powers: Option<BTreeMap<String, u64>>,
+    last_round: u64,
 }
 
 impl Membership {
@@ -27,6 +29,7 @@ impl Membership {
             config,
             last_peers: None,
             last_powers: None,
+            last_round: 0,
         }
     }
 
@@ -43,13 +46,33 @@ impl Membership {
             false => HEARTBEAT.duration(),
         };
         let mut due = Instant::now() + offset;
+        let mut last_height = None;
         loop {
             sleep_until(due).await;
-            view.wait_for(|view| view.reachable).await.map_err(|_| Closed)?;
+            let height = view.wait_for(|view| view.reachable).await.map_err(|_| Closed)?.height;
             due = Instant::now() + interval;
             self.poll_peers().await?;
             self.poll_validators().await?;
+            // While the chain grows, the commits of its blocks show the rounds.
+            let stands_still = last_height.replace(height) == Some(height);
+            if stands_still || self.last_round > 0 || self.config.tested.contains(&Query::Round) {
+                self.poll_round().await?;
+            }
         }
+    }
+
+    /// Records the node's round. A failure is not recorded: a node has no round while it starts or syncs.
+    async fn poll_round(&mut self) -> Result<(), Closed> {
+        if !self.rpc.shows(BuiltinSeries::Round) {
+            return Ok(());
+        }
+        let sent = self.recorder.output.now();
+        let Ok(Leader { round, .. }) = self.rpc.leader().await else {
+            return Ok(());
+        };
+        self.last_round = round;
+        let node = self.recorder.node.clone();
+        self.recorder.output.write(Record::Round { node, sent, round }).await
     }
 
     async fn poll_peers(&mut self) -> Result<(), Closed> {

@@ -7,11 +7,12 @@ use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::record::Header;
+use trialnet_model::series::BuiltinSeries;
 
 use super::json::{Number, Response, check_count, check_height, from_json, normalize_hex, request, truncate};
 use super::{
-    AppState, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior, NodeClient, Peers, RpcError, Status,
-    Validator, ValidatorSet,
+    AppState, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior, NodeClient, Participants, Peers,
+    RpcError, Status, Validator, ValidatorSet,
 };
 use super::{BatchFuture, BlockTxs};
 use crate::RpcFuture;
@@ -62,7 +63,7 @@ impl CometClient {
         }
     }
 
-    /// Makes [`NodeClient::shows_signers`] return `false`.
+    /// Makes the client not [show](NodeClient::shows) the signers, for a chain whose commits have only a quorum of them.
     pub(crate) fn without_signers(self) -> Self {
         Self {
             shows_signers: false,
@@ -218,23 +219,27 @@ impl NodeClient for CometClient {
         })
     }
 
-    fn shows_signers(&self) -> bool {
-        self.shows_signers
+    fn shows(&self, series: BuiltinSeries) -> bool {
+        series != BuiltinSeries::Signed || self.shows_signers
     }
 
-    fn signers(&self, height: u64) -> RpcFuture<'_, Vec<String>> {
+    fn participants(&self, height: u64) -> RpcFuture<'_, Participants> {
         Box::pin(async move {
             let result: CommitResult = self.get("commit", &[("height", height.to_string())]).await?;
-            let commit = result.signed_header.commit;
+            let SignedHeader { header, commit } = result.signed_header;
             check_height("the commit of block", height, commit.height.0)?;
             // Until the next block exists, a node returns only the votes that it had seen when it committed.
             if !result.canonical {
                 return Err(RpcError::no_block(height.saturating_add(1)));
             }
-            (commit.signatures.into_iter())
+            let signers = (commit.signatures.into_iter())
                 .filter(|vote| vote.block_id_flag.0 == VOTED_FOR_BLOCK)
-                .map(|vote| normalize_hex(vote.validator_address))
-                .collect()
+                .map(|vote| normalize_hex(vote.validator_address));
+            Ok(Participants {
+                proposer: header.proposer_address.map(normalize_hex).transpose()?,
+                round: commit.round.map(|round| round.0),
+                signers: signers.collect::<Result<_, _>>()?,
+            })
         })
     }
 
@@ -499,12 +504,20 @@ struct CommitResult {
 
 #[derive(Deserialize)]
 struct SignedHeader {
+    #[serde(default)]
+    header: ProposedHeader,
     commit: Commit,
+}
+
+#[derive(Default, Deserialize)]
+struct ProposedHeader {
+    proposer_address: Option<String>,
 }
 
 #[derive(Deserialize)]
 struct Commit {
     height: Number,
+    round: Option<Number>,
     #[serde(deserialize_with = "nullable")]
     signatures: Vec<CommitSignature>,
 }

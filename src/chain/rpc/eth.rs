@@ -8,12 +8,13 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use trialnet_model::record::Header;
+use trialnet_model::series::BuiltinSeries;
 
 use super::json::{MAX_NUMBER, check_height, normalize_hex, parse_responses, parse_result, quote, request, truncate};
 use super::{BatchFuture, BlockTxs};
 use super::{
-    Committed, Connection, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers, RpcError, Status, Validator,
-    ValidatorSet,
+    Committed, Connection, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Participants, Peers, RpcError, Status,
+    Validator, ValidatorSet,
 };
 use crate::RpcFuture;
 
@@ -24,13 +25,25 @@ const BATCH: usize = 100;
 #[derive(Clone, Debug)]
 pub struct EthClient {
     connection: Connection,
+    is_clique: bool,
 }
 
 impl EthClient {
     /// Creates a client that sends Ethereum JSON-RPC requests over `connection`.
     #[must_use]
     pub fn new(connection: Connection) -> Self {
-        Self { connection }
+        Self {
+            connection,
+            is_clique: false,
+        }
+    }
+
+    /// Makes the client [show](NodeClient::shows) the sealer of each block as its proposer.
+    pub(crate) fn with_clique(self) -> Self {
+        Self {
+            is_clique: true,
+            ..self
+        }
     }
 
     /// Returns the next nonce of an account (40 hex digits), counting pending transactions.
@@ -206,6 +219,20 @@ impl NodeClient for EthClient {
             };
             let validators = signers.into_iter().map(validator).collect();
             Ok(ValidatorSet { height, validators })
+        })
+    }
+
+    fn shows(&self, series: BuiltinSeries) -> bool {
+        series == BuiltinSeries::Proposed && self.is_clique
+    }
+
+    fn participants(&self, height: u64) -> RpcFuture<'_, Participants> {
+        Box::pin(async move {
+            let Hash(sealer) = self.call("clique_getSigner", json!([hex(height)])).await?;
+            Ok(Participants {
+                proposer: Some(sealer),
+                ..Participants::default()
+            })
         })
     }
 

@@ -10,12 +10,13 @@ use trialnet_model::definition::query::{
     BlockQuery, BuiltinClient, Queries, Query, SendTxQuery, TxQuery, ValidatorsQuery,
 };
 use trialnet_model::record::{Header, RpcFailure};
+use trialnet_model::series::BuiltinSeries;
 
 use super::beacon::BeaconClient;
 use super::json::{MAX_HASH, QUOTED_BYTES, number, quote, truncate};
 use super::{
-    AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Peers,
-    RpcError, Status, Validator, ValidatorSet,
+    AppState, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient,
+    Participants, Peers, RpcError, Status, Validator, ValidatorSet,
 };
 use super::{BatchFuture, BatchSize, BlockTxs, ClientFactory, send_one_by_one};
 use crate::RpcFuture;
@@ -284,21 +285,31 @@ impl NodeClient for QueryClient {
         }
     }
 
-    fn shows_signers(&self) -> bool {
+    fn shows(&self, series: BuiltinSeries) -> bool {
+        let by_builtin = self.builtin.as_ref().is_some_and(|builtin| builtin.shows(series));
         // The IDs of a `validators` query need not be the built-in client's addresses.
-        let builtin = self.builtin.as_ref().filter(|_| self.queries.validators.is_none());
-        self.queries.signers.is_some() || builtin.is_some_and(|builtin| builtin.shows_signers())
+        let has_builtin_ids = self.queries.validators.is_none();
+        match series {
+            BuiltinSeries::Signed | BuiltinSeries::Proposed if self.queries.signers.is_some() => {
+                series == BuiltinSeries::Signed
+            }
+            BuiltinSeries::Signed | BuiltinSeries::Proposed => by_builtin && has_builtin_ids,
+            _ => by_builtin,
+        }
     }
 
-    fn signers(&self, height: u64) -> RpcFuture<'_, Vec<String>> {
+    fn participants(&self, height: u64) -> RpcFuture<'_, Participants> {
         Box::pin(async move {
             let Some(list) = &self.queries.signers else {
-                return self.builtin("signers")?.signers(height).await;
+                return self.builtin("participants")?.participants(height).await;
             };
             let decode = |found: &Value| parse_validators(list, found);
             let found = self.look_up(&list.query, ("height", height.into()), decode).await?;
             let signers = found.ok_or_else(|| RpcError::no_block(height))?;
-            Ok(signers.into_iter().map(|signer| signer.address).collect())
+            Ok(Participants {
+                signers: signers.into_iter().map(|signer| signer.address).collect(),
+                ..Participants::default()
+            })
         })
     }
 

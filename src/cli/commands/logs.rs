@@ -1,7 +1,6 @@
-//! `trialnet logs`: prints the logs of a run in progress or a finished one.
+//! `trialnet logs`: prints the logs of a run in progress or a finished one, merged by time.
 
-use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,7 +8,8 @@ use clap::Args;
 use itertools::Itertools;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, list};
-use trialnet_report::run_dir::{LATEST, LOGS, PLAN, RunDirError, network_path};
+use trialnet_report::logs::LogIndex;
+use trialnet_report::run_dir::{LATEST, PLAN, network_path};
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::suite;
 
@@ -20,15 +20,15 @@ use crate::exit;
 
 /// The maximum number of names that an error message lists.
 const MAX_NAMES: usize = 20;
-/// Poll interval of `--follow` .
+/// Poll interval of `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// A node such as `validator-0`, or one of its processes such as `validator-0.app` [default: all nodes]. RUN is a
+    /// Nodes such as `validator-0`, or their processes such as `validator-0.app` [default: all nodes]. RUN is a
     /// run directory, or the scenario name or run ID of a running network [default: .trialnet/latest, else the only
     /// running network].
-    #[arg(value_name = "[RUN] NODE[.COMPONENT]", num_args = 0..=2)]
+    #[arg(value_name = "[RUN] NODE[.COMPONENT]")]
     args: Vec<String>,
 
     /// Keep printing new lines until Ctrl-C.
@@ -40,36 +40,65 @@ pub(crate) struct LogsArgs {
     tail: Option<usize>,
 }
 
-/// Prints the selected log files. If there are several, each line starts with the name of its file.
+/// A log file that is printed.
+struct Log {
+    /// The position of the log's network in the scenario, and that of its file in the network's index.
+    position: (usize, usize),
+    /// `[NETWORK/]NODE.COMPONENT`.
+    name: String,
+}
+
+/// Prints the selected logs, merged by time. If there are several, each line starts with the name of its log.
 pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>) -> Result<u8, CommandError> {
-    let (run, target) = match args.args.as_slice() {
-        [] => (None, None),
-        [dir] if StoredRun::open(dir.as_ref()).is_ok() => (Some(dir.as_str()), None),
-        [target] => (None, Some(target.as_str())),
-        [run, target, ..] => (Some(run.as_str()), Some(target.as_str())),
+    let (run, targets) = match args.args.split_first() {
+        Some((first, rest)) if is_run_or_suite(first.as_ref()) => (Some(first.as_str()), rest),
+        Some((first, rest)) if RunHandle::find(Some(first)).await.is_ok() => (Some(first.as_str()), rest),
+        _ => (None, args.args.as_slice()),
     };
-    let files = select_files(list_files(&find_run_dir(run).await?)?, target)?;
-    let print_one = async |(name, path): (&String, &PathBuf)| {
-        let print = |line: &str| match files.len() {
-            1 => ui.out(line),
-            _ => ui.out(&format!("{name}: {line}")),
-        };
-        let printed = print_file(args, path, print)
-            .await
-            .context(InfraCode::Io, format!("cannot read the log of {name}"));
-        printed.map_or_else(|error| CommandError::from(error).print(ui), |()| exit::PASSED)
+    let (indexes, all) = list_logs(&find_run_dir(run).await?)?;
+    let logs = select_logs(all, targets)?;
+    let width = logs.iter().map(|log| log.name.len() + 1).max().unwrap_or_default();
+    let print = |log: &Log, line: &str| match logs.len() {
+        1 => ui.out(line),
+        _ => ui.out(&format!("{:width$} {line}", format!("{}:", log.name))),
     };
-    let printing = futures::future::join_all(files.iter().map(print_one));
-    let exit_codes = cancel.stop.run_until_cancelled(printing).await;
-    Ok(exit_codes.map_or(exit::PASSED, exit::worst))
+
+    let find = |position| logs.iter().find(|log| log.position == position);
+    let of_network = |(network, index)| {
+        let lines = LogIndex::lines(index, move |file| find((network, file)).is_some());
+        lines.filter_map(move |line| Some((find((network, line.source))?, line)))
+    };
+    let lines = indexes
+        .iter()
+        .enumerate()
+        .map(of_network)
+        .kmerge_by(|(_, one), (_, other)| one.at < other.at);
+    match args.tail {
+        Some(count) => lines.tail(count).for_each(|(log, line)| print(log, &line.text)),
+        None => lines.for_each(|(log, line)| print(log, &line.text)),
+    }
+    if !args.follow {
+        return Ok(exit::PASSED);
+    }
+    let follow_one = async |log: &Log| {
+        let (path, offset) = indexes[log.position.0].file(log.position.1);
+        let followed = follow(&path, offset, |line| print(log, line)).await;
+        followed.context(InfraCode::Io, format!("cannot read the log of {}", log.name))
+    };
+    let following = futures::future::try_join_all(logs.iter().map(follow_one));
+    cancel.stop.run_until_cancelled(following).await.transpose()?;
+    Ok(exit::PASSED)
+}
+
+fn is_run_or_suite(dir: &Path) -> bool {
+    dir.join(PLAN).is_file() || dir.join(suite::INDEX).is_file()
 }
 
 /// Returns the directory of the run that the user has named, or else of the default run.
 async fn find_run_dir(run: Option<&str>) -> Result<PathBuf, CommandError> {
     // A `run` step means its own run, whichever is the latest.
     let default = env::var(env::CONTROL).is_none().then_some(LATEST);
-    let is_run_or_suite = |dir: &&Path| dir.join(PLAN).is_file() || dir.join(suite::INDEX).is_file();
-    let dir = match run.or(default).map(Path::new).filter(is_run_or_suite) {
+    let dir = match run.or(default).map(Path::new).filter(|dir| is_run_or_suite(dir)) {
         Some(dir) => dir.to_owned(),
         None => RunHandle::find(run).await?.info().run_dir.clone(),
     };
@@ -80,99 +109,56 @@ async fn find_run_dir(run: Option<&str>) -> Result<PathBuf, CommandError> {
     Ok(dir)
 }
 
-/// Returns the log files of a run by their names, which are `[NETWORK/]NODE.COMPONENT`.
-fn list_files(run_dir: &Path) -> Result<BTreeMap<String, PathBuf>, CommandError> {
-    let run = StoredRun::open(run_dir)?;
-    let mut files = BTreeMap::new();
-    for network in run.plan.networks() {
+/// Returns the index of each network of a run, and all their logs.
+fn list_logs(run_dir: &Path) -> Result<(Vec<LogIndex>, Vec<Log>), CommandError> {
+    let (mut indexes, mut logs) = (Vec::new(), Vec::new());
+    for (position, network) in StoredRun::open(run_dir)?.plan.networks().iter().enumerate() {
         let prefix = network
             .network_name()
             .map(|name| format!("{name}/"))
             .unwrap_or_default();
-        let entries = fs_err::read_dir(network_path(run_dir, network).join(LOGS)).map_err(RunDirError::from)?;
-        for entry in entries.flatten() {
-            if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".log") {
-                files.insert(format!("{prefix}{name}"), entry.path());
-            }
-        }
+        let index = LogIndex::open(&network_path(run_dir, network)).with_unindexed_text();
+        logs.extend(index.sources().enumerate().map(|(file, source)| Log {
+            position: (position, file),
+            name: format!("{prefix}{source}"),
+        }));
+        indexes.push(index);
     }
-    Ok(files)
+    Ok((indexes, logs))
 }
 
-/// Returns the files that `target` selects, which is written as `NODE[.COMPONENT]`. The files of one node are named by
-/// their component.
-fn select_files(
-    all: BTreeMap<String, PathBuf>,
-    target: Option<&str>,
-) -> Result<BTreeMap<String, PathBuf>, CommandError> {
-    let shorten = |name: &str| match target {
-        Some(target) if name != target => Some(name.strip_prefix(target)?.strip_prefix('.')?.to_owned()),
-        _ => Some(name.to_owned()),
+/// Returns the logs that `targets` select, each of which is written as `NODE[.COMPONENT]`; all if there is none.
+fn select_logs(mut logs: Vec<Log>, targets: &[String]) -> Result<Vec<Log>, CommandError> {
+    let selects = |target: &String, log: &Log| {
+        let rest = log.name.strip_prefix(target.as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
-    let selected: BTreeMap<_, _> = (all.iter())
-        .filter_map(|(name, path)| Some((shorten(name)?, path.clone())))
-        .collect();
-    match target {
-        _ if all.is_empty() => Err(CommandError::usage("the run has no logs, because no node has started")),
-        Some(target) if selected.is_empty() => {
-            let help = format!("the run has logs of {}", list(&all.keys().collect_vec(), MAX_NAMES));
-            Err(CommandError::usage(format!("unknown node or component {target}")).with_help(help))
-        }
-        _ => Ok(selected),
+    if logs.is_empty() {
+        return Err(CommandError::usage("the run has no logs, because no node has started"));
     }
+    if let Some(unknown) = targets
+        .iter()
+        .find(|target| !logs.iter().any(|log| selects(target, log)))
+    {
+        let names = logs.iter().map(|log| &log.name).sorted().collect_vec();
+        let help = format!("the run has logs of {}", list(&names, MAX_NAMES));
+        return Err(CommandError::usage(format!("unknown run, node or component {unknown}")).with_help(help));
+    }
+    logs.retain(|log| targets.is_empty() || targets.iter().any(|target| selects(target, log)));
+    Ok(logs)
 }
 
-async fn print_file(args: &LogsArgs, path: &Path, print: impl Fn(&str)) -> std::io::Result<()> {
-    let is_newline = |byte: &u8| *byte == b'\n';
+/// Prints the lines that a file gains after `offset` bytes. Returns only on an error.
+async fn follow(path: &Path, offset: u64, print: impl Fn(&str)) -> std::io::Result<()> {
     let (mut file, mut pending) = (fs_err::File::open(path)?, Vec::new());
-    file.read_to_end(&mut pending)?;
-    if let Some(lines) = args.tail {
-        let kept: usize = pending
-            .split_inclusive(is_newline)
-            .rev()
-            .take(lines)
-            .map(<[u8]>::len)
-            .sum();
-        pending.drain(..pending.len() - kept);
-    }
-    if !args.follow {
-        String::from_utf8_lossy(&pending).lines().for_each(print);
-        return Ok(());
-    }
+    file.seek(SeekFrom::Start(offset))?;
     loop {
+        file.read_to_end(&mut pending)?;
         // An unterminated last line stays in the buffer until the node completes it.
-        let complete = pending.iter().rposition(is_newline).map_or(0, |end| end + 1);
+        let complete = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         String::from_utf8_lossy(pending.drain(..complete).as_slice())
             .lines()
             .for_each(&print);
         tokio::time::sleep(FOLLOW_INTERVAL).await;
-        file.read_to_end(&mut pending)?;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::RefCell;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn tail_selects_the_last_lines_of_a_file() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for text in ["a\nb\nc", "a\nb\nc\n"] {
-            std::fs::write(file.path(), text).unwrap();
-            for (tail, expected) in [(None, "abc"), (Some(0), ""), (Some(2), "bc"), (Some(9), "abc")] {
-                let args = LogsArgs {
-                    args: Vec::new(),
-                    follow: false,
-                    tail,
-                };
-                let printed = RefCell::new(String::new());
-                print_file(&args, file.path(), |line| printed.borrow_mut().push_str(line))
-                    .await
-                    .unwrap();
-                assert_eq!(printed.into_inner(), expected, "{text:?}, {tail:?}");
-            }
-        }
     }
 }

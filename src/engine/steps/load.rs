@@ -1,4 +1,4 @@
-//! Sends a load: transactions at a constant rate.
+//! Sends a load: transactions at a constant rate, or at one that rises in stages.
 //!
 //! The load is open-loop. Each transaction is due at a time that does not depend on the nodes' responses, and its
 //! latency counts from that time. The transactions are divided among [`SENDERS`] senders. Each has its own account and
@@ -18,7 +18,7 @@ use trialnet_chain::{SENDERS, Transactions};
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
-use trialnet_model::{Load, Ms};
+use trialnet_model::{Load, LoadStage, Ms};
 
 use self::blocks::{Uncommitted, start_counting_commits};
 use super::workload::CheckedLoad;
@@ -134,13 +134,35 @@ pub(super) async fn wait_for_load_end(planned: Option<Instant>, steps_done: &Can
     }
 }
 
+/// Returns how long after the load's start the transaction at this position in a stage is due; `None` if the stage has
+/// no such transaction.
+fn due_offset(stage: LoadStage, position: u64) -> Option<Duration> {
+    let in_stage = Duration::try_from_secs_f64(position as f64 / stage.rate).ok()?;
+    (stage.from.duration().checked_add(in_stage)).filter(|offset| *offset < stage.to.duration())
+}
+
 impl Generator<'_> {
     async fn wait_for_end(&self) {
         let planned = self.load.duration.map(|duration| self.start + duration.duration());
-        wait_for_load_end(planned, self.steps_done).await;
+        tokio::select! {
+            () = wait_for_load_end(planned, self.steps_done) => {}
+            () = self.wait_for_limit(), if !self.load.ramp.is_empty() => {}
+        }
         let now = Instant::now();
         self.end.get_or_init(|| planned.map_or(now, |planned| planned.min(now)));
         self.ended.cancel();
+    }
+
+    /// Resolves when the chain has not kept up with a stage of the ramp. The next stage has then begun, because the
+    /// judge needs the last blocks of a stage to decide it.
+    async fn wait_for_limit(&self) {
+        loop {
+            sleep(RECORD_INTERVAL).await;
+            let id = self.load.id.clone();
+            if self.network.engine.query(move |judge| judge.has_found_limit(&id)).await {
+                return;
+            }
+        }
     }
 
     /// Runs all senders in the current task, which leaves a thread to the observer, and measures the task's busy time.
@@ -162,28 +184,29 @@ impl Generator<'_> {
         let Self { network, load, .. } = self;
         let target = sender as usize % load.nodes.len();
         let rpc = &network.rpc[&load.nodes[target]];
-        let size = ((load.rate / MAX_UNBATCHED_RATE).ceil() as usize).clamp(1, MAX_BATCH);
         let own_turns = || (sender..).step_by(SENDERS as usize);
         let mut numbers = own_turns();
-        for batch in own_turns() {
-            let Some(due) = self.wait_until_due(batch * size as u64).await else {
-                return;
-            };
-            if due.elapsed() > MAX_DELAY {
-                continue;
-            }
-            let numbers: Vec<_> = numbers.by_ref().take(size).collect();
-            lock(&self.counts).sent += size as u64;
-            let _in_flight = self.uncommitted.begin_request(sender).await;
-            for result in self.transactions.send_load(&network.plan, load, rpc, &numbers).await {
-                self.on_response(target, due, result);
+        for stage in load.stages() {
+            let size = ((stage.rate / MAX_UNBATCHED_RATE).ceil() as usize).clamp(1, MAX_BATCH);
+            for offset in own_turns().map_while(|batch| due_offset(stage, batch * size as u64)) {
+                let Some(due) = self.wait_until_due(offset).await else {
+                    return;
+                };
+                if due.elapsed() > MAX_DELAY {
+                    continue;
+                }
+                let numbers: Vec<_> = numbers.by_ref().take(size).collect();
+                lock(&self.counts).sent += size as u64;
+                let _in_flight = self.uncommitted.begin_request(sender).await;
+                for result in self.transactions.send_load(&network.plan, load, rpc, &numbers).await {
+                    self.on_response(target, due, result);
+                }
             }
         }
     }
 
-    /// Waits until the transaction at this position is due, and returns that time; `None` if the load ends first.
-    async fn wait_until_due(&self, position: u64) -> Option<Instant> {
-        let offset = Duration::try_from_secs_f64(position as f64 / self.load.rate).ok()?;
+    /// Waits until `offset` after the load's start, and returns that time; `None` if the load ends first.
+    async fn wait_until_due(&self, offset: Duration) -> Option<Instant> {
         let due = self.start.checked_add(offset)?;
         self.ended.run_until_cancelled(sleep_until(due)).await;
         self.end.get().is_none_or(|end| due < *end).then_some(due)

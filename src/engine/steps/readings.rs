@@ -1,4 +1,4 @@
-//! Polls the values that `expect.metric` and `expect.rpc` test, and scrapes the metrics that the report plots.
+//! Polls the metrics and responses that expectations test, and scrapes the metrics that the report plots.
 
 use std::sync::Arc;
 
@@ -8,34 +8,53 @@ use tokio::time::{Instant, sleep_until};
 use trialnet_chain::rpc::prometheus::{read_metric, read_series};
 use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_chain::template::Variables;
-use trialnet_model::definition::query::Request;
+use trialnet_model::definition::query::{Query, Request};
 use trialnet_model::error::{BoxError, InfraCode};
-use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource, compile_regex, parse_number};
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::series::{MEASUREMENT_INTERVAL, Series, Statistic};
 use trialnet_model::{Condition, Expect, Ms, NodeName};
 
 use super::failure::StepFailure;
 use crate::environment::Environment;
 use crate::network::Network;
 
-/// The interval at which a step polls each node. The metrics for the report are scraped half as often.
+/// The interval at which a step polls each node.
 const POLL_INTERVAL: Ms = Ms(500);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
 
-/// For an `expect.metric` or `expect.rpc` step, polls the nodes in the background until the judge has decided it.
+/// Where a step reads a node's value.
+pub(super) enum ValueSource {
+    /// The current value of a Prometheus metric.
+    Metric(MetricSelector),
+    /// A Prometheus metric, with the details from which the judge computes its increase.
+    Counters(MetricSelector),
+    /// A part of the response to a request.
+    Response(Box<Query>),
+}
+
+/// For an expectation on a metric or a response, polls the nodes in the background until the judge has decided it.
 pub(super) fn start_polling(
     network: &Arc<Network>,
     environment: &Environment,
     step: usize,
     expect: &Expect,
 ) -> Result<(), StepFailure> {
-    let Condition::Value(source, planned) = expect.condition.clone() else {
-        return Ok(());
+    let mut condition = expect.condition.clone();
+    let (source, test) = match &mut condition {
+        Condition::Response(query, test) => (ValueSource::Response(query.clone()), &mut **test),
+        Condition::Series(tested) => match (tested.series.clone(), tested.statistic) {
+            (Series::Metric(metric), Statistic::Increase) => (ValueSource::Counters(metric), &mut tested.test),
+            (Series::Metric(metric), _) => (ValueSource::Metric(metric), &mut tested.test),
+            // The judge derives these from records that every run has.
+            (Series::Builtin(_), _) => return Ok(()),
+        },
+        _ => return Ok(()),
     };
     let variables = environment.variables(network);
-    let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{planned}`"), error);
-    let condition = Condition::Value(source.clone(), render_predicate(&planned, &variables).map_err(failed)?);
+    let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{test}`"), error);
+    *test = *render_predicate(test, &variables).map_err(failed)?;
     network.engine.record(Record::Condition { step, condition });
     let nodes = match &expect.nodes {
         Some(named) => named.clone(),
@@ -86,7 +105,7 @@ pub(crate) fn start_scraping(network: &Arc<Network>) {
 
 async fn scrape_periodically(network: Arc<Network>, node: NodeName, connection: Connection) {
     loop {
-        let next = Instant::now() + 2 * POLL_INTERVAL.duration();
+        let next = Instant::now() + MEASUREMENT_INTERVAL.duration();
         let values = scrape_all(&connection, network.plan.metrics()).await;
         let node = node.clone();
         network.engine.record(Record::Metrics { node, values });
@@ -96,7 +115,7 @@ async fn scrape_periodically(network: Arc<Network>, node: NodeName, connection: 
 
 pub(super) async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
     let reading = match source {
-        ValueSource::Increase(metric) => scrape(connection, metric).await.map(|page| read_series(&page, metric)),
+        ValueSource::Counters(metric) => scrape(connection, metric).await.map(|page| read_series(&page, metric)),
         ValueSource::Metric(metric) => scrape(connection, metric).await.map(|page| read_metric(&page, metric)),
         ValueSource::Response(query) => {
             let response = connection.send(&query.request, variables).await;

@@ -25,7 +25,6 @@ use crate::backend::Deployer;
 use crate::control::{AcceptedStep, Request};
 use crate::dispatcher::bug;
 use crate::download::download_binaries;
-use crate::follow::signers::start_following_signers;
 use crate::network::Network;
 use crate::prepare::{observer_config, tested_query};
 
@@ -111,9 +110,6 @@ impl SentSteps {
         network.engine.record(Record::StepSent(sent));
         network.faults.set_plan(Arc::clone(&network.plan));
         network.logs.add_step(&step).await;
-        if self.runner.network.plan.every_fault().next().is_none() {
-            start_following_signers(network);
-        }
         self.runner = runner.clone();
         self.poll_for_step(&step);
         runner.current_step.store(index, Ordering::Relaxed);
@@ -139,8 +135,8 @@ impl SentSteps {
         faults.calibrate_clocks(plan).await
     }
 
-    /// Records the peers or the validators once per second while `step` tests them. The observer does so only for the
-    /// steps that it knew at its start.
+    /// Records the peers, the validators or the rounds once per second while `step` tests them. The observer does so
+    /// only for the steps that it knew at its start.
     fn poll_for_step(&self, step: &Step) {
         if tested_query(step).is_none() {
             return;

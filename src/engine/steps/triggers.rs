@@ -10,12 +10,12 @@ use trialnet_model::error::InfraError;
 use trialnet_model::fault::disk::{DiskCommand, MAX_SYNC_HOLD};
 use trialnet_model::plan::trigger::{Trigger, TriggerEvent};
 use trialnet_model::record::Record;
-use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource};
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Ms, NodeName, StartCondition, Step};
 
 use super::failure::StepFailure;
-use super::readings::{read, render_predicate};
+use super::readings::{ValueSource, read, render_predicate};
 use crate::environment::Environment;
 use crate::network::Network;
 

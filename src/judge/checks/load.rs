@@ -1,6 +1,7 @@
 //! `load`: each load sends its transactions, and the chain accepts and commits some of them.
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::record::load::Limit;
 use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Load, Step};
@@ -72,7 +73,8 @@ impl Loads {
         let Some(load) = LoadView::find(view, id) else { return };
         let failure = view.txs.by_id().get(id).and_then(|tx| tx.failure());
         let outcome = load.check_commits(failure.is_some());
-        let state = match outcome_draft(view, step.index, outcome) {
+        let draft = outcome_draft(view, step.index, outcome).or_else(|| check_ramp(view, step, &load, ledger));
+        let state = match draft {
             Some(mut draft) => {
                 draft.observed.extend(failure.map(|failure| format!("; {failure}")));
                 ledger.report(view, LOAD, draft.clone());
@@ -86,6 +88,32 @@ impl Loads {
         };
         self.results.push((None, state));
     }
+}
+
+/// Returns the finding for a ramp that has no result: the chain did not sustain its first rate, or a stage is unknown.
+fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) -> Option<DraftFinding> {
+    let Action::Load(planned) = &step.action else {
+        return None;
+    };
+    let ramp = load.ramp(ledger.findings().starvation())?;
+    let since = view.steps.began(&view.run, step.index);
+    let observed = format!("{ramp}; {}", view.steps[step.index].load().describe());
+    let expected = format!(
+        "the chain sustains the first rate of the ramp, {} tx/s",
+        planned.ramp.first()?
+    );
+    let draft = match (ramp.sustained, ramp.limit) {
+        (Some(_), Some(_)) => return None,
+        (Some(rate), None) if rate == planned.rate => return None,
+        (_, None) => {
+            let expected = "the commits of each stage of the ramp";
+            DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed)
+        }
+        (None, Some(Limit::Trialnet)) => DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed),
+        (None, Some(_)) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed)
+            .with_symptom(Symptom::TooSlow { since }),
+    };
+    Some(draft.in_step(step.index))
 }
 
 /// Returns the finding for a finished load if none of its transactions was accepted, or too few were sent.
@@ -110,7 +138,7 @@ fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<Draft
         LoadOutcome::Held | LoadOutcome::Waived => return None,
         LoadOutcome::Failed(expected) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed),
         LoadOutcome::Missed(expected) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed)
-            .with_symptom(Symptom::SlowLoad { since }),
+            .with_symptom(Symptom::TooSlow { since }),
         LoadOutcome::Unknown(expected) => DraftFinding::new(
             FindingCode::EvidenceNotEvaluated,
             since,
@@ -124,6 +152,10 @@ fn outcome_draft(view: &View, step: usize, outcome: LoadOutcome) -> Option<Draft
 /// Reports a load that sent less than half of its transactions, which happens if the nodes or the host are too
 /// slow.
 fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<DraftFinding> {
+    // Each stage of a ramp names its own limit.
+    if !load.ramp.is_empty() {
+        return None;
+    }
     let began = view.steps.began(&view.run, step);
     // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
     // responses.

@@ -281,7 +281,7 @@ pub(crate) fn step_title(step: &Step) -> String {
         Action::Heal { faults } => format!("heal {}", list(faults)),
         Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
         Action::Wait(time) => format!("wait {time}"),
-        Action::Load(load) => format!("load of {} tx/s", load.rate),
+        Action::Load(load) => format!("load of {}", load.describe_rate()),
         Action::Run(run) => format!("run {}", run.command),
         Action::Tx(tx) => format!("transaction to {}", tx.node),
         Action::Evict { nodes, drain } => {

@@ -126,7 +126,7 @@ impl Starvation {
     pub(super) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
         let (since, timeout) = match draft.symptom {
             Symptom::MissedDeadline { since, timeout } => (since, timeout),
-            Symptom::SlowLoad { since } => (since, view.run.now().since(since)),
+            Symptom::TooSlow { since } => (since, view.run.now().since(since)),
             Symptom::WrongValue | Symptom::Error => return None,
         };
         // A starved validator slows the chain down, but does not keep another node from responding or following.
@@ -195,7 +195,7 @@ impl NodeWaits {
         let node = &view.nodes[node_id];
         let blocks = node.polls().max_height().saturating_sub(first.height);
         // Under load, a block takes more CPU time than before, and fewer transactions do not slow the blocks down.
-        if matches!(symptom, Symptom::SlowLoad { .. }) && node.polls().grew() > since {
+        if matches!(symptom, Symptom::TooSlow { .. }) && node.polls().grew() > since {
             return true;
         }
         let used: u64 = waits.iter().map(|wait| wait.used.0).sum();

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::load::LoadGoal;
-use trialnet_model::record::reading::ValueSource;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure};
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
 
 use crate::condition_state::ConditionState;
 use crate::expect::metrics::{Comparison, in_bounds};
-use crate::expect::readings::Readings;
+use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end};
 use crate::expect::rule::Decision;
+use crate::expect::series::{self, SeriesFeed};
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Subject;
@@ -34,10 +35,8 @@ pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
         Condition::Halt { of } => (FindingCode::ExpectHalt, format!("no new blocks during \"{of}\"")),
         Condition::Recovery { of } => (FindingCode::ExpectRecovery, format!("recovery from \"{of}\"")),
         Condition::Log(pattern) => (FindingCode::ExpectLog, format!("a log line with \"{pattern}\"")),
-        Condition::Value(source @ ValueSource::Response(_), test) => {
-            (FindingCode::ExpectRpc, format!("{source} {test}"))
-        }
-        Condition::Value(source, test) => (FindingCode::ExpectMetric, format!("{source} {test}")),
+        Condition::Response(query, test) => (FindingCode::ExpectRpc, format!("{query} {test}")),
+        Condition::Series(condition) => (series::finding_code(condition), condition.to_string()),
         Condition::Tx { of } => (
             FindingCode::ExpectTx,
             format!("transaction \"{of}\" committed on every node"),
@@ -77,12 +76,17 @@ pub(super) struct NodeCondition {
     /// The expectation, with its templates rendered once the engine has recorded them.
     expect: Expect,
     readings: Readings,
+    /// The source of the readings of a built-in series. The engine polls the others.
+    feed: Option<SeriesFeed>,
     /// For an `expect.balances`, by node: the height that was read, and the sum of balances and total supply.
     balances: BTreeMap<NodeId, (u64, BalancesResult)>,
 }
 
 impl Source for NodeCondition {
     fn observe(&mut self, view: &View, record: &Record) {
+        if let Some(feed) = &mut self.feed {
+            feed.observe(view, record, &self.expect, &mut self.readings);
+        }
         match record {
             Record::Condition { step, condition } if *step == self.step => self.expect.condition = condition.clone(),
             Record::Reading {
@@ -91,14 +95,13 @@ impl Source for NodeCondition {
                 reading,
                 took,
             } if *step == self.step => {
+                let occurrence = Occurrence {
+                    sent: view.run.now().since(*took),
+                    received: view.run.now(),
+                    count: 1,
+                };
                 if let Some(node_id) = view.nodes.id_of(node) {
-                    self.readings.add(
-                        node_id,
-                        &self.expect.condition,
-                        reading,
-                        view.run.now().since(*took),
-                        view.run.now(),
-                    );
+                    self.readings.add(Some(node_id), &self.expect, reading, occurrence);
                 }
             }
             Record::Balances {
@@ -241,7 +244,20 @@ impl Source for NodeCondition {
             Condition::Log(pattern) => view
                 .logs
                 .describe(&view.run, &view.nodes, &view.steps, pattern, step, &nodes),
-            Condition::Value(..) if !nodes.is_empty() => self.readings.describe(view, &nodes),
+            Condition::Series(_) if expect.scope() == ExpectScope::Network => {
+                self.readings.describe(&expect.condition, None)
+            }
+            Condition::Series(_) | Condition::Response(..) if !nodes.is_empty() => {
+                let invalid = nodes.iter().find_map(|node| {
+                    let detail =
+                        (view.nodes[*node].answers().invalid_responses()).get(&expect.condition.tested_query()?)?;
+                    Some(format!(
+                        "; invalid response from {}: {detail}",
+                        view.nodes[*node].name()
+                    ))
+                });
+                self.readings.describe_nodes(view, &expect.condition, &nodes) + &invalid.unwrap_or_default()
+            }
             Condition::Tx { of } => view.txs.describe(&view.nodes, of, &nodes),
             Condition::Balances => each(&|node, node_id| {
                 let balance = match self.balances.get(&node_id) {
@@ -279,6 +295,28 @@ impl Source for NodeCondition {
         !must_respond && subject.map_or_else(all_are_down, |node| view.exemptions().of_rpc(node).is_some())
     }
 
+    fn conclude(&mut self, view: &View, when: String) -> Decision {
+        if let Some(feed) = &self.feed {
+            feed.add_unfinished_interval(view, &self.expect, &mut self.readings);
+        }
+        let Some(condition) = tested_at_end(&self.expect) else {
+            return Decision::Met;
+        };
+        let subjects = match self.expect.scope() {
+            ExpectScope::Network => vec![None],
+            _ => self.subjects(view),
+        };
+        let find = |result| {
+            let test = |subject: Subject| condition.test.test(self.readings.value(subject)?);
+            subjects.iter().copied().find(|subject| test(*subject) == result)
+        };
+        match (find(Some(false)), find(None)) {
+            (Some(subject), _) => self.fail(view, subject, when, Symptom::WrongValue),
+            (None, Some(subject)) => Decision::Unobserved(subject, "the series has too few values".to_owned()),
+            (None, None) => Decision::Met,
+        }
+    }
+
     fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
         let is_network = self.expect.scope() == ExpectScope::Network;
         if let Symptom::MissedDeadline { since, timeout } = symptom
@@ -302,12 +340,20 @@ impl Source for NodeCondition {
         }
         // An exit is not a value that the node reports, so an exhausted host can account for it.
         let is_exit = matches!(self.expect.condition, Condition::Restarts(_)) && symptom == Symptom::WrongValue;
-        let symptom = if is_exit { Symptom::Error } else { symptom };
-        // If nodes must agree and no value has the majority, no single node can be blamed.
-        let must_agree = match &self.expect.condition {
-            Condition::Value(_, predicate) => predicate.same,
-            other => *other == Condition::Balances,
+        // Nor are the pace of the blocks and the timing of the votes, which suffer on a starved host.
+        let is_timing = self.expect.condition.builtin_series().is_some_and(|series| {
+            series.is_participation() || matches!(series, BuiltinSeries::BlockTime | BuiltinSeries::Round)
+        });
+        let symptom = match symptom {
+            _ if is_exit => Symptom::Error,
+            Symptom::WrongValue if is_timing => Symptom::TooSlow {
+                since: view.steps.began(&view.run, self.step),
+            },
+            other => other,
         };
+        // If nodes must agree and no value has the majority, no single node can be blamed.
+        let condition = &self.expect.condition;
+        let must_agree = predicate_of(condition).map_or(*condition == Condition::Balances, |predicate| predicate.same);
         let is_wrong = |node_id: NodeId| {
             self.read_node(view, node_id)
                 .is_some_and(|observation| observation.truth != ConditionState::Holds)
@@ -327,6 +373,7 @@ impl NodeCondition {
             step,
             expect: expect.clone(),
             readings: Readings::default(),
+            feed: (expect.condition.builtin_series()).map(|series| SeriesFeed::new(series, step)),
             balances: BTreeMap::new(),
         }
     }
@@ -350,6 +397,8 @@ impl NodeCondition {
             Condition::Evidence { against } => against
                 .iter()
                 .all(|name| view.double_signs.has_evidence_against(&view.run, name)),
+            // The series has a value only with each block, so it cannot fail in between.
+            Condition::Series(_) => (self.readings.read(None)).is_none_or(|last| last.truth == ConditionState::Holds),
             _ => return None,
         };
         let nodes = witness.map_or(view.nodes.chain_nodes(), |node_id| {
@@ -382,11 +431,13 @@ impl NodeCondition {
                         .meets_finality(&view.run, &view.nodes, *finality, self.step, last.finalized),
                 )
             }),
-            Condition::Value(_, predicate) if predicate.same => {
-                self.readings
-                    .read_same(view.run.now(), node, &checked_nodes(view, &self.expect))
+            Condition::Series(condition) if let Some(feed) = &self.feed => {
+                feed.read(view, condition, node, &self.readings)
             }
-            Condition::Value(..) => self.readings.read(node),
+            polled if let Some(predicate) = predicate_of(polled) => match predicate.same {
+                true => (self.readings).read_same(view.run.now(), node, &checked_nodes(view, &self.expect)),
+                false => self.readings.read(Some(node)),
+            },
             Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, node).is_some() => {
                 Some(Observation {
                     sent: began,
@@ -450,20 +501,23 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
         ExpectScope::Network => Vec::new(),
         ExpectScope::Nodes(names) => view.nodes.ids_of(names),
         ExpectScope::Unaffected => {
-            // A node that state-synced does not have earlier transactions.
-            let knows = |node: &NodeId| match &expect.condition {
+            // A node that state-synced does not have earlier transactions, and only validators vote.
+            let applies_to = |node: &NodeId| match &expect.condition {
                 Condition::Tx { of } if view.run.plan().network.nodes[node.index()].sync == SyncMode::State => view
                     .txs
                     .by_id()
                     .get(of)
                     .is_none_or(|tx| !tx.late_nodes().contains(node)),
+                other if other.builtin_series().is_some_and(BuiltinSeries::is_participation) => {
+                    view.chain.power(&view.nodes, *node) > 0
+                }
                 _ => true,
             };
             let started = || {
                 view.nodes
                     .ids_where(|node| view.nodes[node].started())
                     .into_iter()
-                    .filter(knows)
+                    .filter(applies_to)
             };
             // A forbidden line may be read only after its node has been stopped permanently.
             if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
@@ -473,7 +527,7 @@ fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
                 .filter(|node| !view.faults.is_under_fault(&view.quorum, *node))
                 .collect();
             // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
-            if matches!(expect.condition, Condition::Lag(_)) && !free.is_empty() {
+            if expect.condition.builtin_series() == Some(BuiltinSeries::Lag) && !free.is_empty() {
                 return free;
             }
             started()

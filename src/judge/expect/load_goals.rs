@@ -90,7 +90,7 @@ impl Rule for LoadRule {
         } else {
             let symptom = match limit {
                 Some(Limit::Failures) => Symptom::WrongValue,
-                _ => Symptom::SlowLoad { since: from },
+                _ => Symptom::TooSlow { since: from },
             };
             Decision::Failed {
                 node: None,

@@ -13,13 +13,13 @@ use crate::view::nodes::answers::ReportedValidators;
 use crate::view::nodes::polls::MAX_GAP;
 use crate::view::nodes::{NodeId, NodeTrack};
 
-/// A per-node value that an expectation can test, such as the height or the peer count.
+/// A per-node value that an expectation can test, such as the height or the version.
 pub(crate) struct Metric {
-    /// The finding code of a failed expectation on this metric, such as `expect/lag`.
+    /// The finding code of a failed expectation on this metric, such as `expect/height`.
     pub(crate) code: FindingCode,
-    /// The template of a finding's "expected" text, such as `{} peers`. `{}` stands for the required value.
+    /// The template of a finding's "expected" text, such as `{} restarts`. `{}` stands for the required value.
     expected: &'static str,
-    /// The template of a finding's "observed" text, such as `{} behind`. `{}` stands for the node's value.
+    /// The template of a finding's "observed" text, such as `depth {}`. `{}` stands for the node's value.
     observed: &'static str,
     pub(crate) origin: Origin,
     /// Returns the node's latest value.
@@ -64,14 +64,6 @@ const HEIGHT: Metric = Metric {
     read: |_, node| node.height().map(Value::Number),
 };
 
-const LAG: Metric = Metric {
-    code: FindingCode::ExpectLag,
-    expected: "{} blocks behind",
-    observed: "{} behind",
-    origin: Origin::Status,
-    read: |view, node| Some(Value::Number(view.chain.lag(&view.run, node.polls().last()?))),
-};
-
 const VERSION: Metric = Metric {
     code: FindingCode::ExpectVersion,
     expected: "version {}",
@@ -81,14 +73,6 @@ const VERSION: Metric = Metric {
         let version = &node.polls().last()?.version;
         (!version.is_empty()).then_some(Value::Text(version))
     },
-};
-
-const PEERS: Metric = Metric {
-    code: FindingCode::ExpectPeers,
-    expected: "{} peers",
-    observed: "{} peers",
-    origin: Origin::Query(Query::Peers),
-    read: |_, node| node.answers().peers().map(Value::Number),
 };
 
 const VALIDATORS: Metric = Metric {
@@ -132,8 +116,6 @@ impl<'a> Comparison<'a> {
     pub(crate) fn of(condition: &'a Condition) -> Option<Self> {
         let (metric, test) = match condition {
             Condition::Height(bounds) => (&HEIGHT, Test::InRange(*bounds)),
-            Condition::Lag(bounds) => (&LAG, Test::InRange(*bounds)),
-            Condition::Peers(bounds) => (&PEERS, Test::InRange(*bounds)),
             Condition::Restarts(bounds) => (&RESTARTS, Test::InRange(*bounds)),
             Condition::Reorg(bounds) => (&REORG, Test::InRange(*bounds)),
             Condition::Version { is } => (&VERSION, Test::IsVersion(is)),
@@ -143,7 +125,8 @@ impl<'a> Comparison<'a> {
             | Condition::Halt { .. }
             | Condition::Recovery { .. }
             | Condition::Log(_)
-            | Condition::Value(..)
+            | Condition::Series(_)
+            | Condition::Response(..)
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
             | Condition::Load { .. }
@@ -202,7 +185,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Describes the expected value, for example `at least 3 peers`.
+    /// Describes the expected value, for example `at most 3 restarts`.
     pub(crate) fn describe(&self) -> String {
         let value = match self.test {
             Test::InRange(bounds) => bounds.to_string(),
@@ -221,7 +204,7 @@ impl<'a> Comparison<'a> {
 }
 
 impl Metric {
-    /// Describes a node's latest value, for example `validator-0: 3 peers`.
+    /// Describes a node's latest value, for example `validator-0: depth 3`.
     pub(crate) fn describe(&self, view: &View, node_id: NodeId) -> String {
         let node = &view.nodes[node_id];
         if let Origin::Query(query) = self.origin

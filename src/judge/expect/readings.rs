@@ -1,61 +1,126 @@
-//! The values that the engine has polled for one `expect.metric` or `expect.rpc` step.
+//! The values that one expectation on a series or a response has got, and their statistic.
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
 use trialnet_model::record::RpcFailure;
-use trialnet_model::record::reading::{Increase, Reading, ValueSource, text_of};
-use trialnet_model::{Condition, Ms, abbreviate};
+use trialnet_model::record::reading::{Increase, Predicate, Reading, text_of};
+use trialnet_model::series::{BuiltinSeries, SeriesCondition, Statistic, Statistics, to_f64};
+use trialnet_model::{Condition, Expect, Ms, Window, abbreviate};
 
 use crate::condition_state::ConditionState;
 use crate::expect::window::Observation;
+use crate::ledger::Subject;
 use crate::text::join_list;
 use crate::view::View;
 use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::MAX_GAP;
 
-/// The latest reading of each node.
+/// The readings of each node, or of the network.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Readings {
-    /// For an increase, the reading holds the increase as its value. A failed request has no observation.
-    last: BTreeMap<NodeId, (Reading, Option<Observation>)>,
-    increases: BTreeMap<NodeId, Increase>,
+pub(super) struct Readings(BTreeMap<Subject, Track>);
+
+#[derive(Clone, Debug)]
+struct Track {
+    /// The latest reading. If it has a value, the statistic so far replaces that.
+    reading: Reading,
+    /// `None` if the latest request has failed.
+    observation: Option<Observation>,
+    increase: Increase,
+    statistics: Statistics,
+}
+
+/// When a reading was taken, and how often its value occurred.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Occurrence {
+    pub(super) sent: Ms,
+    pub(super) received: Ms,
+    pub(super) count: u64,
+}
+
+/// Returns the condition of `expect`, if it tests a statistic only at the end of its window.
+pub(super) fn tested_at_end(expect: &Expect) -> Option<&SeriesCondition> {
+    match (&expect.condition, expect.window) {
+        (Condition::Series(condition), Window::For(_)) if condition.statistic != Statistic::Last => Some(condition),
+        _ => None,
+    }
+}
+
+/// Returns the test of a condition on a series or a response.
+pub(super) fn predicate_of(condition: &Condition) -> Option<&Predicate> {
+    match condition {
+        Condition::Series(condition) => Some(&condition.test),
+        Condition::Response(_, predicate) => Some(predicate),
+        _ => None,
+    }
+}
+
+impl Track {
+    /// Adds a reading to the statistic, and returns the statistic as a reading.
+    fn advance(&mut self, statistic: Statistic, reading: &Reading, occurrence: Occurrence) -> Reading {
+        match (statistic, reading.value().and_then(to_f64)) {
+            // This is exact, and accounts for counters that were reset.
+            (Statistic::Increase, _) => self.increase.advance(reading),
+            (Statistic::Last, _) | (_, None) => reading.clone(),
+            (_, Some(value)) => {
+                self.statistics.add(occurrence.sent, value, occurrence.count);
+                Reading::Value(self.statistics.get(statistic).into())
+            }
+        }
+    }
 }
 
 impl Readings {
-    /// Tests and stores a reading of `node`, which was requested at `sent` and has just been `received`.
-    pub(super) fn add(&mut self, node: NodeId, condition: &Condition, reading: &Reading, sent: Ms, received: Ms) {
-        let Condition::Value(source, predicate) = condition else {
+    /// Adds a reading of `subject`, and tests the statistic so far.
+    pub(super) fn add(&mut self, subject: Subject, expect: &Expect, raw: &Reading, occurrence: Occurrence) {
+        let Some(predicate) = predicate_of(&expect.condition) else {
             return;
         };
-        let reading = match source {
-            ValueSource::Increase(_) => self.increases.entry(node).or_default().advance(reading),
-            _ => reading.clone(),
+        let statistic = match &expect.condition {
+            Condition::Series(condition) => condition.statistic,
+            _ => Statistic::Last,
         };
+        let track = self.0.entry(subject).or_insert_with(|| Track {
+            reading: raw.clone(),
+            observation: None,
+            increase: Increase::default(),
+            statistics: Statistics::new(&[statistic]),
+        });
+        track.reading = track.advance(statistic, raw, occurrence);
         // Nodes return `null` or no text for data that they lack, which is no evidence that they agree.
         let needs_content = predicate.same && predicate.equals.is_none();
-        let value = reading
-            .value()
-            .filter(|value| !needs_content || !value.is_null() && **value != "");
-        let truth = value
-            .and_then(|value| predicate.test(value))
-            .map_or(ConditionState::NoValue, ConditionState::from);
-        let observation = (!matches!(reading, Reading::Failed(..))).then_some(Observation { sent, received, truth });
-        self.last.insert(node, (reading, observation));
+        let value = (track.reading.value()).filter(|value| !needs_content || !value.is_null() && **value != "");
+        let holds = match (tested_at_end(expect), value) {
+            // A slope has no value after one reading.
+            (Some(_), Some(Value::Null)) => Some(true),
+            (Some(condition), Some(value)) => predicate.test(value).map(|_| !is_lost(condition, raw, value)),
+            (_, value) => value.and_then(|value| predicate.test(value)),
+        };
+        let Occurrence { sent, received, .. } = occurrence;
+        let truth = holds.map_or(ConditionState::NoValue, ConditionState::from);
+        let has_failed = matches!(track.reading, Reading::Failed(..));
+        track.observation = (!has_failed).then_some(Observation { sent, received, truth });
     }
 
-    pub(super) fn read(&self, node: NodeId) -> Option<Observation> {
-        self.last.get(&node)?.1
+    /// Returns the test of the latest reading. A statistic that is [`tested_at_end`] holds while it can still pass.
+    pub(super) fn read(&self, subject: Subject) -> Option<Observation> {
+        self.0.get(&subject)?.observation
+    }
+
+    /// Returns the statistic of `subject` so far; `None` without enough values.
+    pub(super) fn value(&self, subject: Subject) -> Option<&Value> {
+        self.0.get(&subject)?.reading.value().filter(|value| !value.is_null())
     }
 
     /// Like [`Self::read`], but the value must also be that of most of `nodes`.
     pub(super) fn read_same(&self, now: Ms, node: NodeId, nodes: &[NodeId]) -> Option<Observation> {
-        let observation = self.read(node)?;
+        let observation = self.read(Some(node))?;
         if observation.truth != ConditionState::Holds {
             return Some(observation);
         }
-        let current = |node: &NodeId| self.last[node].0.value();
+        let current = |node: &NodeId| self.0[&Some(*node)].reading.value();
         let is_fresh = |node: &&NodeId| {
-            self.read(**node)
+            self.read(Some(**node))
                 .is_some_and(|other| now.since(other.received) <= MAX_GAP)
         };
         let values: Vec<_> = nodes.iter().filter(is_fresh).filter_map(current).collect();
@@ -66,22 +131,31 @@ impl Readings {
 
     /// Returns how the last request to `node` has failed, if it has.
     pub(super) fn failure(&self, node: NodeId) -> Option<(RpcFailure, &str)> {
-        match &self.last.get(&node)?.0 {
+        match &self.0.get(&Some(node))?.reading {
             Reading::Failed(cause, detail) => Some((*cause, detail)),
             _ => None,
         }
     }
 
-    /// Describes the latest readings. Nodes with the same reading are listed together.
-    pub(super) fn describe(&self, view: &View, nodes: &[NodeId]) -> String {
+    /// Describes the latest reading or the statistic of `subject`.
+    pub(super) fn describe(&self, condition: &Condition, subject: Subject) -> String {
+        match (self.0.get(&subject).map(|track| &track.reading), condition) {
+            (None, _) => "no value yet".to_owned(),
+            (Some(Reading::Missing(reason) | Reading::Failed(_, reason)), _) => reason.clone(),
+            (Some(_), Condition::Series(condition)) => match self.value(subject) {
+                Some(value) => abbreviate(&condition.format_value(value)),
+                None => "too few values".to_owned(),
+            },
+            (Some(reading), _) => abbreviate(&reading.value().map(text_of).unwrap_or_default()),
+        }
+    }
+
+    /// Describes the readings of `nodes`. Nodes with the same reading are listed together.
+    pub(super) fn describe_nodes(&self, view: &View, condition: &Condition, nodes: &[NodeId]) -> String {
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for node in nodes {
-            let text = match self.last.get(node) {
-                None => "not polled yet".to_owned(),
-                Some((Reading::Missing(reason) | Reading::Failed(_, reason), _)) => reason.clone(),
-                Some((reading, _)) => abbreviate(&reading.value().map(text_of).unwrap_or_default()),
-            };
-            groups.entry(text).or_default().push(view.nodes[*node].name().clone());
+        for &node in nodes {
+            let names = groups.entry(self.describe(condition, Some(node))).or_default();
+            names.push(view.nodes[node].name().clone());
         }
         join_list(
             groups
@@ -89,4 +163,17 @@ impl Readings {
                 .map(|(text, names)| format!("{}: {text}", join_list(names))),
         )
     }
+}
+
+/// Whether no later reading can bring a statistic with this `value` back within the bounds. `raw` is the last reading.
+fn is_lost(condition: &SeriesCondition, raw: &Reading, value: &Value) -> bool {
+    let is_counter =
+        matches!(raw, Reading::Counters { .. }) || condition.builtin().is_some_and(BuiltinSeries::is_participation);
+    let (least, most) = (condition.lower_bound(), condition.upper_bound());
+    to_f64(value).is_some_and(|value| match condition.statistic {
+        Statistic::Max => most.is_some_and(|most| value > most),
+        Statistic::Increase => is_counter && most.is_some_and(|most| value > most),
+        Statistic::Min => least.is_some_and(|least| value < least),
+        _ => false,
+    })
 }

@@ -90,6 +90,12 @@ pub(crate) trait Source: std::fmt::Debug + Clone + Send + Sync {
         false
     }
 
+    /// Decides a `for` window that was observed without a gap or a violation. `when` is the window as text. A source may
+    /// test a statistic of the whole period here.
+    fn conclude(&mut self, _view: &View, _when: String) -> Decision {
+        Decision::Met
+    }
+
     /// Returns the failure to report if `subject` has violated the condition. A source may know better than the window
     /// who is to blame, or that its last reading proves nothing.
     fn fail(&self, _view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
@@ -134,8 +140,13 @@ impl<S: Source> Rule for Evaluator<S> {
                 }
                 self.track_gaps(view, &all);
                 let end = self.began + time;
-                (view.run.now() >= end && !self.awaits_reading(view, &all, end))
-                    .then(|| self.decide_by_coverage(view, &all, end))
+                if view.run.now() < end || self.awaits_reading(view, &all, end) {
+                    return None;
+                }
+                Some(match self.decide_by_coverage(view, &all, end) {
+                    Decision::Met => self.source.conclude(view, format!("for {time}")),
+                    unobserved => unobserved,
+                })
             }
             Window::Never => {
                 if let Some(subject) = find_subject(&all, Some(ConditionState::Holds)) {

@@ -73,7 +73,13 @@ fn missing_evidence_quotes_the_invalid_response() {
 
 #[test]
 fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
-    for query in [Query::Headers, Query::AppState, Query::Peers, Query::Validators] {
+    for query in [
+        Query::Headers,
+        Query::AppState,
+        Query::Peers,
+        Query::Round,
+        Query::Validators,
+    ] {
         let mut sim = Sim::up(&plan(4));
         let (node, sent) = ("validator-2".to_owned(), Ms(sim.at));
         sim.push(Record::InvalidResponse {
@@ -90,6 +96,7 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
                 count: 3,
                 names: Vec::new(),
             }),
+            Query::Round => sim.push(Record::Round { node, sent, round: 0 }),
             Query::Validators => {
                 let powers = names(&[0, 1, 2, 3]).into_iter().zip([10; 4]).collect();
                 sim.push(Record::Validators {

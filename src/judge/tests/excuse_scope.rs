@@ -85,7 +85,10 @@ fn unread_signers_excuse_only_a_validator_that_has_caught_up() {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
-        sim.push(Record::SignersFollowed);
+        sim.push(Record::ParticipationFollowed {
+            proposers: true,
+            signers: true,
+        });
         sim.kill(kill, 3);
         sim.restart("k", 3);
         sim.mode[3] = mode;

@@ -159,7 +159,11 @@ fn a_for_window_needs_responses_throughout() {
         let step = if named {
             plan.with_expect(condition, Some(&nodes), Window::For(Ms(10_000)))
         } else {
-            plan.with_expect(Condition::Lag(at_most(60)), None, Window::For(Ms(10_000)))
+            plan.with_expect(
+                Condition::series_in(BuiltinSeries::Lag, at_most(60)),
+                None,
+                Window::For(Ms(10_000)),
+            )
         };
         let kill = plan.with_fault("k", sample::KILL, &nodes, FaultDuration::For(Ms(silent)));
         let mut sim = Sim::up(&plan);
@@ -244,10 +248,14 @@ fn progress_while_starved_is_inconclusive() {
 #[test]
 fn lag_peers_version_and_restarts() {
     let cases: [(Condition, Condition, &str); 4] = [
-        (Condition::Lag(at_most(2)), Condition::Lag(at_least(2)), "expect/lag"),
         (
-            Condition::Peers(at_least(3)),
-            Condition::Peers(at_least(4)),
+            Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+            Condition::series_in(BuiltinSeries::Lag, at_least(2)),
+            "expect/lag",
+        ),
+        (
+            Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+            Condition::series_in(BuiltinSeries::Peers, at_least(4)),
             "expect/peers",
         ),
         (
@@ -423,7 +431,11 @@ fn nodes_that_are_only_slowed_are_checked() {
 fn nodes_under_a_declared_fault_are_left_out_by_default() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
-    let lag = plan.with_expect(Condition::Lag(at_most(2)), None, Window::For(Ms(3000)));
+    let lag = plan.with_expect(
+        Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+        None,
+        Window::For(Ms(3000)),
+    );
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
     let outcome = sim.expect(lag, 4200);
@@ -522,7 +534,11 @@ fn an_unobservable_recovery_does_not_fail() {
 #[test]
 fn a_stale_peer_count_is_not_evidence() {
     for (now, holds) in [(3, true), (1, false)] {
-        let plan = plan_expecting(Condition::Peers(at_least(3)), Some(&[0]), Window::Within(Ms(3000)));
+        let plan = plan_expecting(
+            Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+            Some(&[0]),
+            Window::Within(Ms(3000)),
+        );
         let mut sim = Sim::up(&plan);
         let tell = |sim: &mut Sim, count| {
             sim.push(Record::Peers {

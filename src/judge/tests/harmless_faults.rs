@@ -70,6 +70,11 @@ impl Cell {
         !self.has_quorum
     }
 
+    /// Whether the fault can make the node's votes miss their block, although the node keeps up with the chain.
+    fn can_delay_votes(&self) -> bool {
+        self.own.max_delay > Ms(0) || self.own.cuts_links || self.own.misbehaves || self.own.duplicates_key
+    }
+
     /// Whether the node needs others to make blocks, and can be observed doing so without them.
     const fn needs_quorum(&self) -> bool {
         let mines_alone = matches!(
@@ -197,6 +202,11 @@ const FAILURES: &[Failure] = &[
         codes: &[LivenessLag],
         applies: |cell| !cell.can_stop_node(),
         provoke: |sim, i| sim.mode[i] = Mode::Stalled,
+    },
+    Failure {
+        codes: &[LivenessParticipation],
+        applies: |cell| cell.is_validator && !cell.can_stop_node() && !cell.can_delay_votes(),
+        provoke: |sim, i| sim.follow_participation(&(0..4).filter(|other| *other != i).collect::<Vec<_>>()),
     },
     Failure {
         codes: &[LivenessUnreachable],

@@ -298,3 +298,39 @@ fn the_report_lists_the_periods_around_each_fault_that_last_a_block_time() {
         ]
     );
 }
+
+/// Runs a ramp of 50, 100 and 150 tx/s on a chain that commits at most `capacity` tx/s.
+fn run_ramp(capacity: u64) -> LoadSim {
+    let mut plan = plan(4);
+    let step = plan.with_load(50.0, &[0], 12_000);
+    let Action::Load(ramp) = &mut plan.steps[step].action else {
+        panic!()
+    };
+    ramp.ramp = vec![50.0, 100.0, 150.0];
+    let mut load = LoadSim::begin(&plan);
+    let mut sent = 0;
+    for block in 0..60 {
+        let rate = 50 * (1 + block / 20);
+        sent += rate * BLOCK / 1000;
+        let committed = rate.min(capacity) * BLOCK / 1000;
+        load.blocks_until((block + 1) * BLOCK, committed as usize, failed(0))
+            .totals(accepted(sent));
+    }
+    load.blocks_until(12_400, 0, failed(0));
+    load
+}
+
+#[test]
+fn a_ramp_reports_the_last_rate_before_the_first_loss() {
+    for (capacity, sustained, is_limited) in [
+        (20, None, true),
+        (95, Some(50.0), true),
+        (110, Some(100.0), true),
+        (200, Some(150.0), false),
+    ] {
+        let load = run_ramp(capacity);
+        let ramp = load.view().ramp(load.sim.judge.ledger.findings().starvation()).unwrap();
+        assert_eq!((ramp.sustained, ramp.limit.is_some()), (sustained, is_limited));
+        assert_eq!(load.sim.judge.has_found_limit("l"), is_limited);
+    }
+}

@@ -138,17 +138,17 @@ fn a_validator_has_recovered_only_when_it_signs() {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
-        sim.push(Record::SignersFollowed);
+        sim.push(Record::ParticipationFollowed {
+            proposers: true,
+            signers: true,
+        });
         sim.kill(kill, 3);
         sim.restart("k", 3);
         sim.push(Record::Phase(Phase::Settling));
         for _ in 0..30 {
             sim.run(BLOCK);
             if let Some(signers) = signers {
-                sim.push(Record::Signers {
-                    height: sim.tip - 1,
-                    validators: names(signers),
-                });
+                sim.sign(signers);
             }
         }
         assert_eq!(sim.tear_down().verdict, verdict);
@@ -340,7 +340,11 @@ fn a_forbidden_line_counts_during_the_shutdown() {
 #[test]
 fn a_value_from_before_the_step_satisfies_nothing() {
     let mut plan = plan(1);
-    let step = plan.with_expect(Condition::Peers(at_least(3)), None, Window::For(Ms(2000)));
+    let step = plan.with_expect(
+        Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+        None,
+        Window::For(Ms(2000)),
+    );
     let mut sim = Sim::up(&plan);
     sim.push(Record::Peers {
         node: names(&[0]).concat(),

@@ -48,8 +48,16 @@ fn any_plan() -> Plan {
         None,
         Window::Within(Ms(500)),
     );
-    plan.with_expect(Condition::Lag(at_most(3)), None, Window::Never);
-    plan.with_expect(Condition::Peers(at_least(3)), None, Window::Now);
+    plan.with_expect(
+        Condition::series_in(BuiltinSeries::Lag, at_most(3)),
+        None,
+        Window::Never,
+    );
+    plan.with_expect(
+        Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+        None,
+        Window::Now,
+    );
     plan
 }
 

@@ -1,7 +1,8 @@
 //! `expect.metric` and `expect.rpc`, in each time window and with missing evidence.
 
 use serde_json::json;
-use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, ValueSource};
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading};
+use trialnet_model::series::{Series, SeriesCondition, Statistic};
 
 use super::*;
 
@@ -14,6 +15,18 @@ fn selector() -> MetricSelector {
         labels: BTreeMap::new(),
         endpoint: ("metrics".to_owned(), "/metrics".to_owned()),
     }
+}
+
+fn of_metric(statistic: Statistic, test: Box<Predicate>) -> Condition {
+    let (series, test) = (Series::Metric(selector()), *test);
+    Condition::Series(
+        SeriesCondition {
+            series,
+            statistic,
+            test,
+        }
+        .into(),
+    )
 }
 
 fn reaches(least: u64) -> Box<Predicate> {
@@ -90,7 +103,7 @@ fn outcome(condition: Condition, window: Window, read: impl Fn(u64, usize) -> Re
 }
 
 fn three_peers() -> Condition {
-    Condition::Value(ValueSource::Metric(selector()), reaches(3))
+    of_metric(Statistic::Last, reaches(3))
 }
 
 #[test]
@@ -160,7 +173,7 @@ fn a_decrease_is_a_reset_only_for_a_counter() {
             1 => 104,
             _ => 6,
         };
-        let increase = Condition::Value(ValueSource::Increase(selector()), reaches(least));
+        let increase = of_metric(Statistic::Increase, reaches(least));
         outcome(increase, WITHIN, |round: u64, _| kind(json!(level(round))))
     };
     assert_eq!(run(counter, 10), "passed");
@@ -172,7 +185,7 @@ fn a_decrease_is_a_reset_only_for_a_counter() {
 #[test]
 fn a_counter_that_first_appears_in_a_window_rose_from_zero() {
     let run = |window, first: u64| {
-        let increase = Condition::Value(ValueSource::Increase(selector()), reaches(1));
+        let increase = of_metric(Statistic::Increase, reaches(1));
         outcome(increase, window, |round: u64, _| match round < first {
             true => Reading::NoSeries("no such series".to_owned()),
             false => counter(json!(5)),
@@ -200,7 +213,7 @@ fn same_blames_the_minority_and_needs_a_value_from_every_node() {
             same: true,
             ..Predicate::default()
         };
-        let same = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+        let same = of_metric(Statistic::Last, predicate.into());
         outcome(same, WITHIN, |_, i| readings[i].clone())
     };
     assert_eq!(run([1, 1, 1, 1].map(value)), "passed");
@@ -223,7 +236,7 @@ fn same_blames_the_minority_and_needs_a_value_from_every_node() {
 #[test]
 fn a_rendered_predicate_replaces_the_planned_one() {
     let mut sim = start(three_peers(), WITHIN);
-    let condition = Condition::Value(ValueSource::Metric(selector()), reaches(7));
+    let condition = of_metric(Statistic::Last, reaches(7));
     sim.push(Record::Condition { step: 0, condition });
     poll(&mut sim, |_, _| value(3));
     assert_eq!(sim.findings[0].expected, "metric peers at least 7 within 2s");
@@ -236,7 +249,7 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
         request: definition::query::Request::get("rpc", "/net_info"),
         pointer: "/peers".to_owned(),
     };
-    let peers = Condition::Value(ValueSource::Response(query.into()), reaches(3));
+    let peers = Condition::Response(query.into(), reaches(3));
     assert_eq!(outcome(peers.clone(), WITHIN, |_, _| value(3)), "passed");
     assert_eq!(outcome(peers, WITHIN, |_, _| value(2)), "validator-0 expect/rpc");
 }
@@ -248,10 +261,7 @@ fn never_waits_for_a_reading_from_after_the_last_step() {
             request: definition::query::Request::get("rpc", "/health"),
             pointer: "/errors".to_owned(),
         };
-        let mut sim = start(
-            Condition::Value(ValueSource::Response(query.into()), reaches(1)),
-            Window::Never,
-        );
+        let mut sim = start(Condition::Response(query.into(), reaches(1)), Window::Never);
         let read = |sim: &mut Sim, i: usize, errors, took| {
             sim.push(Record::Reading {
                 step: 0,
@@ -287,7 +297,7 @@ fn never_waits_for_a_reading_from_after_the_last_step() {
 #[test]
 fn a_response_beyond_a_limit_of_trialnet_is_an_infrastructure_error() {
     for window in [Window::Now, WITHIN, FOR, Window::Never] {
-        let condition = Condition::Value(ValueSource::Metric(selector()), reaches(3));
+        let condition = of_metric(Statistic::Last, reaches(3));
         let found = outcome(condition, window, |_, _| failed(RpcFailure::InvalidResponse));
         assert_eq!(found, "validator-0 infra/rpc", "{window:?}");
     }
@@ -296,7 +306,7 @@ fn a_response_beyond_a_limit_of_trialnet_is_an_infrastructure_error() {
 #[test]
 fn the_condition_and_readings_of_another_step_are_ignored() {
     let mut sim = start(three_peers(), Window::Never);
-    let condition = Condition::Value(ValueSource::Metric(selector()), reaches(1));
+    let condition = of_metric(Statistic::Last, reaches(1));
     sim.push(Record::Condition { step: 1, condition });
     for (step, peers) in [(1, 3), (0, 2)] {
         sim.push(Record::Reading {
@@ -316,7 +326,7 @@ fn nodes_can_agree_on_an_empty_value_that_the_step_asks_for() {
         equals: Some(json!("")),
         ..Predicate::default()
     };
-    let empty = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+    let empty = of_metric(Statistic::Last, predicate.into());
     assert_eq!(outcome(empty, WITHIN, |_, _| Reading::Value(json!(""))), "passed");
 }
 
@@ -326,7 +336,7 @@ fn a_value_that_no_other_node_shares_is_never_the_same() {
         same: true,
         ..Predicate::default()
     };
-    let same = Condition::Value(ValueSource::Metric(selector()), predicate.into());
+    let same = of_metric(Statistic::Last, predicate.into());
     assert_eq!(outcome(same, Window::Never, |_, i| value(i as u64)), "passed");
 }
 

@@ -78,7 +78,10 @@ fn only_a_validator_that_is_not_slowed_down_must_sign_to_recover() {
         let slow = plan.with_fault("slow", STRESS, &[slowed], HELD);
         let recovery = expect_recovery(&mut plan);
         let mut sim = Sim::up(&plan);
-        sim.push(Record::SignersFollowed);
+        sim.push(Record::ParticipationFollowed {
+            proposers: true,
+            signers: true,
+        });
         sim.kill(kill, 3);
         sim.restart("f", 3);
         sim.inject(slow);
@@ -89,17 +92,22 @@ fn only_a_validator_that_is_not_slowed_down_must_sign_to_recover() {
 #[test]
 fn the_signers_of_the_last_block_need_not_be_known() {
     let mut sim = Sim::up(&plan(4));
-    sim.push(Record::SignersFollowed);
+    sim.push(Record::ParticipationFollowed {
+        proposers: true,
+        signers: true,
+    });
     sim.run(600);
     sim.live = false;
     sim.run(3200);
     for (height, unread_above) in [(3, Some(3)), (4, None)] {
-        sim.push(Record::Signers {
+        sim.push(Record::Participation {
             height,
-            validators: names(&[0, 1, 2, 3]),
+            proposer: None,
+            round: None,
+            signers: names(&[0, 1, 2, 3]),
         });
         let view = sim.judge.view();
-        assert_eq!(view.signatures.unread_above(&view.run, &view.chain), unread_above);
+        assert_eq!(view.participation.unread_above(&view.run, &view.chain), unread_above);
     }
 }
 

@@ -15,10 +15,13 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
     for recovers in [true, false] {
         let mut plan = with_sentry();
         let kill = plan.with_fault("f", sample::KILL, &[4], FaultDuration::UntilHealed);
-        let lag = Condition::Lag(Bounds {
-            at_least: None,
-            at_most: Some(2),
-        });
+        let lag = Condition::series_in(
+            BuiltinSeries::Lag,
+            Bounds {
+                at_least: None,
+                at_most: Some(2),
+            },
+        );
         let lag = plan.with_expect(lag, None, Window::For(Ms(1000)));
         let recovery = plan.with_expect(
             Condition::Recovery { of: "f".to_owned() },
@@ -71,7 +74,11 @@ fn a_seed_node_that_a_fault_disconnects_may_lag() {
     plan.network.nodes[3].power = 0;
     plan.network.discovery.seeds = [(4, 3)].into();
     let kill = plan.with_fault("f", sample::KILL, &[4], FaultDuration::UntilHealed);
-    let lag = plan.with_expect(Condition::Lag(at_most(2)), None, Window::For(Ms(1000)));
+    let lag = plan.with_expect(
+        Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+        None,
+        Window::For(Ms(1000)),
+    );
     let mut sim = Sim::up(&plan);
     sim.mode[3] = Mode::Stalled;
     sim.kill(kill, 4);

@@ -115,6 +115,23 @@ impl Exemptions<'_> {
             .or(node.has_infra_error().then_some(Exemption::InfraError))
     }
 
+    /// Returns the exemption from signing the blocks that `node` follows. A delay counts only if it can make the node's
+    /// vote too late for the next block: the proposal and two rounds of votes each cross a link.
+    pub(crate) fn of_signature(&self, node: NodeId) -> Option<Exemption> {
+        let network = &self.run.plan().network;
+        let is_late = |delay: Ms| (delay + network.max_latency()) * 3 > network.block_time;
+        let disturbs = |tracked: &FaultTrack| {
+            let impact = tracked.impact();
+            let may_withhold_votes = impact.may_stop_following() || impact.byzantine || impact.duplicates_key;
+            may_withhold_votes && tracked.explains(node, self.run.now())
+        };
+        self.of_lag(node)
+            .or_else(|| self.of_rpc(node))
+            .or_else(|| self.find_in_effect(disturbs))
+            .or_else(|| Some(self.find_delay(node).filter(|(_, delay)| is_late(*delay))?.0))
+            .or(is_late(Ms(0)).then_some(Exemption::Topology))
+    }
+
     fn of_missing_quorum(&self, node: NodeId) -> Option<Exemption> {
         if self.quorum.is_connected(node) {
             return None;

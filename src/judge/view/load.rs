@@ -1,6 +1,7 @@
 //! Tracks how many transactions each `load` step has sent, and how many the chain has accepted and committed.
 
 mod commits;
+mod ramp;
 pub(crate) mod rates;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -66,6 +67,11 @@ pub(crate) struct LoadTrack {
 impl LoadTrack {
     pub(crate) fn counts(&self) -> &[(Ms, LoadCounts)] {
         &self.counts
+    }
+
+    /// Returns when the block before the latest one was committed.
+    pub(crate) fn previous_block_time(&self) -> Option<Ms> {
+        self.blocks.iter().rev().nth(1).map(|block| block.at)
     }
 
     /// Applies a record about this load that arrived at the time `now`.

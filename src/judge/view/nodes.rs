@@ -345,6 +345,7 @@ impl Nodes {
             | Record::AppState { node, .. }
             | Record::Pruned { node, .. }
             | Record::Peers { node, .. }
+            | Record::Round { node, .. }
             | Record::Validators { node, .. }
             | Record::Node { node, .. }
             | Record::Supervisor { node, .. }

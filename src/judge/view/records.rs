@@ -15,7 +15,7 @@ use crate::view::assumptions::{find_excess_outage, find_power_mismatch};
 use crate::view::change::Change;
 use crate::view::faults::FaultId;
 use crate::view::nodes::NodeId;
-use crate::view::signatures::Signatures;
+use crate::view::participation::Participation;
 use crate::view::upgrade_halts::HaltStatus;
 
 impl View {
@@ -38,6 +38,9 @@ impl View {
         self.apply_event(record);
         // Only a record about a node changes whether that node can vote.
         self.refresh_quorum(observed.as_slice());
+        let mut series = std::mem::take(&mut self.series);
+        series.apply(self, record);
+        self.series = series;
     }
 
     /// Updates the state of `node` from a record about it, such as a poll result or a process exit.
@@ -78,8 +81,15 @@ impl View {
                     .on_evidence(&self.run, &self.nodes, validator, *signed_height, *height)
             }
             Record::Tombstoned { validator, slashed } => self.double_signs.on_tombstone(validator, slashed),
-            Record::SignersFollowed => self.signatures = Signatures::followed(),
-            Record::Signers { height, validators } => self.signatures.on_signers(&self.nodes, *height, validators),
+            Record::ParticipationFollowed { proposers, signers } => {
+                self.participation = Participation::followed(&self.chain, *proposers, *signers);
+            }
+            Record::Participation {
+                height,
+                proposer,
+                signers,
+                ..
+            } => (self.participation).on_block(&self.run, &self.nodes, *height, proposer, signers),
             Record::Load { id, .. }
             | Record::LoadBlock { id, .. }
             | Record::LoadTxResult { id, .. }

@@ -12,11 +12,11 @@ use crate::view::chain::Chain;
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
 use crate::view::nodes::{NodeId, NodeTrack, Nodes};
+use crate::view::participation::Participation;
 use crate::view::quorum::Quorum;
 use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::run::Run;
 use crate::view::settle::{Settle, Settling};
-use crate::view::signatures::Signatures;
 
 /// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) struct RecoveryStatus<'a> {
     pub(super) chain: &'a Chain,
     pub(super) faults: &'a Faults,
     pub(super) branches: &'a Branches,
-    pub(super) signatures: &'a Signatures,
+    pub(super) participation: &'a Participation,
     pub(super) settle: &'a Settle,
     pub(super) calculator: QuorumCalculator<'a>,
 }
@@ -160,7 +160,7 @@ impl RecoveryStatus<'_> {
         let slows =
             |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(node);
         let is_validator = self.chain.power(self.nodes, node) > 0;
-        is_validator && self.signatures.is_silent_above(node, height) && !self.faults.iter().any(slows)
+        is_validator && self.participation.is_silent_above(node, height) && !self.faults.iter().any(slows)
     }
 
     /// If `node` has caught up after a fault but has not signed since, returns the height above which it must sign.

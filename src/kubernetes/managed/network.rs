@@ -18,7 +18,7 @@ use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::Record;
-use trialnet_model::record::process::{ContainerIdentity, NodeState, Replacement};
+use trialnet_model::record::process::{ContainerIdentity, NodeState, ProcessUsage, Replacement};
 use trialnet_model::sync::lock;
 use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, ObserveFrom, Removal};
 
@@ -35,6 +35,10 @@ use crate::run::{Environment, RunPods, wait_until_unreachable};
 
 /// A supervisor's response time above which RPC polls are assumed to be delayed too; see [`Record::PollDelay`].
 const SLOW_RENEWAL: Duration = Duration::from_millis(200);
+/// How long a measurement of the processes waits for a supervisor. It is short, because the other nodes wait too.
+const PROCESSES_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a measurement of the data waits for a supervisor, which may have to list many files.
+const DATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying a pod eviction that the PodDisruptionBudget refused.
 const EVICT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -150,6 +154,14 @@ impl Node {
         let expect = |is_expected| (self.supervisors.iter()).for_each(|one| one.control.expect_deletion(is_expected));
         expect(true);
         remove.await.inspect_err(|_| expect(false))
+    }
+
+    /// Adds up the usage of the node's running components; `None` if none runs, or a supervisor does not respond.
+    async fn measure_processes(&self) -> Option<ProcessUsage> {
+        let supervisors = self.supervisors.iter();
+        let requests = supervisors.map(|one| one.measure(SupervisorRequest::MeasureProcesses, PROCESSES_TIMEOUT));
+        let responses: Option<Vec<Option<ProcessUsage>>> = join_all(requests.collect_vec()).await.into_iter().collect();
+        responses?.into_iter().flatten().reduce(std::ops::Add::add)
     }
 
     /// Tells one supervisor to keep its faults active for another lease period, and records if its node is starved.
@@ -399,6 +411,19 @@ impl Nodes for Network {
 
     async fn exec_on_host(&self, exec: &Exec, directory: &Path) -> Result<ExecOutput, InfraError> {
         self.pods.exec_on_host(exec, directory).await
+    }
+
+    async fn measure_processes(&self) -> BTreeMap<NodeName, ProcessUsage> {
+        let measurements = self.nodes.values().map(Node::measure_processes).collect_vec();
+        let named = self.nodes.keys().zip(join_all(measurements).await);
+        named.filter_map(|(name, usage)| Some((name.clone(), usage?))).collect()
+    }
+
+    async fn measure_data(&self) -> BTreeMap<NodeName, u64> {
+        let supervisors = self.nodes.values().map(Node::first);
+        let measurements = supervisors.map(|one| one.measure(SupervisorRequest::MeasureData, DATA_TIMEOUT));
+        let named = self.nodes.keys().zip(join_all(measurements.collect_vec()).await);
+        named.filter_map(|(name, size)| Some((name.clone(), size?))).collect()
     }
 
     async fn renew_leases(&self) -> Result<(), InfraError> {

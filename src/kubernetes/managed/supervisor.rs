@@ -91,6 +91,18 @@ impl Supervisor {
         self.control.request(request, timeout).await
     }
 
+    /// Sends a request for a measurement; `None` if the supervisor is not connected, or has no result in time.
+    pub(super) async fn measure<T: DeserializeOwned>(
+        &self,
+        request: SupervisorRequest,
+        timeout: Duration,
+    ) -> Option<T> {
+        if !self.control.status().connected || !self.is_running() {
+            return None;
+        }
+        self.control.request_within(request, timeout).await.ok()
+    }
+
     /// Runs a command in the supervisor's container.
     pub(super) async fn exec(&self, exec: &Exec) -> Result<ExecOutput, InfraError> {
         let timeout = exec.timeout.duration() + runner::SLACK + REQUEST_TIMEOUT;

@@ -40,6 +40,8 @@ needs! {
         "let trialnet create the pod";
     TWIN: Supervisor, "copy a validator's files and start a second process with them",
         "let trialnet create the pod";
+    USAGE: Supervisor, "read a node's processes and files",
+        "test one of the node's own metrics, such as `process_resident_memory_bytes`";
     PROXIES: LinkProxies, "route the links through proxies",
         "remove `link_faults`";
     PACKETS: NodeAgent, "act on individual packets",

@@ -194,6 +194,11 @@ finding_codes! {
         "a node is too far behind",
         "The node was more than `max_lag` blocks behind the height that a quorum has reached in three consecutive \
          polls, and no declared fault explains it.";
+    LivenessParticipation = "liveness/participation", Node,
+        "a validator follows the chain, but signs no blocks",
+        "The validator has voting power and no fault, but its signature is in none of 20 consecutive blocks, or in \
+         none of a run's 10 or more. The chain tolerates one fault less than it should. Check the node's consensus \
+         key and its signer. If its votes are merely too late for each block, raise `block_time`.";
     LivenessUnreachable = "liveness/unreachable", Node,
         "a node is unreachable, or its responses are invalid",
         "For more than three seconds, the node's RPC endpoint refused or dropped connections, or returned invalid \
@@ -353,6 +358,10 @@ finding_codes! {
         "The expectation searches the lines logged since the start of the last preceding step that is not an \
          expectation. Every checked node must log the line, unless `any = true`. With `never = true`, it searches all \
          lines of the run, including the shutdown.";
+    ExpectSeries = "expect/series", Network,
+        "a statistic of a series is not within its bounds",
+        "The finding has the statistic of each node, over the values since the step began. The HTML report plots the \
+         series.";
     ExpectMetric = "expect/metric", Services,
         "a Prometheus metric is missing or does not have the expected value",
         "The value is the sum of the series that have the name and the labels. A missing series is not zero and meets \

@@ -127,6 +127,13 @@ pub struct Query {
     pub pointer: String,
 }
 
+/// Writes the request, and the pointer after a `#`.
+impl std::fmt::Display for Query {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(format!("{}#{}", self.request, self.pointer).trim_end_matches('#'))
+    }
+}
+
 crate::keywords! {
     /// A client that is built into trialnet.
     pub enum BuiltinClient {

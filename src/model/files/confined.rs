@@ -230,6 +230,42 @@ impl ConfinedDir {
         })
     }
 
+    /// Returns the disk space of the directory's contents in bytes, like `du`. It follows no link, and omits the
+    /// entries at the top whose names are `excluded`, and files that vanish meanwhile.
+    ///
+    /// # Errors
+    /// If a directory cannot be read.
+    pub fn disk_usage(&self, excluded: &[&str]) -> io::Result<u64> {
+        self.apply(Path::new(""), |dir, _| {
+            // The unit of `st_blocks`; see stat(2).
+            const BLOCK_SIZE: u64 = 512;
+            let mut listings = vec![dir.entries()?];
+            let mut linked = std::collections::BTreeSet::new();
+            let mut total = 0;
+            while let Some(listing) = listings.last_mut() {
+                let Some(entry) = listing.next() else {
+                    listings.pop();
+                    continue;
+                };
+                let is_top = listings.len() == 1;
+                let measured = entry.and_then(|entry| {
+                    if is_top && excluded.iter().any(|name| entry.file_name() == *name) {
+                        return Ok(0);
+                    }
+                    let metadata = entry.metadata()?;
+                    if metadata.is_dir() {
+                        listings.push(entry.open_dir()?.entries()?);
+                    } else if metadata.nlink() > 1 && !linked.insert(metadata.ino()) {
+                        return Ok(0);
+                    }
+                    Ok(metadata.blocks() * BLOCK_SIZE)
+                });
+                total += measured.or_else(|error| if is_missing(&error) { Ok(0) } else { Err(error) })?;
+            }
+            Ok(total)
+        })
+    }
+
     /// Opens a directory in order to lock it.
     ///
     /// # Errors
@@ -429,6 +465,20 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn disk_usage_counts_nested_files_but_not_the_targets_of_links() {
+        const SIZE: u64 = 1 << 20;
+        let outer = tempfile::tempdir().unwrap();
+        let dir = ConfinedDir::create(&outer.path().join("home")).unwrap();
+        let bytes: String = (0..SIZE / 4)
+            .map(|number| format!("{:04x}", number * 40_503 % 65_521))
+            .collect();
+        fs::write(outer.path().join("outside"), &bytes).unwrap();
+        symlink(outer.path().join("outside"), outer.path().join("home/link")).unwrap();
+        dir.write("data/blocks/1", &bytes, 0o644).unwrap();
+        assert_eq!(dir.disk_usage(&[]).unwrap() / SIZE, 1);
+    }
 
     #[test]
     fn links_are_followed_only_inside() {

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Query;
 use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
-use crate::record::reading::{Predicate, ValueSource};
-use crate::{Ms, NodeName};
+use crate::record::reading::Predicate;
+use crate::series::{BuiltinSeries, SeriesCondition};
+use crate::{Ms, NodeName, definition};
 
 /// The content of an `expect` step: a condition that must hold on some nodes within a time window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +41,7 @@ impl Expect {
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {
         match (&self.condition, &self.nodes) {
+            _ if self.condition.builtin_series() == Some(BuiltinSeries::BlockTime) => ExpectScope::Network,
             (
                 Condition::Halt { .. }
                 | Condition::Recovery { .. }
@@ -115,10 +117,8 @@ pub enum Condition {
         /// The ID of the fault whose targets must catch up.
         of: String,
     },
-    /// The number of blocks that a node trails the height that a quorum has reached.
-    Lag(Bounds),
-    /// Number of peers.
-    Peers(Bounds),
+    /// A statistic of a series. Those of a load are [`Self::Load`].
+    Series(Box<SeriesCondition>),
     /// The version string that the node reports.
     Version {
         /// The exact version string that the node must report.
@@ -133,8 +133,8 @@ pub enum Condition {
     },
     /// A line that appears in a node's log.
     Log(LogPattern),
-    /// A metric, or a part of a response, that the engine polls on each node.
-    Value(ValueSource, Box<Predicate>),
+    /// A part of the response to a request that the engine sends to each node.
+    Response(Box<definition::query::Query>, Box<Predicate>),
     /// Restarts of the node's process that no step caused.
     Restarts(Bounds),
     /// The number of blocks that the node has abandoned in its deepest reorganization so far.
@@ -179,10 +179,9 @@ impl Condition {
             Self::Height(_)
             | Self::Progress { .. }
             | Self::Finality(_)
-            | Self::Lag(_)
-            | Self::Peers(_)
+            | Self::Series(_)
             | Self::Tx { .. }
-            | Self::Value(..) => true,
+            | Self::Response(..) => true,
             // These have their own rules for faults.
             Self::Halt { .. } | Self::Recovery { .. } | Self::Load { .. } => false,
             // These wait for an event, which may well be a consequence of the revert.
@@ -195,25 +194,11 @@ impl Condition {
     /// Returns the observer's query whose result the condition tests, if the observer records it only on request.
     #[must_use]
     pub const fn tested_query(&self) -> Option<Query> {
-        match self {
-            Self::Peers(_) => Some(Query::Peers),
-            Self::Validators { .. } => Some(Query::Validators),
-            Self::Height(_)
-            | Self::Progress { .. }
-            | Self::Finality(_)
-            | Self::Lag(_)
-            | Self::Tx { .. }
-            | Self::Value(..)
-            | Self::Halt { .. }
-            | Self::Recovery { .. }
-            | Self::Load { .. }
-            | Self::Log(_)
-            | Self::Evidence { .. }
-            | Self::Packet { .. }
-            | Self::Reorg(_)
-            | Self::Restarts(_)
-            | Self::Version { .. }
-            | Self::Balances => None,
+        match (self, self.builtin_series()) {
+            (Self::Validators { .. }, _) => Some(Query::Validators),
+            (_, Some(BuiltinSeries::Peers)) => Some(Query::Peers),
+            (_, Some(BuiltinSeries::Round)) => Some(Query::Round),
+            _ => None,
         }
     }
 }
@@ -313,6 +298,8 @@ crate::keywords! {
         MaxFinalityStall = "max-finality-stall",
         /// Liveness: no node is more than `max_lag` blocks behind the height that a quorum has reached.
         MaxLag = "max-lag",
+        /// Liveness: every validator without a fault signs blocks.
+        Participation = "participation",
         /// Liveness: a node's process exits, restarts or logs a fatal error only if a step causes it.
         Restarts = "restarts",
         /// Liveness: a node neither crashes nor exits with an error code after SIGTERM.

@@ -183,13 +183,17 @@ pub enum Action {
     Expect(Expect),
 }
 
-/// A step that sends transactions at a constant rate.
+/// A step that sends transactions at a constant rate, or at one that rises in stages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Load {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
     pub id: String,
-    /// Transactions per second.
+    /// Transactions per second; for a ramp, those of its last stage.
     pub rate: f64,
+    /// For a ramp, the rates of its stages, which share `duration` equally; otherwise empty. A ramp ends after the
+    /// first stage with which the chain does not keep up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ramp: Vec<f64>,
     /// How long transactions are sent; `None` for the whole run, from the first step until all other steps have
     /// finished.
     pub duration: Option<Ms>,
@@ -205,9 +209,52 @@ pub struct Load {
     pub nodes: Vec<NodeName>,
 }
 
+/// A period in which a load has a constant rate.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LoadStage {
+    /// The start of the period, counted from the start of the load.
+    pub from: Ms,
+    /// The end of the period.
+    pub to: Ms,
+    /// Transactions per second.
+    pub rate: f64,
+}
+
 impl Load {
     /// The ID of the load that lasts for the whole run. It cannot collide with a step ID.
     pub const WHOLE_RUN_ID: &str = "[load]";
+
+    /// Returns the periods with a constant rate, in order. A load without a ramp has one, which never ends.
+    #[must_use]
+    pub fn stages(&self) -> Vec<LoadStage> {
+        let Some(duration) = self.duration.filter(|_| !self.ramp.is_empty()) else {
+            let (from, to, rate) = (Ms(0), Ms(u64::MAX), self.rate);
+            return vec![LoadStage { from, to, rate }];
+        };
+        let length = Ms(duration.0 / self.ramp.len() as u64);
+        let stage = |(index, rate): (u64, &f64)| LoadStage {
+            from: length * index,
+            to: length * (index + 1),
+            rate: *rate,
+        };
+        (0..).zip(&self.ramp).map(stage).collect()
+    }
+
+    /// Returns the number of transactions that are due between two times after the load's start.
+    #[must_use]
+    pub fn count_due(&self, from: Ms, to: Ms) -> f64 {
+        let overlap = |stage: &LoadStage| stage.to.min(to).since(stage.from.max(from)).duration().as_secs_f64();
+        self.stages().iter().map(|stage| stage.rate * overlap(stage)).sum()
+    }
+
+    /// Describes the rate: `20 tx/s`, or `10 to 160 tx/s` for a ramp.
+    #[must_use]
+    pub fn describe_rate(&self) -> String {
+        match self.ramp.first() {
+            Some(first) => format!("{first} to {} tx/s", self.rate),
+            None => format!("{} tx/s", self.rate),
+        }
+    }
 
     /// Returns the load that trialnet sends to a chain that makes no empty blocks. No step runs it.
     #[must_use]
@@ -215,6 +262,7 @@ impl Load {
         Self {
             id: "[blocks]".to_owned(),
             rate: 0.0,
+            ramp: Vec::new(),
             duration: None,
             size: 0,
             call: None,

@@ -78,6 +78,11 @@ impl Latencies {
         Self(buckets.into_iter().collect())
     }
 
+    /// Returns each distinct latency with its number of transactions, in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = (Ms, u64)> {
+        self.0.iter().copied()
+    }
+
     /// Returns the number of transactions.
     #[must_use]
     pub fn count(&self) -> u64 {
@@ -184,7 +189,7 @@ impl fmt::Display for Limit {
 pub struct LoadPeriod {
     /// The ID of the load.
     pub load: String,
-    /// `total`, or `before`, `during` or `after` with the ID of a fault.
+    /// `total`, or `before`, `during` or `after` with the ID of a fault; for a ramp, `stage` with its number.
     pub name: String,
     /// The length of the period.
     pub duration_ms: u64,
@@ -200,6 +205,31 @@ pub struct LoadPeriod {
     pub latency_ms: Option<[u64; 3]>,
     /// What held the rate down; `None` if the chain kept up.
     pub limit: Option<Limit>,
+}
+
+/// The result of a load whose rate rises in stages. [`LoadPeriod`]s describe its stages.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RampReport {
+    /// The ID of the load.
+    pub load: String,
+    /// The offered transactions per second of the last stage with which the chain kept up; `None` if there is none.
+    pub sustained: Option<f64>,
+    /// What held the next stage down; `None` if the ramp ended before it found a limit.
+    pub limit: Option<Limit>,
+}
+
+/// Writes the result like `highest sustained rate 50 tx/s; limit: chain (blocks)`.
+impl fmt::Display for RampReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.sustained {
+            Some(rate) => write!(f, "highest sustained rate {rate} tx/s"),
+            None => f.write_str("no rate was sustained"),
+        }?;
+        match self.limit {
+            Some(limit) => write!(f, "; limit: {limit}"),
+            None => f.write_str("; no limit was reached"),
+        }
+    }
 }
 
 /// Formats a rate, with a decimal only if it is low.

@@ -166,3 +166,23 @@ impl fmt::Display for KubeNodeEvidence {
         write!(f, "{} {state}", self.name)
     }
 }
+
+/// The resources that some running processes use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessUsage {
+    /// The CPU usage since the previous measurement, in thousandths of a core; `None` at the first measurement.
+    pub millicores: Option<u64>,
+    /// The resident memory, in bytes.
+    pub memory: u64,
+}
+
+impl std::ops::Add for ProcessUsage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            millicores: self.millicores.zip(other.millicores).map(|(own, other)| own + other),
+            memory: self.memory + other.memory,
+        }
+    }
+}

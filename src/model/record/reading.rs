@@ -1,4 +1,4 @@
-//! The values that `expect.metric` and `expect.rpc` read from the nodes, and the tests that the judge applies to them.
+//! The values that expectations read from the nodes, and the tests that the judge applies to them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,25 +8,11 @@ use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::definition::query::Query;
 use crate::number::{Number, would_round};
 use crate::record::RpcFailure;
-use crate::{Action, Condition, Plan};
 
 /// The most series of one node over which an increase is computed.
 pub const MAX_SERIES: usize = 10_000;
-
-/// Where an expectation reads a node's value.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ValueSource {
-    /// The current value of a Prometheus metric.
-    Metric(MetricSelector),
-    /// The increase of a Prometheus metric since its first reading in the step.
-    Increase(MetricSelector),
-    /// A part of the response to a request.
-    Response(Box<Query>),
-}
 
 /// The Prometheus series that have a name and some labels. The value of a selector is the sum of its series.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -147,16 +133,6 @@ impl fmt::Display for MetricSelector {
     }
 }
 
-impl fmt::Display for ValueSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Metric(selector) => write!(f, "metric {selector}"),
-            Self::Increase(selector) => write!(f, "increase of {selector}"),
-            Self::Response(query) => f.write_str(format!("{}#{}", query.request, query.pointer).trim_end_matches('#')),
-        }
-    }
-}
-
 impl Reading {
     /// Returns the reading for a counter with more than [`MAX_SERIES`] series.
     #[must_use]
@@ -247,21 +223,6 @@ impl Increase {
             Reading::NoSeries(reason) => Reading::Missing(reason.clone()),
             _ => Reading::Value(Number::sum(self.series.values().map(|series| series.increase.clone()))),
         }
-    }
-}
-
-impl Plan {
-    /// Returns the distinct metrics that the plan's expectations read, in the order of their steps.
-    #[must_use]
-    pub fn metrics(&self) -> Vec<&MetricSelector> {
-        let metrics = self.steps.iter().filter_map(|step| match &step.action {
-            Action::Expect(expect) => match &expect.condition {
-                Condition::Value(ValueSource::Metric(metric) | ValueSource::Increase(metric), _) => Some(metric),
-                _ => None,
-            },
-            _ => None,
-        });
-        metrics.unique().collect()
     }
 }
 

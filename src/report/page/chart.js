@@ -1,6 +1,7 @@
 // ---- chart
 
-const view = { from: 0, to: 1, all: true, lag: false, chosen: new Set() };
+// `from` and `to` are the visible times. `selection` is the interval of the logs; without one, it is the visible one.
+const view = { from: 0, to: 1, all: true, chosen: new Set(), selection: null };
 let chart, drawing, tip, width = 900, scale, plot;
 
 const defaultRange = () => data.ready ? [Math.max(runRange[0], -Math.max(1000, runRange[1] * 0.03)), Math.max(runRange[1], 1000)] : runRange;
@@ -24,12 +25,12 @@ function ticks(from, to, space, timed) {
 function figure() {
   drawing = s("svg", { role: "group", "aria-label": "Heights, faults, steps and findings over time" });
   tip = h("div", { class: "tip", "aria-hidden": "true" });
-  chart = h("div", { class: "chart", tabindex: 0, role: "application", "aria-label": "Timeline. Arrow keys pan, plus and minus zoom, 0 resets the zoom. Shift and the arrow keys move a cursor that reads the heights." }, drawing, tip);
-  const lagging = h("button", { type: "button", "aria-pressed": "false", onclick: () => { view.lag = !view.lag; lagging.setAttribute("aria-pressed", view.lag); draw(); } }, "Show lag");
+  chart = h("div", { class: "chart", tabindex: 0, role: "application", "aria-label": "Timeline. Arrow keys pan, plus and minus zoom, 0 shows the whole run. Shift and the arrow keys move a cursor that reads the heights." }, drawing, tip);
   const tools = h("div", { class: "tools" },
+    h("button", { type: "button", id: "zoom-to-selection", onclick: () => show(...view.selection) }, "Zoom to selection"),
     h("button", { type: "button", onclick: () => zoom(0.5) }, "Zoom in"),
     h("button", { type: "button", onclick: () => zoom(2) }, "Zoom out"),
-    h("button", { type: "button", onclick: reset }, "Reset zoom"), lagging);
+    h("button", { type: "button", onclick: reset }, "Whole run"));
   chart.addEventListener("keydown", (event) => {
     const step = (view.to - view.from) / 8;
     const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
@@ -46,7 +47,7 @@ function figure() {
     if (dragStart === null) return;
     const [from, to] = [dragStart, pointerTime(event)].sort((a, b) => a - b);
     dragStart = null;
-    if (scale && (to - from) > (view.to - view.from) * 0.015) show(from, to);
+    if (scale && (to - from) > (view.to - view.from) * 0.005) select([from, to]);
   });
   chart.addEventListener("dblclick", reset);
   const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, eachNetwork(() => data.nodes.map((node, at) => {
@@ -61,8 +62,8 @@ function figure() {
   new ResizeObserver(() => { const now = chart.clientWidth; if (now && now !== width) { width = now; draw(); } }).observe(chart);
   window.addEventListener("beforeprint", () => { document.querySelectorAll("details").forEach((element) => { element.open = true; }); draw(); });
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => draw());
-  return section("time", "Timeline", chart, tools, legend,
-    h("p", { class: "keys" }, "Each curve is a node's height; a gap means that the node was not observed. ", report.finality && "A dashed curve is a node's finalized height. A cross marks a reorg, and the line below it spans the replaced blocks. ", "A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. Drag to zoom in and double-click to reset. Shift and the arrow keys move a cursor that reads the heights."));
+  return section("time", "Timeline", chart, tools, legend, h("div", { id: "part-lanes" }),
+    h("details", { class: "keys" }, h("summary", {}, "Drag to select an interval of the logs. More about this chart"), "Each curve is a node's height; a gap means that the node was not observed. ", report.finality && "A dashed curve is a node's finalized height. A cross marks a reorg, and the line below it spans the replaced blocks. ", "A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. A lane of a series has the colors of the nodes. Double-click to see the whole run. Shift and the arrow keys move a cursor that reads the heights."));
 }
 
 const pointerTime = (event) => {
@@ -78,6 +79,13 @@ function show(from, to) {
   if (view.to - view.from < min) view.to = view.from + min;
   view.all = false;
   draw();
+  if (!view.selection) updateLogs();
+}
+// Selects the interval whose logs are shown; `null` for the visible one.
+function select(interval) {
+  view.selection = interval;
+  draw();
+  updateLogs();
 }
 function zoom(by) {
   const middle = (view.from + view.to) / 2, half = (view.to - view.from) / 2 * by;
@@ -90,12 +98,18 @@ function pan(by) {
 }
 function reset() {
   view.all = true;
-  draw();
+  select(null);
 }
-function zoomTo(time) {
-  const half = Math.max(3000, (runRange[1] - runRange[0]) * 0.05);
-  show(time - half, time + half);
-  chart.scrollIntoView({ block: "center" });
+// Selects an interval, and zooms in if it would be too narrow.
+function selectAndZoom([from, to]) {
+  const margin = Math.max(1.5 * (to - from), 2000);
+  view.all = true;
+  if (to - from < 0.1 * (runRange[1] - runRange[0]) || from < defaultRange()[0]) show(from - margin, to + margin);
+  select([from, to]);
+}
+function showInterval(interval) {
+  selectAndZoom(interval);
+  chart.scrollIntoView({ block: "start" });
   chart.focus({ preventScroll: true });
 }
 
@@ -113,15 +127,18 @@ function moveCursor(by) {
 }
 function hideCursor() {
   tip.style.display = "none";
-  drawing.querySelectorAll(".cross,.select").forEach((element) => element.remove());
+  drawing.querySelectorAll(".cursor").forEach((element) => element.remove());
+}
+function drawCursor(time) {
+  drawing.querySelectorAll(".cursor").forEach((element) => element.remove());
+  if (time >= view.from && time <= view.to) drawing.append(s("line", { class: "cross cursor", x1: scale(time), x2: scale(time), y1: plot.top, y2: plot.bottom }));
 }
 function inspect(time, dragStart) {
-  drawing.querySelectorAll(".cross,.select").forEach((element) => element.remove());
   const x = scale(time);
-  drawing.append(s("line", { class: "cross", x1: x, x2: x, y1: plot.top, y2: plot.bottom }));
+  drawCursor(time);
   if (dragStart !== null) {
     const [a, b] = [scale(dragStart), x].sort((one, other) => one - other);
-    drawing.append(s("rect", { class: "select", x: a, width: b - a, y: plot.top, height: plot.bottom - plot.top }));
+    drawing.append(s("rect", { class: "select cursor", x: a, width: b - a, y: plot.top, height: plot.bottom - plot.top }));
   }
   const lines = [h("b", {}, formatTime(time, (view.to - view.from) / 40)), ...eachNetwork(() => describeMoment(time)).flat()];
   tip.replaceChildren(...lines.map((line) => h("div", {}, line)));
@@ -139,10 +156,7 @@ function describeMoment(time) {
   else lines.push(`${heights.length} of ${observed.length} nodes: ${heights[0] ?? "–"} to ${heights[heights.length - 1] ?? "–"}`);
   const finalized = data.nodes.map((node) => heightAt({ heights: node.finalized ?? [] }, time)).filter((height) => height !== null);
   if (finalized.length) lines.push(`finalized: ${[...new Set([Math.min(...finalized), Math.max(...finalized)])].join(" to ")}`);
-  for (const [name, nodes] of data.metrics) {
-    const values = Object.values(nodes).map((points) => points.findLast(([at]) => at <= time)?.[1] ?? null).filter((value) => value !== null);
-    if (values.length) lines.push(`${name}: ${[...new Set([Math.min(...values), Math.max(...values)])].map(formatMetric).join(" to ")}`);
-  }
+  lines.push(...shownLanes().map((one) => describeLane(one, time)));
   for (const fault of faults) if (time >= fault.planned_ms && time <= (fault.revert_verified_ms ?? faultEnd(fault))) lines.push(`${fault.id}: ${describeFault(fault)}`);
   return lines.filter(Boolean);
 }
@@ -184,6 +198,11 @@ function draw() {
     parts.unshift(s("line", { class: "axis", x1: scale(time), x2: scale(time), y1: top, y2: y, opacity: 0.35 }));
     parts.push(s("text", { x: Math.min(scale(time), right - 16), y: y + 14, "text-anchor": "middle" }, formatTime(time, axis.step)));
   }
+  if (view.selection && view.selection[1] > view.from && view.selection[0] < view.to) {
+    const [a, b] = view.selection.map((time) => Math.min(right, Math.max(left, scale(time))));
+    parts.unshift(s("rect", { class: "selection", x: a, width: Math.max(1, b - a), y: 2, height: y - 2 }));
+  }
+  document.getElementById("zoom-to-selection").disabled = !view.selection;
   y += 22;
   drawing.setAttribute("viewBox", `0 0 ${width} ${y}`);
   drawing.setAttribute("height", y);
@@ -223,15 +242,14 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   }
 
   // Heights.
-  const top = row(0, 0), tall = networkName ? 150 : named ? 260 : 220, bottom = top + tall;
+  const top = row(0, 0), tall = networkName ? 120 : 150, bottom = top + tall;
   y = bottom + 10;
-  const lag = (time, height) => Math.max(0, (valueAt(highest, time) ?? height) - height);
   const visible = (piece) => {
     const points = [];
     let before = null;
     for (let i = 0; i < piece.length; i += 2) {
       const height = piece[i + 1] || floor;
-      const point = [piece[i], view.lag ? lag(piece[i], height) : height];
+      const point = [piece[i], height];
       if (point[0] < view.from) { before = [view.from, point[1]]; continue; }
       if (before) { points.push(before); before = null; }
       if (point[0] > view.to) { if (points.length) points.push([view.to, points[points.length - 1][1]]); break; }
@@ -241,18 +259,17 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     return points;
   };
   const curves = data.nodes.map((node) => node.heights.map(visible));
-  const finalized = data.nodes.map((node) => view.lag ? [] : (node.finalized ?? []).map(visible));
+  const finalized = data.nodes.map((node) => (node.finalized ?? []).map(visible));
   let low = Infinity, high = -Infinity;
   for (const curve of [...curves, ...finalized]) for (const piece of curve) for (const [, value] of piece) { low = Math.min(low, value); high = Math.max(high, value); }
   if (low === Infinity) { low = 0; high = 1; }
-  if (view.lag) low = 0;
   if (high - low < 4) high = low + 4;
   const up = (value) => bottom - 4 - (value - low) / (high - low) * (tall - 12);
   for (const value of ticks(low, high, tall / 45).list) {
     parts.push(s("line", { class: "axis", x1: left, x2: right, y1: up(value), y2: up(value), opacity: 0.5 }));
     parts.push(s("text", { x: left - 5, y: up(value) + 4, "text-anchor": "end" }, String(value)));
   }
-  if (named) parts.push(s("text", { class: "name", x: 8, y: top + 10 }, view.lag ? "blocks behind" : "height"));
+  if (named) parts.push(s("text", { class: "name", x: 8, y: top + 10 }, "height"));
   for (const fault of faults) {
     if (!inside(onset(fault), faultEnd(fault))) continue;
     const [a, b] = clip(onset(fault), faultEnd(fault));
@@ -280,14 +297,14 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
       const path = piece.map(([time, value], i) => i ? `H${round(scale(time), 1)}V${round(up(value), 1)}` : `M${round(scale(time), 1)} ${round(up(value), 1)}`).join("");
       parts.push(s("path", { class: `curve ${state}${curve.includes(piece) ? "" : " finalized"}`, d: piece.length === 1 ? `${path}h2` : path, stroke: color(at) }));
     }
-    for (const [time, height, depth, merged] of view.lag ? [] : data.nodes[at].reorgs ?? []) {
+    for (const [time, height, depth, merged] of data.nodes[at].reorgs ?? []) {
       if (!inside(time, time)) continue;
       const caption = `reorg on ${data.nodes[at].name} at ${formatTime(time)}: ${count(depth, "block")} replaced from height ${height}${merged > 1 ? `; the deepest of ${merged}` : ""}`;
       const [from, to] = [height - 1, height - 1 + depth].map((value) => round(up(Math.min(high, Math.max(low, value))), 1));
       lanes.push(s("path", { class: `curve reorg ${state}`, d: `M${round(scale(time), 1)} ${from}V${to}m-4 -4l8 8m0 -8l-8 8`, stroke: color(at), tabindex: 0, role: "img", "aria-label": caption }, title(caption)));
     }
   });
-  if (!view.lag && data.quorum.length) {
+  if (data.quorum.length) {
     const path = observedIntervals(data.quorum[0], data.teardown ?? data.end).map(([from, to]) => {
       const start = Math.max(from, view.from), stop = Math.min(to, view.to);
       const first = valueAt(data.quorum, start);
@@ -304,7 +321,7 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   // Label the longest stall with its duration.
   const stall = data.longest_stall;
   const usual = quantile(intervals(() => true), 0.5) ?? 0;
-  if (!view.lag && stall && stall[1] > Math.max(900, 4 * usual) && inside(stall[0], stall[0] + stall[1])) {
+  if (stall && stall[1] > Math.max(900, 4 * usual) && inside(stall[0], stall[0] + stall[1])) {
     const [a, b] = clip(stall[0], stall[0] + stall[1]);
     // The area below the curve is empty, so the label goes there.
     const level = Math.min(bottom - 20, up(valueAt(data.quorum, stall[0]) ?? low) + 12);
@@ -315,8 +332,11 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   parts.push(s("line", { class: "axis", x1: left, x2: right, y1: bottom, y2: bottom }));
   // Mark findings that have a height at that height.
   for (const finding of report.findings.slice(0, 50)) {
-    if (view.lag || finding.height === null || finding.height < low || finding.height > high || !inside(finding.since_ms, finding.since_ms)) continue;
-    parts.push(s("circle", { class: `ring ${severity(finding.class) === "warn" ? "warn" : ""}`, cx: scale(finding.since_ms), cy: up(finding.height), r: 7 }, title(`${finding.code} ${findingLocation(finding)}`)));
+    if (finding.height === null || finding.height < low || finding.height > high) continue;
+    // A finding about a period, such as a missed deadline, has the height at its end.
+    const reached = data.quorum.find((_, at) => at % 2 === 0 && data.quorum[at + 1] >= finding.height);
+    const time = finding.step === undefined ? finding.since_ms : Math.max(finding.since_ms, reached ?? -Infinity);
+    if (inside(time, time)) parts.push(s("circle", { class: `ring ${severity(finding.class) === "warn" ? "warn" : ""}`, cx: scale(time), cy: up(finding.height), r: 7 }, title(`${finding.code} ${findingLocation(finding)}`)));
   }
 
   // Faults: one lane each, or shared lanes if there are many.
@@ -335,17 +355,16 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     y = first + (Math.max(...rows) + 1) * pitch + 6;
   }
 
-  // The metrics that the scenario names, each with its own scale.
-  for (const [name, nodes] of data.metrics) {
-    const at = y + 18, height = 64;
+  // Series, each with its own scale.
+  for (const series of shownLanes()) {
+    const at = y + 14, height = 56;
     y = at + height + 10;
-    parts.push(s("text", { class: "name", x: left, y: at - 5 }, truncate(name, right - left), title(name)));
     for (const fault of faults) {
       if (!inside(onset(fault), faultEnd(fault))) continue;
       const [a, b] = clip(onset(fault), faultEnd(fault));
       parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: at, height }));
     }
-    parts.push(metricCurves(name, nodes, { left, right, top: at, height }));
+    parts.push(drawLane(series, { named, left, right, top: at, height }));
   }
 
   // Distribution of versions and of voting power over time.
@@ -394,32 +413,9 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   return { top, bottom: y };
 }
 
-const formatMetric = (value) => Math.abs(value) >= 1e15 || !Number.isInteger(value) ? String(Number(value.toPrecision(4))) : String(value);
-// Draws a metric's curve for each node. A failed scrape or a missing metric is a gap, never zero.
-function metricCurves(name, nodes, { left, right, top, height }) {
-  const group = s("g", { role: "img", "aria-label": `metric ${name}`, "data-metric": name });
-  const curves = Object.entries(nodes).map(([node, points]) => [node, points.filter(([time]) => time >= view.from && time <= view.to)]);
-  let low = Infinity, high = -Infinity;
-  for (const [, points] of curves) for (const [, value] of points) if (value !== null) { low = Math.min(low, value); high = Math.max(high, value); }
-  if (low === Infinity) return populate(group, {}, [s("text", { x: (left + right) / 2, y: top + height / 2, "text-anchor": "middle" }, "no values")]);
-  const up = (value) => round(top + height - 4 - (high > low ? (value - low) / (high - low) : 0.5) * (height - 8), 1);
-  for (const value of new Set([low, high])) {
-    group.append(s("line", { class: "axis", x1: left, x2: right, y1: up(value), y2: up(value), opacity: 0.5 }), s("text", { x: left - 5, y: up(value) + 4, "text-anchor": "end" }, formatMetric(value)));
-  }
-  for (const [node, points] of curves) {
-    const at = data.nodes.findIndex((one) => one.name === node);
-    const state = view.chosen.size ? (view.chosen.has(at) ? "chosen" : "dim") : "";
-    const path = points.map(([time, value], i) => {
-      const x = round(scale(time), 1);
-      return value === null ? "" : (points[i - 1]?.[1] ?? null) === null ? `M${x} ${up(value)}h1` : `H${x}V${up(value)}`;
-    }).join("");
-    if (path) group.append(s("path", { class: `curve ${state}`, d: path, stroke: color(at < 0 ? data.nodes.length : at) }, title(node)));
-  }
-  return group;
-}
-
 function focusFinding(id) {
   const card = document.getElementById(id);
+  card?.closest("details")?.setAttribute("open", "");
   card?.scrollIntoView({ block: "center" });
   card?.focus({ preventScroll: true });
 }

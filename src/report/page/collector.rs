@@ -2,20 +2,21 @@
 //! at any time during or after the run.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde::Serialize;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Phase, Record, TimedRecord, UpgradeState};
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Role, Targets, codes};
+use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Targets, codes};
 
-use super::metrics::{NodeCurves, add_scrape, name_curves};
-use super::series::{GAP, MAX_TIME, flatten_curve, ms, push_change, safe_integer, shifted};
+use super::lanes::{Curves, Lane};
+use super::log_data::LogData;
+use super::series::{GAP, flatten_curve, ms, push_change, safe_integer, shifted};
 use super::track::{NodeData, Track};
 use crate::describe;
-use crate::logs::{self, Excerpt};
+use crate::logs::LogIndex;
+use crate::logs::notable::Cause;
 use crate::run_dir::RunDirError;
 use crate::state::RunState;
 use crate::status::phase_name;
@@ -31,14 +32,6 @@ const MAX_SEGMENTS: usize = 20_000;
 /// Interval in milliseconds at which the report collector checks whether enough nodes respond to know the chain's
 /// height.
 const STALL_CHECK_INTERVAL: i64 = 500;
-/// Maximum number of findings with log excerpts.
-const MAX_EXCERPTS: usize = 20;
-/// Lines per log file in the excerpt for a finding about one node.
-const NODE_LOG_LINES: usize = 14;
-/// Lines per log file in the excerpt for a finding about the whole network.
-const NETWORK_LOG_LINES: usize = 5;
-/// Number of nodes whose logs are excerpted for a finding about the whole network.
-const NETWORK_LOG_NODES: usize = 4;
 /// The code of the finding that says that a run did not finish. Every run in progress has this finding.
 const INCOMPLETE_CODE: FindingCode = FindingCode::RunIncomplete;
 
@@ -79,10 +72,7 @@ pub(crate) struct PageData {
     restart_faults: Vec<String>,
     /// The title of each finding code.
     titles: BTreeMap<String, &'static str>,
-    /// Excerpts from the nodes' logs for each finding, keyed by the finding's index in `report`.
-    excerpts: BTreeMap<usize, Vec<Excerpt>>,
-    /// Logs are read for at most this many of the first findings; 0 while the run is in progress.
-    excerpted: usize,
+    logs: LogData,
     nodes: Vec<NodeData>,
     /// The height that a quorum of validators has reached, as `[time, height, time, height, …]`.
     quorum: Vec<i64>,
@@ -99,8 +89,7 @@ pub(crate) struct PageData {
     load: Vec<LoadPoint>,
     /// How far behind schedule trialnet's polls of the nodes were, as `[time, delay in milliseconds, time, …]`.
     poll_delays: Vec<i64>,
-    /// The metrics that the scenario names, each with a curve per node.
-    metrics: Vec<(String, NodeCurves)>,
+    lanes: Vec<Lane>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -135,7 +124,7 @@ pub(crate) struct Timeline {
     validators_height: Option<u64>,
     load: Vec<LoadPoint>,
     poll_delays: Vec<(i64, i64)>,
-    metrics: Vec<NodeCurves>,
+    curves: Curves,
 }
 
 /// One observed increase of the height that a quorum of validators has reached. It can span several blocks.
@@ -187,6 +176,7 @@ impl Collector {
         self.state.apply_record(timed);
         let (width, max_len) = (self.bucket_width(), self.max_segments());
         let timeline = &mut self.timeline;
+        timeline.curves.add(self.judge.view(), max_len);
         match record {
             Record::Load { id, counts } => timeline.load.push(LoadPoint {
                 id: id.clone(),
@@ -196,7 +186,6 @@ impl Collector {
                 refused: counts.refused,
             }),
             Record::PollDelay { by, .. } => timeline.poll_delays.push((at, ms(*by))),
-            Record::Metrics { node, values } => add_scrape(&mut timeline.metrics, node, at, values, max_len),
             Record::Sample(sample) => self.update(&sample.node, |track| track.add_sample(sample, width, max_len)),
             Record::RpcFailure { node, sent, cause, .. } => {
                 self.update(node, |track| track.add_failure(ms(*sent), *cause, max_len));
@@ -321,20 +310,6 @@ impl Collector {
         (MAX_SEGMENTS / self.tracks.len().max(1)).clamp(50, 2000)
     }
 
-    /// Returns the lines that `node` logged around `wall` (Unix time in milliseconds). Without a `node`, uses the logs
-    /// of the validators with the lowest heights.
-    fn logs(&self, run_dir: &Path, node: Option<&str>, wall: i64) -> Vec<Excerpt> {
-        if let Some(node) = node {
-            return logs::around(run_dir, node, wall, NODE_LOG_LINES);
-        }
-        let mut nodes: Vec<&Node> = self.state.plan.network.nodes.iter().collect();
-        nodes.sort_by_key(|node| (node.role != Role::Validator, self.judge.view().height(&node.name)));
-        let nodes = nodes.into_iter().take(NETWORK_LOG_NODES);
-        nodes
-            .flat_map(|node| logs::around(run_dir, &node.name, wall, NETWORK_LOG_LINES))
-            .collect()
-    }
-
     /// Returns the verdict and findings so far, with each step's display title. Omits the `run/incomplete` finding
     /// while the run is in progress.
     fn report(&self, progress: RunProgress) -> Report {
@@ -352,8 +327,8 @@ impl Collector {
         report
     }
 
-    /// Returns the data for the HTML report. Once the run has ended, the data includes log excerpts from `run_dir`.
-    pub(crate) fn data(&self, run_dir: &Path, progress: RunProgress) -> PageData {
+    /// Returns the data for the HTML report. It includes at most `log_bytes` of the logs.
+    pub(crate) fn data(&self, logs: &LogIndex, log_bytes: u64, progress: RunProgress) -> PageData {
         let (plan, timeline, report) = (&self.state.plan, &self.timeline, self.report(progress));
         let (zero, width) = (self.ready().unwrap_or(0), self.bucket_width());
         let has_started = |id: &str| report.faults.iter().any(|one| one.id == id && one.planned_ms.is_some());
@@ -364,11 +339,8 @@ impl Collector {
         let restarts = plan.every_fault().filter(|fault| fault.impact().restarts);
         let origin = &self.state.origin;
         let wall = ms(Ms(origin.wall)) + zero;
-        let excerpted = if progress == RunProgress::Live { 0 } else { MAX_EXCERPTS };
-        let excerpts = report.findings.iter().take(excerpted).map(|finding| {
-            let moment = wall + finding.since_ms.clamp(-MAX_TIME, MAX_TIME);
-            self.logs(run_dir, finding.node.as_deref(), moment)
-        });
+        // While the run is in progress, the page follows the end of the logs.
+        let cause = Cause::of(&report, plan, wall).filter(|_| progress != RunProgress::Live);
         let titles =
             (report.findings.iter()).filter_map(|one| Some((one.code.to_string(), codes::find(one.code.as_str())?.1)));
         let block_stride = timeline.quorum.len().div_ceil(MAX_BLOCKS).next_power_of_two();
@@ -399,8 +371,7 @@ impl Collector {
             upgrade_faults: plan.upgrade_faults().map(|fault| fault.id.clone()).collect(),
             restart_faults: restarts.map(|fault| fault.id.clone()).collect(),
             titles: titles.collect(),
-            excerpts: excerpts.enumerate().filter(|(_, logs)| !logs.is_empty()).collect(),
-            excerpted,
+            logs: LogData::read(logs, cause.as_ref(), wall, log_bytes),
             report,
             nodes: plan.network.nodes.iter().map(node_data).collect(),
             quorum: flatten_curve(&timeline.quorum, width, zero),
@@ -412,7 +383,7 @@ impl Collector {
             block_stride,
             validators: shifted(&timeline.validators, zero),
             load,
-            metrics: name_curves(&timeline.metrics, plan, zero),
+            lanes: timeline.curves.lanes(self.judge.view(), plan, zero),
             poll_delays: (timeline.poll_delays.iter())
                 .flat_map(|(at, by)| [at - zero, *by])
                 .collect(),
@@ -472,27 +443,5 @@ mod tests {
         // A trailing gap is not a stall either.
         collector.feed(&sample::at(20_000, Record::Phase(Phase::TearingDown)));
         assert_eq!(collector.longest_stall().map(|(_, time)| time), Some(200));
-    }
-
-    #[test]
-    fn network_finding_shows_logs_of_lagging_validators() {
-        let run_dir = tempfile::tempdir().unwrap();
-        let logs = run_dir.path().join("logs");
-        std::fs::create_dir(&logs).unwrap();
-        for node in sample::names("validator", 4).iter().chain([&"full-0".to_owned()]) {
-            std::fs::write(logs.join(format!("{node}.devnode.log")), "a line\n".repeat(20)).unwrap();
-        }
-        let mut collector = running_network();
-        collector.feed(&sample::at(3_300, sample::status("validator-2", 3_200, 16)));
-        let files = |node| -> Vec<(String, usize)> {
-            let logs = collector.logs(run_dir.path(), node, 0);
-            logs.into_iter().map(|log| (log.file, log.lines.len())).collect()
-        };
-        let order = [0, 1, 3, 2].map(|at| (format!("logs/validator-{at}.devnode.log"), NETWORK_LOG_LINES));
-        assert_eq!(files(None), order);
-        assert_eq!(
-            files(Some("full-0")),
-            [("logs/full-0.devnode.log".to_owned(), NODE_LOG_LINES)]
-        );
     }
 }

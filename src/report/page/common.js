@@ -8,7 +8,7 @@ const MAX_HISTOGRAMS = 30;
 // `page` is the data of the whole scenario, and `networks` holds the state of each of its networks.
 let page, networks, runRange;
 // The selected network; see `eachNetwork`. `networkName` is set only while one of several networks is being rendered.
-let data, report, faults, injectedFaults, highest, networkIndex, networkName;
+let data, report, faults, injectedFaults, networkIndex, networkName;
 
 // ---- DOM helpers
 
@@ -41,15 +41,24 @@ function formatDuration(ms) {
 }
 function formatTime(ms, step) {
   if (ms === null || ms === undefined) return "–";
-  const digits = step && step < 1000 ? (step < 100 ? 2 : 1) : step ? 0 : 1;
+  const digits = step && step < 1000 ? (step < 10 ? 3 : step < 100 ? 2 : 1) : step ? 0 : 1;
   const size = Math.abs(ms);
   const sign = ms < 0 ? "−" : "";
   if (size < 100000) return `${sign}${(size / 1000).toFixed(digits)} s`;
   const minutes = Math.floor(size / 60000);
   return `${sign}${minutes}:${((size % 60000) / 1000).toFixed(digits).padStart(digits ? 3 + digits : 2, "0")}`;
 }
+const formatNumber = (number) => number.toLocaleString("en-US");
+// Formats a value of a series with three significant digits, as the terminal does.
+function formatValue(value, unit) {
+  const short = (number) => String(Math.abs(number) >= 100 && Math.abs(number) < 1e15 ? Math.round(number) : Number(number.toPrecision(3)));
+  if (unit === "seconds") return Math.abs(value) < 1 ? `${short(value * 1000)} ms` : `${short(value)} s`;
+  if (unit !== "bytes") return unit === "count" ? short(value) : `${short(value)} ${unit}`;
+  const exponent = Math.min(4, Math.max(0, Math.floor(Math.log2(Math.abs(value)) / 10)));
+  return `${short(value / 1024 ** exponent)} ${["B", "KiB", "MiB", "GiB", "TiB"][exponent]}`;
+}
 const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+const count = (number, noun) => `${formatNumber(number)} ${noun}${number === 1 ? "" : "s"}`;
 const spaced = (text) => text.replaceAll("-", " ");
 function formatNames(list) {
   return list.length > 6 ? `${list.slice(0, 5).join(", ")} and ${list.length - 5} more` : list.join(", ");
@@ -101,42 +110,38 @@ const chosenNodes = [];
 // Sets the page data, initially and after each update.
 function setData(next) {
   page = next;
-  networks = (page.networks ?? [page]).map(deriveState);
+  networks = page.networks.map(deriveState);
   const start = Math.min(...networks.map((one) => one.data.start));
   runRange = [start, Math.max(start + 1, ...networks.map((one) => one.data.end))];
   selectNetwork(0, null);
 }
 function selectNetwork(index, name) {
-  ({ data, report, faults, injectedFaults, highest, floor } = networks[index]);
+  ({ data, report, faults, injectedFaults, floor } = networks[index]);
   [networkIndex, networkName, view.chosen] = [index, name, chosenNodes[index] ??= new Set()];
 }
 // Selects each network in turn, and returns the results of calling `render`.
 function eachNetwork(render) {
   const results = networks.map((one, index) => {
-    selectNetwork(index, page.networks ? one.data.network_name : null);
+    selectNetwork(index, one.data.network_name ?? null);
     return render();
   });
   selectNetwork(0, null);
   return results;
 }
+// Whether the scenario has `[networks]`.
+const isCombined = () => page.networks[0].network_name !== undefined;
 // Renders a part of the page once for each network.
-const perNetwork = (render) => page.networks ? h("div", {}, eachNetwork(render)) : render();
+const perNetwork = (render) => isCombined() ? h("div", {}, eachNetwork(render)) : render();
 function deriveState(next) {
   data = next;
   report = data.report;
   faults = report.faults.filter((fault) => fault.planned_ms !== null);
   // Upgrade batches have their own table.
   injectedFaults = faults.filter((fault) => !data.upgrade_faults.includes(fault.id));
-  // The maximum height across all nodes, over time.
-  const points = [];
-  for (const node of data.nodes) for (const piece of node.heights)
-    for (let i = 0; i < piece.length; i += 2) points.push([piece[i], piece[i + 1]]);
-  points.sort((a, b) => a[0] - b[0]);
   // Nodes report 0 before their first block, whatever the chain's initial height is.
-  floor = points.reduce((min, [, height]) => height > 0 ? Math.min(min, height) : min, Infinity);
-  floor = floor === Infinity ? 0 : floor - 1;
-  highest = [];
-  let max = -1;
-  for (const [time, height] of points) if (height > max) { max = height; highest.push(time, height); }
-  return { data, report, faults, injectedFaults, highest, floor };
+  let lowest = Infinity;
+  for (const node of data.nodes) for (const piece of node.heights)
+    for (let i = 1; i < piece.length; i += 2) if (piece[i] > 0) lowest = Math.min(lowest, piece[i]);
+  floor = lowest === Infinity ? 0 : lowest - 1;
+  return { data, report, faults, injectedFaults, floor };
 }

@@ -45,19 +45,29 @@ function bands() {
   nodeChart.replaceChildren(...parts);
 }
 function nodeTable() {
-  const powered = data.nodes.some((node) => node.powers.length);
-  const rows = data.nodes.map((node) => {
-    const versions = node.versions.map(([, version]) => version);
-    const reached = Math.max(0, ...node.heights.map((piece) => piece[piece.length - 1]));
-    return [
-      qualified(node.name), `${node.role}`, versions.length ? [...new Set(versions)].join(" → ") : node.version, String(reached || "–"),
-      powered ? node.powers.map(([, power]) => power).join(" → ") || "–" : null,
-      node.peers ? `${node.peers[0]} (${node.peers[1]} to ${node.peers[2]})` : "–",
-      node.latency ? `${node.latency[0]} / ${node.latency[1]} / ${node.latency[2]}` : "–", String(node.restarts), String(node.responses),
-    ].filter((cell) => cell !== null);
-  });
-  const heads = ["node", "role", "reported version", "height", powered ? "power" : null, "peers (min to max)", "RPC ms (median / p99 / max)", "restarts", "responses"].filter((cell) => cell !== null);
-  return table(heads, rows, [3, 5, 6, 7, 8].filter((at) => at < heads.length));
+  const statistic = (node, name, of) => {
+    const series = report.series?.find((one) => one.name === name && one.node === node.name), value = series?.statistics[of];
+    return value === undefined ? null : formatValue(value, series.unit);
+  };
+  const change = (node, name) => [...new Set([statistic(node, name, "first"), statistic(node, name, "last")])].join(" → ");
+  const blocks = formatNumber(report.participation_blocks ?? 0);
+  const columns = [
+    ["node", (node) => qualified(node.name)],
+    ["role", (node) => node.role],
+    ["reported version", (node) => [...new Set(node.versions.map(([, version]) => version))].join(" → ") || node.version],
+    ["height", (node) => Math.max(0, ...node.heights.map((piece) => piece[piece.length - 1]))],
+    ["power", (node) => node.powers.map(([, power]) => power).join(" → ")],
+    [`proposed of ${blocks}`, (node) => statistic(node, "proposed", "last")],
+    [`signed of ${blocks}`, (node) => statistic(node, "signed", "last")],
+    ["mean CPU", (node) => statistic(node, "cpu", "mean")],
+    ["memory", (node) => change(node, "memory")],
+    ["data size", (node) => change(node, "data_size")],
+    ["peers (min to max)", (node) => node.peers && `${node.peers[0]} (${node.peers[1]} to ${node.peers[2]})`],
+    ["RPC ms (median / p99 / max)", (node) => node.latency?.join(" / ")],
+    ["restarts", (node) => String(node.restarts)],
+  ].filter(([, cell]) => data.nodes.some(cell));
+  const rows = data.nodes.map((node) => columns.map(([, cell]) => String(cell(node) || "–")));
+  return table(columns.map(([name]) => name), rows, columns.map((_, at) => at).slice(3));
 }
 
 function table(heads, rows, numbers) {
@@ -84,7 +94,8 @@ function loadTable() {
     ...[one.offered, one.sent, one.accepted, one.committed].map(rate),
     one.latency_ms?.map((time) => formatDuration(time)).join(" / ") ?? "–", one.limit ? spaced(one.limit) : "–"]);
   const heads = ["load", "period", "duration", "offered tx/s", "sent", "accepted", "committed", "p50 / p95 / p99"];
-  return rows.length ? section("load", "Load", table([...heads, "limit"], rows, [2, 3, 4, 5, 6, 7])) : null;
+  const ramps = (report.ramps ?? []).map(({ load, sustained, limit }) => h("p", {}, `${load}: ${(sustained ?? null) === null ? "no stage was sustained" : `highest sustained rate ${sustained} tx/s`}${limit ? `; limit: ${spaced(limit)}` : ""}.`));
+  return rows.length ? section("load", "Load", ramps, table([...heads, "limit"], rows, [2, 3, 4, 5, 6, 7])) : null;
 }
 
 function upgradeTable() {
@@ -190,6 +201,14 @@ function checks() {
   return rows.length && data.progress !== "live" ? section("checks", "Checks", table(["check", "state", "nodes", "evidence"], rows, [])) : null;
 }
 
+function files() {
+  const link = (path) => h("li", {}, h("a", { href: `./${path.split("/").map(encodeURIComponent).join("/")}` }, path));
+  const group = (name, paths) => paths.length > 0 && h("details", {}, h("summary", {}, `${name} (${count(paths.length, "file")})`), h("ul", { class: "files" }, paths.map(link)));
+  return section("files", "Scenario and files", h("pre", { id: "scenario", tabindex: 0 }, page.scenario_text),
+    group("Diagnostics: the nodes' state at the failure", page.files.filter((path) => /(^|\/)diagnostics\//.test(path))),
+    group("Complete logs", page.files.filter((path) => /(^|\/)logs\//.test(path))));
+}
+
 function foot() {
   const timings = Object.entries(report.timings).map(([name, ms]) => `${name} ${formatDuration(ms)}`).join(" · ");
   const delays = data.poll_delays.length ? `Polling was delayed ${count(data.poll_delays.length / 2, "time")}, by up to ${formatDuration(data.poll_delays.reduce((max, by, at) => at % 2 ? Math.max(max, by) : max, 0))}. ` : "";
@@ -221,7 +240,7 @@ function updatePart(name, part) {
   preserveView(container, () => container.replaceChildren(...[part].filter(Boolean)));
 }
 function refresh() {
-  updatePart("head", page.networks ? headOfNetworks() : head());
+  updatePart("head", isCombined() ? headOfNetworks() : head());
   updatePart("active-faults", perNetwork(activeFaults));
   updatePart("findings", perNetwork(findings));
   updatePart("faults", perNetwork(faultTable));
@@ -232,7 +251,16 @@ function refresh() {
   updatePart("checks", perNetwork(checks));
   updatePart("nodes", perNetwork(nodeTable));
   updatePart("foot", perNetwork(foot));
+  updatePart("lanes", laneButtons());
+  updatePart("omitted", perNetwork(omittedLogs));
   draw();
+  loadLogs();
+}
+
+// Selects the interval of the cause of a failure; with several networks, of the first that has one.
+function showCause() {
+  const cause = eachNetwork(() => data.logs.cause).find(Boolean);
+  if (cause) selectAndZoom(cause);
 }
 
 // Applies a JSON patch (RFC 6902) in place. The server sends only the operations add, remove and replace.
@@ -254,7 +282,9 @@ function follow() {
     // If the view shows the end of the run, keep following it.
     if (tail) [view.from, view.to] = [runRange[1] - length, runRange[1]];
     refresh();
-    if (data.progress !== "live") events.close();
+    if (data.progress === "live") return;
+    events.close();
+    if (!view.selection) showCause();
   };
   // Each connection starts with a full snapshot, so nothing is lost after a reconnect.
   events.addEventListener("snapshot", (event) => { disconnected = false; renew(JSON.parse(event.data)); });
@@ -270,8 +300,9 @@ function follow() {
 setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
 document.getElementById("head").append(part("head"), part("active-faults"));
-document.getElementById("main").append(figure(), part("findings"), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
-  section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), part("foot"));
+document.getElementById("main").append(part("findings"), figure(), logViewer(), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
+  section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), files(), part("foot"));
 width = chart.clientWidth || width;
 refresh();
+showCause();
 if (data.progress === "live") follow();

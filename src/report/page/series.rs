@@ -6,14 +6,14 @@ use trialnet_model::Ms;
 /// JavaScript's `Number.MAX_SAFE_INTEGER`.
 const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
 /// Upper bound for times in milliseconds, chosen so that the sum of two times is still a valid JavaScript date.
-pub(super) const MAX_TIME: i64 = 1 << 51;
+pub(crate) const MAX_TIME: i64 = 1 << 51;
 /// Maximum number of entries in a history: the network's validator sets, or one node's versions or voting powers.
 const MAX_HISTORY: usize = 200;
 /// The longest time without a response, in milliseconds, for which a node still counts as observed.
 pub(super) const GAP: i64 = 3000;
 
 /// Converts a time to signed milliseconds, capped at [`MAX_TIME`].
-pub(super) fn ms(time: Ms) -> i64 {
+pub(crate) fn ms(time: Ms) -> i64 {
     safe_integer(time.0).min(MAX_TIME)
 }
 

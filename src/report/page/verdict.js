@@ -45,7 +45,8 @@ function head() {
     h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: scopedId("verdict") }, status), networkName ? h("h2", {}, networkName) : h("h1", {}, data.scenario)),
     h("p", { class: "lead" }, summary()),
     !networkName && data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
-    h("div", { class: "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
+    // After a failure, the first screen is needed for its cause.
+    h("div", { class: report.findings.length ? "figures" : "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
 }
 // The header of a scenario with several networks: the most severe verdict, and then each network's own header.
 function headOfNetworks() {
@@ -102,7 +103,10 @@ async function heal({ name: id, path }) {
 
 // ---- findings
 
+// The milliseconds before and after a finding that are selected, unless the interval of its cause is known.
+const FINDING_MARGIN = 3000;
 function findings() {
+  const describeById = (id) => [id, ...faults.filter((fault) => fault.id === id).map(describeFault)].join(": ");
   const list = report.findings.map((finding, at) => {
     const rows = [
       // An infrastructure error has no expected state, only a message.
@@ -110,19 +114,17 @@ function findings() {
       finding.excuse && ["excuse", `${finding.excuse.cause}, so ${finding.excuse.code} is not blamed on the chain`],
       ...(finding.diagnosis ?? []).map((line, at) => [at ? "" : "state", line]),
       ["since", `${formatTime(finding.since_ms)} after ready`],
-      ["faults", finding.faults.length ? finding.faults.join(", ") : "none"],
+      ["faults", finding.faults.map(describeById).join("; ") || "none"],
       finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps.find((step) => step.index === finding.step)?.title ?? ""}`],
     ].filter(Boolean);
+    const interval = (at === 0 && data.logs.cause) || [finding.since_ms - FINDING_MARGIN, finding.since_ms + FINDING_MARGIN];
     return h("div", { class: `card finding ${severity(finding.class) === "warn" ? "warn" : ""}`, id: scopedId(`finding-${at}`), tabindex: -1 },
-      h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding))),
-      h("p", { class: "soft" }, h("code", {}, finding.code), `, ${spaced(finding.class)}`),
+      h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding), " ", h("code", {}, finding.code))),
       h("dl", {}, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
-      h("div", { class: "tools" }, h("button", { type: "button", onclick: () => zoomTo(finding.since_ms) }, "Show in timeline")),
-      (data.excerpts[at] ?? []).map((log) => h("details", { open: at === 0 },
-        h("summary", {}, log.file, h("span", { class: "soft" }, log.timed ? ", around the finding" : ", last lines")),
-        h("pre", { tabindex: 0 }, log.lines.join("\n")))),
-      data.progress !== "live" && at >= data.excerpted && h("p", { class: "soft" }, `Logs are shown for the first ${data.excerpted} findings only; all logs are in logs/ in the run directory.`),
+      at === 0 && notableMessages(),
+      h("div", { class: "tools" }, h("button", { type: "button", onclick: () => showInterval(interval) }, "Show in timeline and logs")),
     );
   });
-  return list.length ? section("findings", "Findings", list) : null;
+  return list.length ? h("section", { id: scopedId("findings"), "aria-label": scopedTitle("Findings") }, list[0],
+    list.length > 1 && h("details", {}, h("summary", {}, count(list.length - 1, "more finding")), list.slice(1))) : null;
 }

@@ -4,6 +4,7 @@
 use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
     Action, Bounds, Capability, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
 };
@@ -66,8 +67,17 @@ impl<'a> Analyzer<'a> {
             Condition::Height(bounds) if eventually && bounds.at_least > Some(self.known_height) => {
                 self.check_progress(step, RequiredProgress::new("expect.height", 0));
             }
-            Condition::Lag(bounds) if eventually && bounds.at_least > Some(0) => {
-                self.check_progress(step, RequiredProgress::new("expect.lag", 0));
+            Condition::Series(tested) => {
+                let needs_some = tested.lower_bound() > Some(0.0) && waits;
+                match tested.builtin() {
+                    Some(BuiltinSeries::Lag) if eventually && needs_some => {
+                        self.check_progress(step, RequiredProgress::new("expect.lag", 0));
+                    }
+                    Some(series) if series == BuiltinSeries::BlockTime || series.is_participation() && needs_some => {
+                        self.check_progress(step, RequiredProgress::new("expect", step.index));
+                    }
+                    _ => {}
+                }
             }
             Condition::Tx { of } if waits => {
                 let sent = self.find_earlier_step(of, step).unwrap_or(step.index);
@@ -83,12 +93,10 @@ impl<'a> Analyzer<'a> {
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
             | Condition::Finality(_)
-            | Condition::Lag(_)
-            | Condition::Peers(_)
             | Condition::Version { .. }
             | Condition::Validators { .. }
             | Condition::Log(_)
-            | Condition::Value(..)
+            | Condition::Response(..)
             | Condition::Restarts(_)
             | Condition::Reorg(_)
             | Condition::Packet { .. }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::plan::membership::{ChangeMethod, PowerChange};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::quorum::effects::{effects_of, net_of};
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
     BackendKind, Bounds, Condition, Disruption, Expect, FORMAT, Fault, Invariants, Ms, Network, Node, NodeName,
     Persistence, Repeat, Role, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,

@@ -9,6 +9,7 @@ use trialnet_model::Ms;
 use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::plan::command::CommandLine;
 
+use super::expect::MetricKeys;
 use super::explore::Explore;
 use super::network::Consensus;
 use super::query::{Queries, Query};
@@ -87,6 +88,9 @@ tables! {
         /// Queries by name, such as a stack dump. If the chain fails, the result from each node is saved as
         /// `diagnostics/NODE/NAME` in the run directory.
         diagnostics: Named<Query>,
+        /// Prometheus metrics that are scraped in every run, for the report and for comparisons: names, or tables with
+        /// `name`, `labels`, `port` and `path`.
+        metrics: Vec<At<Metric>>,
         /// Whether the chain makes blocks without transactions. If false, trialnet sends one transaction per block time
         /// throughout a run. Default: true.
         empty_blocks: bool,
@@ -174,6 +178,13 @@ tables! {
         ..executable: Executable,
     }
 
+    /// A Prometheus metric with its labels and its endpoint.
+    MetricTable "a metric" {
+        /// Name of the metric, including a suffix such as `_count`.
+        name: String = required,
+        ..metric: MetricKeys,
+    }
+
     /// A template in a file of its own.
     FileReference "a file" {
         /// Path of the template, relative to the file that has this key.
@@ -207,6 +218,25 @@ impl Read for Port {
 
     fn schema(definitions: &mut Definitions) -> Value {
         json!({ "anyOf": [u64::schema(definitions), PortTable::schema(definitions)] })
+    }
+}
+
+/// A metric: its name, or a table with settings.
+pub(crate) struct Metric(pub(crate) MetricTable);
+
+impl Read for Metric {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return MetricTable::read(from, out).map(Self);
+        }
+        Some(Self(MetricTable {
+            name: Some(from.read(out)?),
+            ..MetricTable::default()
+        }))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [String::schema(definitions), MetricTable::schema(definitions)] })
     }
 }
 

@@ -22,17 +22,25 @@ tables! {
         halt: Halt,
         /// Expects the targets of a fault to catch up with the chain after the fault ends.
         recovery: Recovery,
-        /// Checks how many blocks each node is behind the height that a quorum has reached.
+        /// Checks a statistic of anything that trialnet measures, such as the slope of each node's memory.
+        series: ExpectSeries,
+        /// Checks how many blocks each node is behind the height that a quorum has reached. A short form of `series`.
         lag: ExpectNumber,
-        /// Checks the number of peers.
+        /// Checks the number of peers. A short form of `series`.
         peers: ExpectNumber,
+        /// Checks how many blocks each validator proposes during the step. A short form of `series`.
+        proposed: ExpectNumber,
+        /// Checks how many blocks each validator signs during the step. A short form of `series`.
+        signed: ExpectNumber,
+        /// Checks a percentile of the time between blocks. A short form of `series`.
+        block_time: BlockTime,
         /// Checks the version that nodes report.
         version: ExpectVersion,
         /// Checks the validator set.
         validators: Validators,
         /// Checks for a line in the nodes' logs.
         log: Log,
-        /// Checks a Prometheus metric of each node, or its increase.
+        /// Checks a Prometheus metric of each node, or its increase. A short form of `series`.
         metric: ExpectMetric,
         /// Checks a value in each node's response to a request.
         rpc: ExpectRpc,
@@ -46,9 +54,9 @@ tables! {
         packet: ExpectPacket,
         /// Expects a transaction to be committed at the same height on every node.
         tx: ExpectTx,
-        /// Checks how many of a load's transactions are committed per second.
+        /// Checks how many of a load's transactions are committed per second. A short form of `series`.
         throughput: Throughput,
-        /// Checks how long a load's transactions take to be committed.
+        /// Checks how long a load's transactions take to be committed. A short form of `series`.
         latency: Latency,
         /// Expects all balances to add up to the total supply, on every node.
         balances: Balances,
@@ -57,7 +65,7 @@ tables! {
     }
 
     /// The keys that set when an expectation's condition must hold. Without any of them, it is checked once,
-    /// except that a minimum `height` is awaited.
+    /// except that a minimum `height`, or number of `proposed` or `signed` blocks, is awaited.
     WindowKeys "this expectation" {
         /// The expectation's condition must become true within this time.
         within: Ms,
@@ -179,15 +187,48 @@ tables! {
     ExpectMetric "`metric`" {
         /// Name of the metric, including a suffix such as `_count`.
         name: String = required,
-        /// Labels that a series must have, for example { step = "Commit" }.
+        /// If true, the bounds apply to the increase since the step began. Requires `within`, `for` or `never`.
+        increase: bool,
+        ..metric: MetricKeys,
+        ..test: TestKeys,
+    }
+
+    /// The labels and the endpoint of a Prometheus metric.
+    MetricKeys "this metric" {
+        /// Labels that a series of the metric must have, for example { step = "Commit" }.
         labels: Named<String>,
         /// Name of the port that serves the metrics. Default: "metrics".
         port: String,
         /// HTTP path of the metrics. Default: "/metrics".
         path: String,
-        /// If true, the bounds apply to the increase since the step began. Requires `within`, `for` or `never`.
-        increase: bool,
+    }
+
+    /// Checks a statistic of a series, over the values since the step began. A bound may have a unit, as in "700ms",
+    /// "20MiB", "500m" (of a core) or, for a slope, "1MiB/s". With `for`, `last` must be within the bounds throughout,
+    /// and any other statistic at the end.
+    ExpectSeries "`series`" {
+        /// Name of the series: "cpu", "memory", "data_size", "height", "lag", "peers", "round", "proposed" or "signed"
+        /// of each node, "block_time" of the network, "throughput" or "latency" of a load, or a Prometheus metric.
+        name: String = required,
+        /// The statistic: "last", "min", "max", "mean", a percentile such as "p99", "increase", or "slope" (the change
+        /// per time). Default: "p95" for `block_time` and `latency`, "mean" for `throughput`, "increase" for `proposed`
+        /// and `signed`, and otherwise "last".
+        of: String,
+        /// For `throughput` and `latency`: ID of a `load` step that runs in the background. Default: the top-level
+        /// `[load]`.
+        load: String,
+        ..metric: MetricKeys,
         ..test: TestKeys,
+    }
+
+    /// Checks the time between the blocks that the chain commits during the step.
+    BlockTime "`block_time`" {
+        /// The percentage of blocks that must meet the bound, from 1 to 100. Default: 95.
+        percentile: u64,
+        /// Maximum time between two blocks.
+        at_most: Ms = required,
+        /// How long to measure; at least five block times.
+        r#for: Ms = required,
     }
 
     /// Sends a request to each node, and checks a value in its response.

@@ -27,6 +27,12 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
         "progress",
         r#"expect.progress = { blocks = 10, within = "30s" }"#,
     ),
+    (
+        &["usage", "memory", "cpu", "disk", "data_size", "round", "rounds"],
+        "series",
+        r#"expect.series = { name = "memory", of = "slope", at_most = "1MiB/s", for = "1m" }"#,
+    ),
+    (&["statistic", "stat", "percentile"], "of", r#"of = "p99""#),
     (&["stall"], "halt", r#"expect.halt = { for = "5s" }"#),
     (
         &["transactions", "tps"],

@@ -313,9 +313,9 @@ tables! {
         unsafe_double_sign: bool,
     }
 
-    /// Sends transactions at a fixed rate.
+    /// Sends transactions at a fixed rate, or at one that rises until the chain no longer keeps up.
     Load "`load`" {
-        /// How long to send transactions.
+        /// How long to send transactions; for a ramp, at each rate.
         r#for: Ms = required,
         /// Makes each transaction call an Ethereum contract: the ID of the `tx` step that deployed it.
         call: String,
@@ -326,8 +326,8 @@ tables! {
 
     /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
     SteadyLoad "`load`" {
-        /// Transactions per second: greater than 0, at most 1000000.
-        rate: f64 = required,
+        /// Transactions per second: greater than 0, at most 1000000. In a step, a table makes the load a ramp.
+        rate: Rate = required,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,
         /// If true, clients record their writes or transfers, and every node is checked against them at the end of the
@@ -336,6 +336,17 @@ tables! {
         /// Nodes that receive the transactions, round-robin. Default: all nodes that are started and have no active
         /// fault when the load begins.
         nodes: Selectors,
+    }
+
+    /// A rate that rises in stages. The load ends after the first stage of which the chain commits less than 90 %, and
+    /// reports the highest sustained rate.
+    Ramp "`rate`" {
+        /// Transactions per second in the first stage.
+        from: f64 = required,
+        /// Transactions per second in the last stage.
+        to: f64 = required,
+        /// How much the rate rises from one stage to the next. Default: `from`.
+        step: f64,
     }
 
     /// A transfer over the first open IBC channel to another network.
@@ -427,3 +438,22 @@ impl Chaos {
 }
 
 keywords!(impl Strategy, OnFailure);
+
+/// The `rate` of a load: transactions per second, or a ramp.
+pub(crate) enum Rate {
+    Constant(f64),
+    Ramp(Ramp),
+}
+
+impl Read for Rate {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Table(_) => Ramp::read(from, out).map(Self::Ramp),
+            _ => f64::read(from, out).map(Self::Constant),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [f64::schema(definitions), Ramp::schema(definitions)] })
+    }
+}

@@ -17,7 +17,7 @@ use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
 use trialnet_model::{App, Capability, FORMAT, Ms, Network, RpcData, Version};
 
 use self::extends::{include_builtin, read_definition};
-use self::query::{RequestScope, validate_queries, validate_query};
+use self::query::{RequestScope, validate_metric, validate_queries, validate_query};
 use super::component::{
     check_component, check_env, check_files, check_home_path, file_templates, include_file, require_executable,
     validate_component, validate_executable,
@@ -159,6 +159,9 @@ fn definition_defaults(base: &'static dyn Chain, keys: &raw::Definition, out: &m
         .as_ref()
         .and_then(|quorum| quorum_fraction(quorum, defaults.consensus, out));
     defaults.config = check_config(Some(base), keys.config.as_ref(), "", out);
+    if let Some(key) = base.info().metrics_key.filter(|_| keys.metrics.is_some()) {
+        defaults.config.entry(key.to_owned()).or_insert(true.into());
+    }
     if let Some(key) = keys.equal_votes.as_ref().filter(|key| !key.value)
         && defaults.consensus.has_equal_votes()
     {
@@ -211,6 +214,7 @@ fn validate_definition(
         // queries.
         queries: BuiltinClient::Cometbft.into(),
         diagnostics: BTreeMap::new(),
+        metrics: Vec::new(),
         fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
         clean_exit_codes: raw::values(keys.clean_exit_codes.as_ref()),
     }
@@ -461,6 +465,18 @@ pub(super) fn check_definition(
         if let Some(query) = validate_query(net, &table.0, &table.at, scope, out) {
             definition.diagnostics.insert(name.value.clone(), query);
         }
+    }
+    for raw::Metric(table) in keys
+        .metrics
+        .iter()
+        .flat_map(|list| &list.value)
+        .map(|metric| &metric.value)
+    {
+        let metric = table
+            .name
+            .as_ref()
+            .and_then(|name| validate_metric(name, &table.metric, &layout, out));
+        definition.metrics.extend(metric);
     }
     if network.adapter_definition.is_some() {
         check_adapter_defaults(net, keys, out);

@@ -43,7 +43,10 @@ pub(super) fn validate_settings(net: &CheckedNetwork, raw: &raw::Scenario, out: 
             .load
             .as_ref()
             .filter(|load| load.checked.value() != Some(true))
-            .map(|load| load.rate.value().unwrap_or(f64::INFINITY)),
+            .map(|load| match load.rate.as_deref() {
+                Some(raw::Rate::Constant(rate)) => *rate,
+                _ => f64::INFINITY,
+            }),
         can_analyze,
     }
 }

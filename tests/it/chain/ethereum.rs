@@ -27,6 +27,7 @@ fn load() -> Load {
         checked: false,
         id: "load".into(),
         rate: 10.0,
+        ramp: Vec::new(),
         duration: Some(Ms::secs(1)),
         size: 100,
         call: None,

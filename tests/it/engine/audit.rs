@@ -55,6 +55,7 @@ fn load(checked: bool) -> (&'static str, Action) {
         checked,
         id: "l".to_owned(),
         rate: 20.0,
+        ramp: Vec::new(),
         duration: Some(Ms::secs(2)),
         size: 64,
         call: None,

@@ -102,6 +102,7 @@ async fn the_end_of_a_run_ends_its_background_loads_and_blames_the_chain_for_no_
     let load = Action::Load(Load {
         id: "l".to_owned(),
         rate: 10.0,
+        ramp: Vec::new(),
         duration: Some(Ms::secs(3600)),
         nodes: vec!["validator-0".to_owned()],
         ..Load::for_blocks()

@@ -11,6 +11,7 @@ fn load() -> Action {
         checked: false,
         id: "l".to_owned(),
         rate: 400.0,
+        ramp: Vec::new(),
         duration: Some(Ms::secs(9)),
         size: 64,
         call: None,

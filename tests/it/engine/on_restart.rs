@@ -1,6 +1,7 @@
 //! Tests of `on_restart = "drop"`: the fault ends when the target's pod or container is replaced.
 
 use trialnet_model::OnRestart;
+use trialnet_model::series::BuiltinSeries;
 
 use super::*;
 
@@ -72,10 +73,13 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
     assert_eq!(targets, &["validator-1"]);
     assert!(observed.contains("pod"), "{observed}");
     let behind = Action::Expect(Expect {
-        condition: Condition::Lag(Bounds {
-            at_least: Some(5),
-            at_most: None,
-        }),
+        condition: Condition::series_in(
+            BuiltinSeries::Lag,
+            Bounds {
+                at_least: Some(5),
+                at_most: None,
+            },
+        ),
         nodes: Some(vec!["validator-1".to_owned()]),
         window: Window::Within(Ms::secs(10)),
         any_node: false,

@@ -151,6 +151,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
             checked: false,
             id: "load".to_owned(),
             rate: 50.0,
+            ramp: Vec::new(),
             duration: Some(Ms(300)),
             size: 16,
             call: None,

@@ -35,7 +35,9 @@ fn outage() -> Plan {
 /// Returns the recorded heights, each with whether `validator-0` signed it.
 fn signatures(ended: &EndedRun) -> Vec<(u64, bool)> {
     let signed = |stamped: &TimedRecord| match &stamped.record {
-        Record::Signers { height, validators } => Some((*height, validators.iter().any(|name| name == "validator-0"))),
+        Record::Participation { height, signers, .. } => {
+            Some((*height, signers.iter().any(|name| name == "validator-0")))
+        }
         _ => None,
     };
     ended.records.iter().filter_map(signed).collect()
@@ -66,11 +68,16 @@ async fn a_validator_that_only_follows_is_not_a_signer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signers_are_followed_only_if_they_are_shown_and_needed() {
-    let follows = |ended: EndedRun| ended.records.iter().any(|one| one.record == Record::SignersFollowed);
+async fn signers_are_followed_only_if_they_are_shown() {
+    let follows = |ended: EndedRun| {
+        ended
+            .records
+            .iter()
+            .any(|one| matches!(one.record, Record::ParticipationFollowed { .. }))
+    };
     assert!(follows(Box::pin(run_signed(outage(), &[])).await));
     assert!(!follows(run(outage(), Tamper::None).await));
-    assert!(!follows(Box::pin(run_signed(plan(vec![("", progress(3))]), &[])).await));
+    assert!(follows(Box::pin(run_signed(plan(vec![("", progress(3))]), &[])).await));
 }
 
 /// Returns [`outage`] with three validators, of which `validator-0` has a second node.

@@ -122,6 +122,7 @@ async fn load_is_sent_through_the_chain_and_must_be_committed() {
         checked: false,
         id: "load".to_owned(),
         rate: 10.0,
+        ramp: Vec::new(),
         duration: Some(Ms(1000)),
         size: 16,
         call: None,

@@ -158,6 +158,27 @@ impl Browser {
         }
     }
 
+    /// Drags the mouse horizontally across the middle of the first element that matches `selector`, between two
+    /// fractions of its width.
+    pub(crate) fn drag(&mut self, selector: &str, from: f64, to: f64) {
+        let element = format!("document.querySelector({selector:?})");
+        self.evaluate(&format!("{element}.scrollIntoView({{ block: 'center' }})"));
+        let frame = self.evaluate(&format!("{element}.getBoundingClientRect().toJSON()"));
+        let [x, y, width, height] = ["x", "y", "width", "height"].map(|key| frame[key].as_f64().unwrap());
+        for (kind, fraction) in [("mousePressed", from), ("mouseMoved", to), ("mouseReleased", to)] {
+            let (x, y) = (x + fraction * width, y + height / 2.0);
+            let event = json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": 1 });
+            self.call("Input.dispatchMouseEvent", event);
+        }
+    }
+
+    /// Replaces the text of the input field that matches `selector`, as by typing.
+    pub(crate) fn type_text(&mut self, selector: &str, text: &str) {
+        self.click(selector);
+        self.evaluate("document.activeElement.select()");
+        self.call("Input.insertText", json!({ "text": text }));
+    }
+
     /// Returns console errors and warnings, and requests to any origin other than `origin`.
     pub(crate) fn problems(&mut self, origin: &str) -> Vec<String> {
         // A round trip collects all pending events.

@@ -45,13 +45,14 @@ impl Page {
         let page = fs::read_to_string(self.dir.path().join("run/report.html")).unwrap();
         let (head, rest) = page.split_once(DATA).unwrap();
         let (data, tail) = rest.split_once("</script>").unwrap();
-        let mut data: Value = serde_json::from_str(data).unwrap();
+        let mut document: Value = serde_json::from_str(data).unwrap();
+        let data = &mut document["networks"][0];
         data["end"] = json!(60_000);
         data["teardown"] = json!(60_000);
         data["unobserved"] = json!([]);
         data["report"]["faults"] = json!([]);
-        change(&mut data);
-        let page = format!("{head}{DATA}{data}</script>{tail}");
+        change(data);
+        let page = format!("{head}{DATA}{document}</script>{tail}");
         fs::write(self.dir.path().join(file), page).unwrap();
         self.open(file);
     }
@@ -152,10 +153,6 @@ fn check_observation_gaps(page: &mut Page) {
 }
 
 fn check_omitted_logs_notice(page: &mut Page) {
-    page.open_changed("many.html", |data| {
-        data["report"]["findings"] = vec![data["report"]["findings"][0].clone(); 21].into();
-    });
-    page.assert_text("#finding-20", "first 20 findings only");
-    let last = "document.getElementById('finding-19').textContent.includes('findings only')";
-    assert_eq!(page.browser.evaluate(last), false);
+    page.open_changed("large.html", |data| data["logs"]["omitted"] = json!([3 << 20, 0]));
+    page.assert_text("#part-omitted", "leaves out 3 MiB of earlier lines.");
 }

@@ -113,7 +113,7 @@ impl Chain for Clique {
     }
 
     fn client(&self, connection: Connection, _queries: Option<&Queries>) -> Box<dyn NodeClient> {
-        Box::new(EthClient::new(connection))
+        Box::new(EthClient::new(connection).with_clique())
     }
 
     fn configuration(&self) -> &dyn Configuration {

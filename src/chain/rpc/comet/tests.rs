@@ -366,11 +366,17 @@ async fn signers_are_the_votes_for_the_block_in_the_canonical_commit() {
     let node = async |canonical: bool| {
         let signatures = [(2, "aa"), (1, ""), (3, "BB"), (2, "CC")]
             .map(|(flag, address)| json!({ "block_id_flag": flag, "validator_address": address }));
-        let commit = json!({ "height": "7", "signatures": signatures });
-        let response = json!({ "result": { "signed_header": { "commit": commit }, "canonical": canonical } });
+        let commit = json!({ "height": "7", "round": 2, "signatures": signatures });
+        let signed_header = json!({ "header": { "proposer_address": "cc" }, "commit": commit });
+        let response = json!({ "result": { "signed_header": signed_header, "canonical": canonical } });
         rpc(serve(move |_| body(200, response.to_string())).await, HANG_GUARD)
     };
-    assert_eq!(node(true).await.signers(7).await.unwrap(), ["AA", "CC"]);
-    assert!(node(true).await.signers(8).await.is_err());
-    assert!(node(false).await.signers(7).await.is_err());
+    let participants = node(true).await.participants(7).await.unwrap();
+    assert_eq!(participants.signers, ["AA", "CC"]);
+    assert_eq!(
+        (participants.proposer.as_deref(), participants.round),
+        (Some("CC"), Some(2))
+    );
+    assert!(node(true).await.participants(8).await.is_err());
+    assert!(node(false).await.participants(7).await.is_err());
 }

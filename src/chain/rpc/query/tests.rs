@@ -330,15 +330,15 @@ async fn the_status_does_not_depend_on_secondary_queries() {
 #[tokio::test]
 async fn a_query_lists_the_signers_of_a_block() {
     let mut queries = with_height(get("/tip", "/tip"));
-    assert!(!rpc(queries.clone()).await.shows_signers());
+    assert!(!rpc(queries.clone()).await.shows(BuiltinSeries::Signed));
     queries.signers = Some(ValidatorsQuery {
         query: get("/tip?height={{ height }}", "/peers"),
         id: "/id".into(),
         power: None,
     });
     let rpc = rpc(queries).await;
-    assert!(rpc.shows_signers());
-    assert_eq!(rpc.signers(2).await.unwrap(), ["A", "5"]);
+    assert!(rpc.shows(BuiltinSeries::Signed));
+    assert_eq!(rpc.participants(2).await.unwrap().signers, ["A", "5"]);
 }
 
 #[tokio::test]

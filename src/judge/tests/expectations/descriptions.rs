@@ -22,10 +22,10 @@ fn a_step_states_its_condition_and_the_values_of_its_nodes() {
             "quorum height is 2; ",
         ),
         (
-            Condition::Lag(at_most(2)),
+            Condition::series_in(BuiltinSeries::Lag, at_most(2)),
             Some(&[1]),
-            "at most 2 blocks behind",
-            "validator-1: 0 behind",
+            "lag at most 2",
+            "validator-1: no value yet",
         ),
         (
             Condition::Version { is: "2".to_owned() },

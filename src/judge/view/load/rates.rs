@@ -8,10 +8,11 @@ use crate::view::View;
 use crate::view::load::LoadOutcome;
 use crate::view::load::commits::Commits;
 use crate::view::nodes::polls::MAX_GAP;
+use crate::view::series::seconds;
 use crate::view::steps::StepTrack;
 
 /// The share of a period's transactions that may be missing without any limit being reported.
-const TOLERANCE: f64 = 0.1;
+pub(super) const TOLERANCE: f64 = 0.1;
 /// The share of its time from which the sending task counts as saturated. HTTP takes about as long in other tasks.
 const SATURATED: f64 = 0.4;
 /// How many block times before the edge of a period a block may be, to take the place of that edge.
@@ -51,13 +52,13 @@ impl Undecided {
 /// A load that has begun.
 pub(crate) struct LoadView<'a> {
     view: &'a View,
-    load: &'a Load,
+    pub(super) load: &'a Load,
     step: &'a StepTrack,
-    start: Ms,
+    pub(super) start: Ms,
 }
 
 impl<'a> LoadView<'a> {
-    fn all(view: &'a View) -> impl Iterator<Item = Self> {
+    pub(crate) fn all(view: &'a View) -> impl Iterator<Item = Self> {
         view.run.plan().steps.iter().zip(view.steps.iter()).filter_map(
             move |(Step { action, .. }, step)| match action {
                 Action::Load(load) if !load.checked => Some(Self {
@@ -244,9 +245,16 @@ impl<'a> LoadView<'a> {
         before_block + self.increase(since, latest.max(since), |counts| counts.accepted) as u64
     }
 
+    /// Returns the number of transactions that the load offered between two times.
+    fn count_due(&self, from: Ms, to: Ms) -> f64 {
+        // A period may begin a moment before the load does.
+        let offset = from.since(self.start);
+        self.load.count_due(offset, offset + to.since(from))
+    }
+
     /// Whether the nodes accepted nearly all of the offered load between two times.
     pub(crate) fn is_accepted(&self, from: Ms, to: Ms) -> bool {
-        let offered = self.load.rate * seconds(to.since(from));
+        let offered = self.count_due(from, to);
         is_tolerable(offered - self.increase(from, to, |counts| counts.accepted), offered)
     }
 
@@ -291,11 +299,17 @@ impl<'a> LoadView<'a> {
 
     /// Returns what kept the committed rate below the offered one between two times; `None` if nothing did.
     pub(crate) fn find_limit(&self, starvation: &Starvation, from: Ms, to: Ms) -> Option<Limit> {
+        let (lost, limit) = self.find_largest_loss(starvation, from, to);
+        (!is_tolerable(lost, self.count_due(from, to))).then_some(limit)
+    }
+
+    /// Returns the most transactions that were lost to one cause between two times, and that cause.
+    pub(super) fn find_largest_loss(&self, starvation: &Starvation, from: Ms, to: Ms) -> (f64, Limit) {
         let (increase, time) = (
             |total: fn(&LoadCounts) -> u64| self.increase(from, to, total),
             to.since(from),
         );
-        let (offered, accepted) = (self.load.rate * seconds(time), increase(|counts| counts.accepted));
+        let (offered, accepted) = (self.count_due(from, to), increase(|counts| counts.accepted));
         let (refused, undelivered) = (increase(|counts| counts.refused), increase(|counts| counts.undelivered));
         let is_saturated = increase(|counts| counts.busy.0) > SATURATED * time.0 as f64;
         let in_one_block = accepted / seconds(time) * seconds(self.view.run.plan().network.block_time);
@@ -303,7 +317,6 @@ impl<'a> LoadView<'a> {
         let included = commits.included() as f64;
         let backlog = accepted - in_one_block - included / aligned_time * seconds(time);
         let failed = commits.estimate().map_or(0.0, |succeeded| included - succeeded);
-        // The stage that lost the most transactions is the limit.
         let losses = [
             (undelivered, Limit::Trialnet),
             (
@@ -318,10 +331,13 @@ impl<'a> LoadView<'a> {
             (failed, Limit::Failures),
             (if self.has_read_blocks(to) { backlog } else { 0.0 }, Limit::Blocks),
         ];
-        let (lost, limit) = losses.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let (lost, limit) = losses
+            .into_iter()
+            .max_by(|a, b| a.0.total_cmp(&b.0))
+            .expect("there are several causes");
         let is_starved =
             matches!(limit, Limit::SlowResponses | Limit::Blocks) && starvation.has_excessive_waits(from, to);
-        (!is_tolerable(lost, offered)).then_some(if is_starved { Limit::HostCpu } else { limit })
+        (lost, if is_starved { Limit::HostCpu } else { limit })
     }
 
     pub(crate) fn summarize(&self, starvation: &Starvation, name: String, from: Ms, to: Ms) -> LoadPeriod {
@@ -334,7 +350,11 @@ impl<'a> LoadView<'a> {
             load: self.load.id.clone(),
             name,
             duration_ms: time.0,
-            offered: self.load.rate,
+            offered: if self.load.ramp.is_empty() {
+                self.load.rate
+            } else {
+                rate(self.count_due(from, to))
+            },
             sent: rate(self.increase(from, to, |counts| counts.sent)),
             accepted: rate(self.increase(from, to, |counts| counts.accepted)),
             committed: self.committed_rate(from, to).map(round),
@@ -344,8 +364,11 @@ impl<'a> LoadView<'a> {
     }
 
     /// Returns the whole period of the load, and those around each fault. The time between two faults is listed once,
-    /// as after the first. Periods shorter than one block time are omitted.
+    /// as after the first. Periods shorter than one block time are omitted. A ramp has its stages instead.
     fn periods(&self, starvation: &Starvation) -> Vec<LoadPeriod> {
+        if !self.load.ramp.is_empty() {
+            return self.ramp_stages(starvation);
+        }
         let (start, end) = (self.start, self.end());
         let mut faults: Vec<_> = self
             .view
@@ -384,8 +407,4 @@ impl<'a> LoadView<'a> {
 /// Whether `lost` of the `offered` transactions are few. One at each edge of a period may belong to its neighbor.
 fn is_tolerable(lost: f64, offered: f64) -> bool {
     lost <= (TOLERANCE * offered).max(2.0)
-}
-
-fn seconds(time: Ms) -> f64 {
-    time.duration().as_secs_f64()
 }

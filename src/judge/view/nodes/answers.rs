@@ -101,6 +101,7 @@ impl Answers {
                 self.peers = Some(*count);
                 self.max_peers = self.max_peers.max(self.peers);
             }
+            Record::Round { sent, .. } => self.mark_answered(Query::Round, *sent, now),
             Record::Validators {
                 sent, height, powers, ..
             } => {

@@ -426,10 +426,13 @@ fn large_plans_are_analyzed() {
 
 #[test]
 fn expectation_needs_an_eligible_node() {
-    let behind = Condition::Lag(Bounds {
-        at_least: None,
-        at_most: Some(5),
-    });
+    let behind = Condition::series_in(
+        BuiltinSeries::Lag,
+        Bounds {
+            at_least: None,
+            at_most: Some(5),
+        },
+    );
     let delay = sample::delay(Vec::new(), Ms(60), Ms(10));
     let all: Vec<usize> = (0..4).collect();
     let dead = || four_validators().kill("dead", &all, UNTIL_HEALED).halt("dead", 5);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use trialnet_chain::rpc::prometheus::METRICS;
 use trialnet_chain::rpc::{RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{BEACON, NodeLayout, RPC};
@@ -12,6 +13,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::{
     BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery, ValidatorsQuery,
 };
+use trialnet_model::record::reading::MetricSelector;
 
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
@@ -487,6 +489,26 @@ fn reject_unused_keys(keys: &RequestKeys, operation: &Operation, out: &mut Repor
 pub(crate) fn find_port(name: &At<String>, layout: &NodeLayout, out: &mut Reporter<'_>) -> Option<String> {
     let known = layout.ports.iter().map(|port| &*port.name);
     out.find_name(code::QUERY, "port", name, known)
+}
+
+/// Validates the Prometheus metric with this `name`, on nodes that have `layout`.
+pub(crate) fn validate_metric(
+    name: &At<String>,
+    keys: &raw::MetricKeys,
+    layout: &NodeLayout,
+    out: &mut Reporter<'_>,
+) -> Option<MetricSelector> {
+    if name.is_empty() || name.contains(['{', ' ']) {
+        let help = "write only the name here, and select series with `labels = { key = \"value\" }`";
+        out.report(code::QUERY, &name.at, "invalid metric name", "not a name", help);
+    }
+    let port = keys.port.clone().unwrap_or_else(|| name.with(METRICS.into()));
+    let path = keys.path.value().unwrap_or_else(|| "/metrics".into());
+    Some(MetricSelector {
+        name: name.value.clone(),
+        labels: raw::Named::to_map(keys.labels.as_ref()),
+        endpoint: (find_port(&port, layout, out)?, path),
+    })
 }
 
 /// Returns the encoded descriptor set of the `proto` or `descriptor_set` file.

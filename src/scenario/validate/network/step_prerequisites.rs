@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use trialnet_chain::rpc::prometheus::METRICS;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::plan::sent::Preparation;
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Action, Capability, Node};
 
 use super::twins::{add_twins, chaos_twin_validators, link_twins, require_key_files, twin_candidates};
@@ -143,8 +144,20 @@ pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
             add_version(net, version);
         }
     }
-    let expected = step.expect.as_ref().and_then(|expect| expect.metric.as_ref());
-    let reads_metrics = expected.is_some_and(|metric| metric.port.as_ref().is_none_or(|port| port.value == METRICS))
+    let expected_metric = step.expect.as_deref().and_then(|expect| {
+        let series = expect.series.as_deref();
+        let series = series.filter(|series| {
+            series
+                .name
+                .as_ref()
+                .is_some_and(|name| BuiltinSeries::named(name).is_none())
+        });
+        series
+            .map(|series| &series.metric)
+            .or(expect.metric.as_ref().map(|metric| &metric.metric))
+    });
+    let reads_metrics = expected_metric
+        .is_some_and(|metric| metric.port.as_ref().is_none_or(|port| port.value == METRICS))
         || step.when.as_ref().is_some_and(|when| when.metric.is_some());
     if reads_metrics && let Some(key) = net.chain.and_then(|chain| chain.info().metrics_key) {
         net.plan.network.config.entry(key.to_owned()).or_insert(true.into());

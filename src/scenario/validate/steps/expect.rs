@@ -4,6 +4,7 @@ pub(crate) mod finality;
 pub(crate) mod ibc;
 mod load_goals;
 pub(crate) mod readings;
+mod series;
 pub(crate) mod vacuous;
 pub(crate) mod window;
 
@@ -15,8 +16,8 @@ use trialnet_model::definition::query::Queries;
 use trialnet_model::{Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Window};
 
 use self::finality::expect_finality;
-use self::load_goals::{expect_latency, expect_throughput};
-use self::readings::{check_regex, expect_metric, expect_rpc};
+use self::readings::{check_regex, expect_rpc};
+use self::series::expect_series;
 use self::vacuous::{detect_impossible, detect_vacuous};
 use self::window::expect_on_nodes;
 use super::context::StepContext;
@@ -96,7 +97,6 @@ fn validate_condition(
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
     match keyword {
-        "peers" => require_query(ctx.net, RpcData::Peers, span, out)?,
         "version" => require_query(ctx.net, RpcData::Version, span, out)?,
         "validators" => require_query(ctx.net, RpcData::Validators, span, out)?,
         "reorg" => super::mining::require_reorgs(ctx, span, out)?,
@@ -116,8 +116,6 @@ fn validate_condition(
                 out,
             )
         }
-        "lag" => expect_number(ctx, timeline, expect.lag.as_ref()?, Condition::Lag, out),
-        "peers" => expect_number(ctx, timeline, expect.peers.as_ref()?, Condition::Peers, out),
         "restarts" => expect_number(ctx, timeline, expect.restarts.as_ref()?, Condition::Restarts, out),
         "reorg" => expect_number(ctx, timeline, expect.reorg.as_ref()?, Condition::Reorg, out),
         "version" => {
@@ -159,8 +157,6 @@ fn validate_condition(
             let condition = self::ibc::packet_condition(ctx, raw, out);
             expect_within(ctx, timeline, condition, &raw.within, out)
         }
-        "throughput" => expect_throughput(ctx, timeline, expect.throughput.as_ref()?, out),
-        "latency" => expect_latency(ctx, timeline, expect.latency.as_ref()?, out),
         "balances" => {
             let raw = expect.balances.as_ref()?;
             let supported = require_balances(ctx.net, timeline, &raw.key, out);
@@ -175,9 +171,8 @@ fn validate_condition(
         "recovery" => expect_recovery(ctx, timeline, expect.recovery.as_ref()?, out),
         "validators" => expect_validators(ctx, timeline, expect.validators.as_ref()?, out),
         "log" => expect_log(ctx, timeline, expect.log.as_ref()?, out),
-        "metric" => expect_metric(ctx, timeline, expect.metric.as_ref()?, out),
         "rpc" => expect_rpc(ctx, timeline, expect.rpc.as_ref()?, out),
-        other => unreachable!("the condition `{other}` has no validator"),
+        _ => expect_series(ctx, timeline, keyword, expect, out),
     }
 }
 

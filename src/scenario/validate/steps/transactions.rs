@@ -5,6 +5,7 @@ use trialnet_chain::template::PLACEHOLDER;
 use trialnet_chain::{Queries, parse_messages};
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::series::round_to_digits;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
 
 use super::context::StepContext;
@@ -23,6 +24,10 @@ use crate::validate::values::MAX_POWER;
 
 /// Maximum size of Ethereum init code (EIP-3860), in bytes.
 const MAX_CODE_BYTES: usize = 49_152;
+/// The most stages of a ramp.
+const MAX_STAGES: u32 = 100;
+/// The shortest stage of a ramp, in block times.
+const MIN_STAGE_BLOCKS: u64 = 10;
 
 pub(super) fn validate_load(
     ctx: &StepContext<'_>,
@@ -32,7 +37,12 @@ pub(super) fn validate_load(
 ) -> Option<Action> {
     require_transactions(ctx.net, &ctx.key, out)?;
     let duration = out.positive_duration(&raw.r#for);
-    ctx.advance_time(timeline, duration.unwrap_or_default());
+    let rates = validate_rates(raw.common.rate.as_ref(), out);
+    let stages = rates.as_ref().map_or(1, Vec::len) as u64;
+    ctx.advance_time(timeline, duration.unwrap_or_default() * stages);
+    if stages > 1 {
+        check_ramp(ctx, raw, out)?;
+    }
     check_call_input(raw.input.as_ref(), &raw.present, out)?;
     let call = match (&raw.call, &raw.common.size) {
         (Some(call), Some(size)) => {
@@ -54,10 +64,10 @@ pub(super) fn validate_load(
         (Some(call), None) => Some(validate_contract_call(ctx, call, raw.input.as_ref(), out)?),
         (None, _) => None,
     };
-    let load = validate_common_load(ctx, timeline, &raw.common, &ctx.key, out)?;
+    let load = validate_common_load(ctx, timeline, &raw.common, rates, &ctx.key, out)?;
     Some(Action::Load(Load {
         id: ctx.id.clone(),
-        duration: Some(duration?),
+        duration: Some(duration? * stages),
         size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
         call,
         ..load
@@ -72,7 +82,88 @@ pub(super) fn validate_steady_load(
     out: &mut Reporter<'_>,
 ) -> Option<Load> {
     require_transactions(ctx.net, &raw.key, out)?;
-    validate_common_load(ctx, timeline, raw, &raw.key, out)
+    if let Some(rate) = raw
+        .rate
+        .as_ref()
+        .filter(|rate| matches!(rate.value, raw::Rate::Ramp(_)))
+    {
+        let help = "use a step: `load = { rate = { from = 10, to = 100 }, for = \"10s\" }`";
+        let message = "`[load]` lasts as long as the steps, so it cannot be a ramp";
+        return out.reject(code::TX, &rate.at, message, "has no stages", help);
+    }
+    validate_common_load(
+        ctx,
+        timeline,
+        raw,
+        validate_rates(raw.rate.as_ref(), out),
+        &raw.key,
+        out,
+    )
+}
+
+/// Returns the rate of each stage of a load. Only a ramp has more than one.
+fn validate_rates(rate: Option<&At<raw::Rate>>, out: &mut Reporter<'_>) -> Option<Vec<f64>> {
+    let mut check = |name: &str, rate: &At<f64>| {
+        if rate.value > 0.0 && rate.value <= 1_000_000.0 {
+            return Some(rate.value);
+        }
+        let message =
+            format!("`{name}` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
+        out.push(Problem::new(code::OUT_OF_RANGE, &rate.at, message).label("out of range"));
+        None
+    };
+    let rate = rate?;
+    let ramp = match &rate.value {
+        raw::Rate::Constant(constant) => return Some(vec![check("rate", &rate.with(*constant))?]),
+        raw::Rate::Ramp(ramp) => ramp,
+    };
+    let (from, to) = (check("from", ramp.from.as_ref()?)?, check("to", ramp.to.as_ref()?)?);
+    let step = ramp.step.as_ref().map_or(Some(from), |step| check("step", step))?;
+    let rising = (0..=MAX_STAGES).map(|stage| round_to_digits(from + step * f64::from(stage), 10));
+    let rates: Vec<f64> = rising.take_while(|rate| *rate < to).chain([to]).collect();
+    if !(2..=MAX_STAGES as usize).contains(&rates.len()) {
+        let message = format!("a ramp must have from 2 to {MAX_STAGES} stages");
+        let help = "make `to` greater than `from`, and choose a `step` that fits between them";
+        return out.reject(code::OUT_OF_RANGE, &rate.at, message, "out of range", help);
+    }
+    Some(rates)
+}
+
+/// Checks that the committed rate of each stage of a ramp can be measured.
+fn check_ramp(ctx: &StepContext<'_>, raw: &raw::Load, out: &mut Reporter<'_>) -> Option<()> {
+    require_block_txs(ctx, &raw.common.rate.as_ref()?.at, out)?;
+    if let Some(checked) = raw.common.checked.as_ref().filter(|checked| checked.value) {
+        let message = "the clients of a checked load wait for each response, so it cannot be a ramp";
+        return out.reject(code::TX, &checked.key, message, "measures no rate", "remove `checked`");
+    }
+    let (duration, least) = (raw.r#for.as_ref()?, ctx.plan.network.block_time * MIN_STAGE_BLOCKS);
+    if duration.value < least {
+        let message = format!("{duration} is too short to measure a stage of a ramp");
+        let label = format!("less than {MIN_STAGE_BLOCKS} block times");
+        return out.reject(
+            code::BOUNDS,
+            &duration.at,
+            message,
+            &label,
+            format!("set `for` to at least {least}"),
+        );
+    }
+    Some(())
+}
+
+/// Rejects the key at `span` unless trialnet can count the transactions in each block.
+pub(super) fn require_block_txs(ctx: &StepContext<'_>, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if ctx.plan.network.queries().is_none_or(Queries::can_list_txs) {
+        return Some(());
+    }
+    let message = "the chain definition does not say how to list a block's transactions";
+    out.reject(
+        code::UNSUPPORTED,
+        span,
+        message,
+        "needs that list",
+        "add `txs` to `block` in `[queries]`",
+    )
 }
 
 /// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
@@ -80,18 +171,10 @@ fn validate_common_load(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     raw: &raw::SteadyLoad,
+    rates: Option<Vec<f64>>,
     key: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<Load> {
-    let rate = raw.rate.as_ref().and_then(|At { value: rate, at, .. }| {
-        if *rate > 0.0 && *rate <= 1_000_000.0 {
-            return Some(*rate);
-        }
-        let message =
-            format!("`rate` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
-        out.push(Problem::new(code::OUT_OF_RANGE, at, message).label("out of range"));
-        None
-    });
     let size = out.number_or(&raw.size, "size", 32..=65_536, 64);
     let nodes = select_recipients(ctx, timeline, raw.nodes.as_ref(), key, out)?;
     let checked = raw.checked.as_ref().filter(|checked| checked.value);
@@ -109,7 +192,8 @@ fn validate_common_load(
     Some(Load {
         checked: checked.is_some(),
         id: Load::WHOLE_RUN_ID.to_owned(),
-        rate: rate?,
+        rate: *rates.as_ref()?.last()?,
+        ramp: rates.filter(|rates| rates.len() > 1).unwrap_or_default(),
         duration: None,
         size: usize::try_from(size?).ok()?,
         call: None,

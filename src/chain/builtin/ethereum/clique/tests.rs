@@ -153,6 +153,7 @@ fn senders_are_funded_in_the_genesis() {
             checked: false,
             id: "many".into(),
             rate: 10.0,
+            ramp: Vec::new(),
             duration: Some(Ms::secs(5)),
             size: 64,
             call: None,

@@ -1,9 +1,8 @@
-//! Validates `expect.throughput` and `expect.latency`.
+//! Validates the expectations on the series of a load: its throughput and its latency.
 
-use trialnet_chain::Queries;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::record::load::{LoadGoal, MIN_BLOCKS, Threshold};
-use trialnet_model::{Action, Condition, Expect, Load, Ms, Window};
+use trialnet_model::{Action, Condition, Expect, Load, Ms, Step, Window};
 
 use crate::diag::Span;
 use crate::raw::{self, At};
@@ -11,47 +10,38 @@ use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::references::{RefKind, resolve_ref};
 use crate::validate::steps::timeline::Timeline;
+use crate::validate::steps::transactions::require_block_txs;
 
-pub(super) fn expect_throughput(
+/// Validates the expectation at `span` that a load meets `goal`, which is located at its bound.
+pub(super) fn expect_load_goal(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    raw: &At<raw::Throughput>,
+    goal: Option<At<LoadGoal>>,
+    keys: &raw::LoadKeys,
+    span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<Expect> {
-    let (of, offered, time) = resolve_measured_load(ctx, timeline, &raw.load, &raw.key, out)?;
-    let at_least = raw.at_least.as_ref()?;
-    if let Threshold::Absolute(rate) = at_least.value
-        && !(rate > 0.0 && rate < offered)
-    {
-        let message = format!("`at_least` must be above 0 and below the load's rate of {offered}, found {rate}");
-        let help = "leave a margin: the measured rate varies by the transactions of one block";
-        return out.reject(code::BOUNDS, &at_least.at, message, "out of range", help);
-    }
-    Some(to_expect(of, LoadGoal::Throughput(at_least.value), time))
-}
-
-pub(super) fn expect_latency(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    raw: &At<raw::Latency>,
-    out: &mut Reporter<'_>,
-) -> Option<Expect> {
-    let percentile = out.number_or(&raw.percentile, "percentile", 1..=100, 95);
-    let (of, _, time) = resolve_measured_load(ctx, timeline, &raw.load, &raw.key, out)?;
-    let at_most = raw.at_most.as_ref()?;
-    if let Threshold::Absolute(most) = at_most.value
-        && !(Ms(1)..time).contains(&most)
-    {
-        let message = format!("`at_most` must be above 0 and below `for` ({time}), found {most}");
-        return out.reject(
-            code::BOUNDS,
-            &at_most.at,
-            message,
-            "out of range",
+    let (of, offered, time) = resolve_measured_load(ctx, timeline, keys, span, out)?;
+    let At { value: goal, at, .. } = goal?;
+    let (message, help) = match goal {
+        LoadGoal::Throughput(Threshold::Absolute(rate)) if !(rate > 0.0 && rate < offered) => (
+            format!("`at_least` must be above 0 and below the load's rate of {offered}, found {rate}"),
+            "leave a margin: the measured rate varies by the transactions of one block",
+        ),
+        LoadGoal::Latency(_, Threshold::Absolute(most)) if !(Ms(1)..time).contains(&most) => (
+            format!("`at_most` must be above 0 and below `for` ({time}), found {most}"),
             "measure for several times the bound",
-        );
-    }
-    Some(to_expect(of, LoadGoal::Latency(percentile?, at_most.value), time))
+        ),
+        _ => {
+            return Some(Expect {
+                condition: Condition::Load { of, goal },
+                nodes: None,
+                window: Window::For(time),
+                any_node: false,
+            });
+        }
+    };
+    out.reject(code::BOUNDS, &at, message, "out of range", help)
 }
 
 /// Returns the ID and the rate of the load that the expectation at `span` measures, and for how long it does.
@@ -62,16 +52,7 @@ fn resolve_measured_load(
     span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<(String, f64, Ms)> {
-    if !ctx.plan.network.queries().is_none_or(Queries::can_list_txs) {
-        let message = "the chain definition does not say how to list a block's transactions";
-        return out.reject(
-            code::UNSUPPORTED,
-            span,
-            message,
-            "needs that list",
-            "add `txs` to `block` in `[queries]`",
-        );
-    }
+    require_block_txs(ctx, span, out)?;
     let time = out.positive_duration(&raw.r#for)?;
     ctx.advance_time(timeline, time);
     let least = ctx.plan.network.block_time * MIN_BLOCKS;
@@ -105,6 +86,18 @@ fn resolve_measured_load(
             "measure a load without `checked`",
         );
     }
+    let is_ramp =
+        |step: &Step| matches!(&step.action, Action::Load(load) if load.id == of.value && !load.ramp.is_empty());
+    if ctx.plan.steps.iter().any(is_ramp) {
+        let message = "a ramp ends as soon as the chain does not keep up, so it may not last for this step";
+        return out.reject(
+            code::BOUNDS,
+            &of.at,
+            message,
+            "a ramp",
+            "measure a load with a constant `rate`",
+        );
+    }
     let rate = ctx.unjoined_steps().find_map(|step| match &step.action {
         Action::Load(load) if load.id == of.value && load.duration > Some(time) => Some(load.rate),
         _ => None,
@@ -120,13 +113,4 @@ fn resolve_measured_load(
         );
     }
     Some((of.value.clone(), rate?, time))
-}
-
-const fn to_expect(of: String, goal: LoadGoal, time: Ms) -> Expect {
-    Expect {
-        condition: Condition::Load { of, goal },
-        nodes: None,
-        window: Window::For(time),
-        any_node: false,
-    }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::series::{BuiltinSeries, SeriesCondition, Statistic};
 use trialnet_model::{Bounds, Capability, Condition, Expect, NodeName, Window};
 
 use crate::diag::list;
@@ -22,24 +23,18 @@ pub(super) fn detect_impossible(
     // Later steps can also affect the result.
     let later = ctx.background || expect.window == Window::Never;
     match &expect.condition {
-        Condition::Peers(Bounds {
-            at_least: Some(least), ..
-        }) => {
-            let others = ctx.plan.network.nodes.len() as u64 - 1;
-            (*least > others).then(|| {
+        Condition::Series(tested) if is_level_of(tested, BuiltinSeries::Peers) => {
+            let (least, others) = (tested.lower_bound()?, ctx.plan.network.nodes.len() - 1);
+            (least > others as f64).then(|| {
                 let message = format!("a node cannot have {least} peers: there are only {others} other nodes");
                 (message, "lower `at_least`".to_owned())
             })
         }
-        Condition::Lag(bounds) | Condition::Restarts(bounds) | Condition::Reorg(bounds)
-            if expect.window == Window::Never =>
-        {
-            (bounds.at_least.unwrap_or(0) == 0).then(|| {
-                (
-                    "this always fails: `never` forbids the value 0, which every node starts with".to_owned(),
-                    "set `at_least` to the lowest forbidden value".to_owned(),
-                )
-            })
+        Condition::Series(tested) if is_level_of(tested, BuiltinSeries::Lag) && expect.window == Window::Never => {
+            tested.test.test(&0.into())?.then(forbids_zero)
+        }
+        Condition::Restarts(bounds) | Condition::Reorg(bounds) if expect.window == Window::Never => {
+            (bounds.at_least.unwrap_or(0) == 0).then(forbids_zero)
         }
         Condition::Version { is } if !later => impossible_version(ctx.net, timeline, is, expect.nodes.as_deref()),
         Condition::Validators { count, powers } if !later => {
@@ -49,6 +44,18 @@ pub(super) fn detect_impossible(
     }
 }
 
+/// Whether a condition tests the values of `series`, rather than their change.
+fn is_level_of(tested: &SeriesCondition, series: BuiltinSeries) -> bool {
+    tested.builtin() == Some(series) && !matches!(tested.statistic, Statistic::Increase | Statistic::Slope)
+}
+
+fn forbids_zero() -> (String, String) {
+    (
+        "this always fails: `never` forbids the value 0, which every node starts with".to_owned(),
+        "set `at_least` to the lowest forbidden value".to_owned(),
+    )
+}
+
 /// Returns a message and help text if the expectation can never fail, and so checks nothing.
 pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(String, String)> {
     if !net.nodes_known || !net.plan.network_has(Capability::GeneratedFiles) {
@@ -56,12 +63,9 @@ pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(S
     }
     let first = net.plan.network.initial_height.unwrap_or(1);
     match &expect.condition {
-        Condition::Peers(Bounds {
-            at_least: None,
-            at_most: Some(most),
-        }) => {
-            let others = net.plan.network.nodes.len() as u64 - 1;
-            (*most >= others).then(|| {
+        Condition::Series(tested) if is_level_of(tested, BuiltinSeries::Peers) && tested.lower_bound().is_none() => {
+            let (most, others) = (tested.upper_bound()?, net.plan.network.nodes.len() - 1);
+            (most >= others as f64).then(|| {
                 let message = format!("a node can never exceed {most} peers: there are only {others} other nodes");
                 (message, "lower `at_most`, or use `at_least`".to_owned())
             })

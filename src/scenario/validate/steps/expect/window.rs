@@ -1,6 +1,7 @@
 //! Validates the time window of an expectation, and the nodes on which it is evaluated.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Bounds, Condition, Expect, Finality, Ms, Window};
 
 use crate::diag::Span;
@@ -25,13 +26,12 @@ pub(super) fn expect_on_nodes(
         Some(blocks) if !has_window => ctx.timeout_or_default(timeline, &None, blocks, out).map(Window::Within),
         _ => validate_window(ctx, timeline, window, out),
     };
-    let queries_nodes = !matches!(condition, None | Some(Condition::Log(_) | Condition::Restarts(_)));
+    let queries_nodes = condition.as_ref().is_some_and(needs_running_nodes);
     // A later step may bring a node back while this expectation is pending.
     let is_pending = ctx.background || window == Some(Window::Never);
-    let on_services = !queries_nodes || matches!(condition, Some(Condition::Value(..)));
     let selectable = Selectable {
         twins: true,
-        services: on_services,
+        services: condition.as_ref().is_none_or(applies_to_services),
     };
     let nodes = match nodes {
         Some(selectors) if queries_nodes && !is_pending => {
@@ -48,6 +48,24 @@ pub(super) fn expect_on_nodes(
     })
 }
 
+/// Whether a node that is down has no value for `condition`.
+fn needs_running_nodes(condition: &Condition) -> bool {
+    match condition.builtin_series() {
+        Some(series) => series != BuiltinSeries::DataSize && !series.is_participation(),
+        None => !matches!(condition, Condition::Log(_) | Condition::Restarts(_)),
+    }
+}
+
+fn applies_to_services(condition: &Condition) -> bool {
+    match condition {
+        Condition::Series(tested) => tested.builtin().is_none_or(BuiltinSeries::is_usage),
+        other => matches!(
+            other,
+            Condition::Response(..) | Condition::Log(_) | Condition::Restarts(_)
+        ),
+    }
+}
+
 /// Returns the number of blocks to allow time for, if `condition` is one that a step without a window waits for.
 /// Any other condition is checked once.
 fn awaited_blocks(ctx: &StepContext<'_>, condition: &Condition) -> Option<u64> {
@@ -58,6 +76,14 @@ fn awaited_blocks(ctx: &StepContext<'_>, condition: &Condition) -> Option<u64> {
             at_most: None,
         }) => Some(ctx.blocks_up_to(*height)),
         Condition::Log(_) => Some(0),
+        Condition::Series(tested) if tested.builtin()?.is_participation() && tested.upper_bound().is_none() => {
+            // The validators take turns to propose.
+            let turns = match tested.builtin()? {
+                BuiltinSeries::Proposed => ctx.plan.network.nodes.len() as u64,
+                _ => 1,
+            };
+            Some((tested.lower_bound()? as u64).saturating_mul(turns).min(1_000_000))
+        }
         _ => None,
     }
 }

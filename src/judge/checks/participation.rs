@@ -1,0 +1,142 @@
+//! `participation`: every validator that follows the chain also signs blocks, unless a fault can keep it from that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{Phase, Record};
+use trialnet_model::{Invariant, Ms, count};
+
+use crate::check::{Check, CheckId};
+use crate::findings::{DraftFinding, Symptom};
+use crate::ledger::{Evaluation, Ledger};
+use crate::obligations::{Obligation, Obligations};
+use crate::view::View;
+use crate::view::nodes::NodeId;
+
+const PARTICIPATION: CheckId = CheckId::Invariant(Invariant::Participation);
+/// The number of consecutive blocks without a validator's signature that is a finding.
+const MAX_UNSIGNED_BLOCKS: u64 = 20;
+/// The same number at the end of a run in which the validator has signed nothing.
+const MIN_BLOCKS_OF_RUN: u64 = 10;
+/// How long those blocks must take. On a very fast chain, a short delay of the host costs many votes.
+const MIN_DURATION: Ms = Ms::secs(4);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Participation {
+    /// The validators that have signed a block, or were exempt from one.
+    evaluated: BTreeSet<NodeId>,
+    /// The validators whose latest blocks lack their signature.
+    silences: BTreeMap<NodeId, Silence>,
+}
+
+/// The blocks since a validator's last signature that it should have signed.
+#[derive(Clone, Copy, Debug)]
+struct Silence {
+    since: Ms,
+    first_height: u64,
+    last_height: u64,
+    blocks: u64,
+}
+
+impl Check for Participation {
+    fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        match record {
+            Record::Participation { height, .. } if view.participation.shows_signers() => {
+                for node in view.nodes.ids_where(|node| view.chain.power(&view.nodes, node) > 0) {
+                    if let Some(evaluation) = self.evaluate(view, node, *height) {
+                        ledger.record(view, PARTICIPATION, Some(node), evaluation);
+                    }
+                }
+            }
+            Record::Phase(Phase::Auditing) => {
+                for (&node, silence) in &self.silences {
+                    if view.participation.is_silent_above(node, 0) && silence.exceeds(view, MIN_BLOCKS_OF_RUN) {
+                        ledger.report(view, PARTICIPATION, silence.to_draft(view, node));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A validator that has missed only the few blocks of a short run has no obligation.
+    fn obligations(&self, view: &View) -> Vec<Obligations> {
+        let blocks = view.participation.blocks();
+        let end_height = view
+            .chain
+            .quorum_height_at(view.run.auditing().unwrap_or(view.run.now()));
+        let is_unread = blocks == 0 && end_height > view.run.ready_height().saturating_add(MIN_BLOCKS_OF_RUN);
+        let mut list: Vec<_> = self
+            .evaluated
+            .iter()
+            .map(|node| (Some(*node), Obligation::Evaluated))
+            .collect();
+        if is_unread {
+            let (expected, observed) = ("the signers of the blocks", "no node returned them");
+            let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed);
+            list.push((None, Obligation::unchecked(draft)));
+        }
+        if !view.participation.shows_signers() || list.is_empty() && self.silences.is_empty() {
+            return Vec::new();
+        }
+        vec![Obligations::new(PARTICIPATION, list).with_extent(count(blocks, "block"))]
+    }
+}
+
+impl Participation {
+    /// Evaluates the block at `height` for a validator; `None` if the block alone proves nothing.
+    fn evaluate(&mut self, view: &View, node: NodeId, height: u64) -> Option<Evaluation> {
+        if !view.participation.is_silent_above(node, height.saturating_sub(1)) {
+            self.silences.remove(&node);
+            self.evaluated.insert(node);
+            return Some(Evaluation::Fine);
+        }
+        if let Some(exemption) = view.exemptions().of_signature(node) {
+            self.evaluated.insert(node);
+            return Some(Evaluation::Exempt(exemption));
+        }
+        // Other checks report a node that is down or behind.
+        if !view.recovery().follows_quorum(node) {
+            return None;
+        }
+        let silence = self.silences.entry(node).or_insert(Silence {
+            since: view.run.now(),
+            first_height: height,
+            last_height: height,
+            blocks: 0,
+        });
+        (silence.last_height, silence.blocks) = (height, silence.blocks + 1);
+        // With epochs, a validator votes only once in each.
+        let network = &view.run.plan().network;
+        let two_epochs = network
+            .epoch()
+            .map_or(0, |epoch| 2 * epoch.0 / network.block_time.0.max(1));
+        let is_violated = silence.exceeds(view, MAX_UNSIGNED_BLOCKS.max(two_epochs));
+        is_violated
+            .then(|| self.silences.remove(&node))
+            .flatten()
+            .map(|silence| silence.to_draft(view, node).into())
+    }
+}
+
+impl Silence {
+    fn exceeds(&self, view: &View, blocks: u64) -> bool {
+        self.blocks >= blocks && view.run.now().since(self.since) >= MIN_DURATION
+    }
+
+    fn to_draft(self, view: &View, node: NodeId) -> DraftFinding {
+        let observed = format!(
+            "{} follows the chain with voting power {}, but signed none of {} from height {} to {}",
+            view.nodes[node].name(),
+            view.chain.power(&view.nodes, node),
+            count(self.blocks, "block"),
+            self.first_height,
+            self.last_height,
+        );
+        let expected = "every validator without a fault signs blocks";
+        DraftFinding::new(FindingCode::LivenessParticipation, self.since, expected, observed)
+            .with_symptom(Symptom::TooSlow { since: self.since })
+            .on_node(node)
+            .at_height(self.first_height)
+    }
+}

@@ -1,0 +1,172 @@
+//! The parts of an expectation that depend on its built-in series: where the values come from, and when they are
+//! current.
+
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::reading::Reading;
+use trialnet_model::record::{Query, Record};
+use trialnet_model::series::{BuiltinSeries, SeriesCondition, to_f64};
+use trialnet_model::{Expect, Ms};
+
+use crate::condition_state::ConditionState;
+use crate::expect::readings::{Occurrence, Readings};
+use crate::expect::window::Observation;
+use crate::view::View;
+use crate::view::nodes::NodeId;
+use crate::view::series::{Owner, SeriesKind, seconds};
+
+/// Returns the code of a failed expectation on a series.
+pub(super) const fn finding_code(condition: &SeriesCondition) -> FindingCode {
+    match condition.builtin() {
+        None => FindingCode::ExpectMetric,
+        Some(BuiltinSeries::Lag) => FindingCode::ExpectLag,
+        Some(BuiltinSeries::Peers) => FindingCode::ExpectPeers,
+        Some(_) => FindingCode::ExpectSeries,
+    }
+}
+
+/// Passes the values of a built-in series to the [`Readings`] of one step.
+#[derive(Clone, Debug)]
+pub(super) struct SeriesFeed {
+    series: BuiltinSeries,
+    step: usize,
+    /// For the block time: how long the step waited for its first block.
+    first_wait: Ms,
+}
+
+impl SeriesFeed {
+    pub(super) const fn new(series: BuiltinSeries, step: usize) -> Self {
+        Self {
+            series,
+            step,
+            first_wait: Ms(0),
+        }
+    }
+
+    /// Adds the values that `record` has given the series, if they are from the time of the step.
+    pub(super) fn observe(&mut self, view: &View, record: &Record, expect: &Expect, readings: &mut Readings) {
+        let (began, received) = (view.steps.began(&view.run, self.step), view.run.now());
+        // A block's participants are read only after the next block.
+        let start_height = view.steps[self.step].start_height();
+        let is_old_block = matches!(record, Record::Participation { height, .. } if *height <= start_height);
+        let is_first = matches!(record, Record::Step { step, .. } if *step == self.step) && received == began;
+        if self.series.is_participation() && (is_first || is_old_block) {
+            return self.start_counts(view, expect, readings);
+        }
+        let points = view.new_points().iter();
+        for point in points.filter(|point| point.series.kind == SeriesKind::Builtin(self.series)) {
+            let Some(value) = point.value.filter(|_| point.at > began && !is_old_block) else {
+                continue;
+            };
+            let subject = match point.series.owner {
+                Owner::Node(node) => Some(node),
+                Owner::Network | Owner::Load(_) => None,
+            };
+            // The interval of the first block includes time before the step.
+            if self.series == BuiltinSeries::BlockTime && seconds(point.at.since(began)) < value {
+                self.first_wait = point.at.since(began);
+                continue;
+            }
+            let occurrence = Occurrence {
+                sent: point.at,
+                received,
+                count: point.count,
+            };
+            readings.add(subject, expect, &to_reading(value), occurrence);
+        }
+    }
+
+    /// Makes each node's current count of blocks its first value.
+    fn start_counts(&self, view: &View, expect: &Expect, readings: &mut Readings) {
+        *readings = Readings::default();
+        for node in view.nodes.ids_where(|_| true) {
+            if let Some(count) = view.participation.count(self.series, node) {
+                readings.add(Some(node), expect, &Reading::Value(count.into()), once_now(view));
+            }
+        }
+    }
+
+    /// Returns the test of the latest value of `node`, if that value is still the node's current one.
+    pub(super) fn read(
+        &self,
+        view: &View,
+        condition: &SeriesCondition,
+        node: NodeId,
+        readings: &Readings,
+    ) -> Option<Observation> {
+        let observation = readings.read(Some(node))?;
+        if self.series.is_participation() {
+            return self.confirm_count(view, condition, readings.value(Some(node)), observation);
+        }
+        let track = &view.nodes[node];
+        let is_invalid =
+            self.series == BuiltinSeries::Peers && track.answers().invalid_responses().contains_key(&Query::Peers);
+        let is_current = self.series.is_usage() || track.polls().rpc_failure().is_none() && !is_invalid;
+        is_current.then_some(observation)
+    }
+
+    /// A count changes only with a block, so it is as fresh as the latest poll, provided that all blocks were read.
+    fn confirm_count(
+        &self,
+        view: &View,
+        condition: &SeriesCondition,
+        count: Option<&serde_json::Value>,
+        observation: Observation,
+    ) -> Option<Observation> {
+        let began = view.steps.began(&view.run, self.step);
+        let participation = &view.participation;
+        let is_complete =
+            !participation.has_skipped_since(began) && participation.unread_above(&view.run, &view.chain).is_none();
+        // Further blocks could only have raised the count.
+        let count = count.and_then(to_f64);
+        let is_certain = match condition.upper_bound() {
+            Some(most) => count > Some(most),
+            None => count >= condition.lower_bound(),
+        };
+        let samples = view
+            .nodes
+            .chain_nodes()
+            .iter()
+            .filter_map(|node| node.sample_since(began));
+        let latest = samples
+            .max_by_key(|sample| sample.sent)
+            .filter(|_| is_complete || is_certain)?;
+        Some(Observation::of_sample(
+            latest,
+            observation.truth == ConditionState::Holds,
+        ))
+    }
+
+    /// For the block time, adds the longest wait for a block that is only partly in the step, if it exceeds the
+    /// statistic so far. A chain that halts would otherwise pass on the blocks before the halt.
+    pub(super) fn add_unfinished_interval(&self, view: &View, expect: &Expect, readings: &mut Readings) {
+        if self.series != BuiltinSeries::BlockTime {
+            return;
+        }
+        let began = view.steps.began(&view.run, self.step);
+        let first_wait = self.first_wait.since(view.run.plan().poll_interval());
+        let longest = seconds(view.series.block_times.longest_unfinished(view, began).max(first_wait));
+        let upper_bound = super::readings::tested_at_end(expect).and_then(SeriesCondition::upper_bound);
+        // The wait is only a lower bound, so alone it proves nothing but a violation of an upper bound.
+        if readings
+            .value(None)
+            .and_then(to_f64)
+            .or(upper_bound)
+            .is_some_and(|known| longest > known)
+        {
+            readings.add(None, expect, &to_reading(longest), once_now(view));
+        }
+    }
+}
+
+/// Returns a value as a reading. A whole number has no decimal point.
+fn to_reading(value: f64) -> Reading {
+    Reading::Value(value.to_string().into())
+}
+
+fn once_now(view: &View) -> Occurrence {
+    Occurrence {
+        sent: view.run.now(),
+        received: view.run.now(),
+        count: 1,
+    }
+}

@@ -1,0 +1,65 @@
+//! Selects the log lines that the summary of a failed run quotes.
+
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools as _;
+use trialnet_model::Plan;
+use trialnet_model::record::Record;
+use trialnet_model::verdict::Report;
+
+use super::notable::{self, Cause, Message};
+use super::{LogIndex, MAX_REPORT_BYTES, node_of};
+use crate::page::series::ms;
+use crate::stored_run::StoredRun;
+
+/// The log lines about a run's most severe finding.
+#[derive(Debug, Default)]
+pub(crate) struct Quotes {
+    /// The first of the notable messages.
+    pub(crate) message: Option<Message>,
+    /// Each log file of the finding's node, with its last lines before the teardown.
+    pub(crate) tails: Vec<(PathBuf, Vec<String>)>,
+}
+
+impl Quotes {
+    /// Reads the logs in the run directory of one network. A tail has at most `tail_lines` lines.
+    pub(crate) fn read(run_dir: &Path, report: &Report, plan: &Plan, tail_lines: usize) -> Self {
+        let zero = read_zero(run_dir).unwrap_or(0);
+        let Some(cause) = Cause::of(report, plan, zero) else {
+            return Self::default();
+        };
+        let index = LogIndex::open(run_dir).with_unindexed_text();
+        let lines = index.excerpt(&cause.interval, MAX_REPORT_BYTES).lines;
+        let tail = |(file, _): (usize, &str)| {
+            let own = lines
+                .iter()
+                .filter(|line| line.source == file && line.at <= cause.interval.end);
+            (
+                index.file(file).0,
+                own.tail(tail_lines).map(|line| line.text.clone()).collect(),
+            )
+        };
+        let files = index
+            .sources()
+            .enumerate()
+            .filter(|(_, source)| Some(node_of(source)) == cause.node.as_deref());
+        let may_be_cause = |message: &Message| !message.is_about_connection || report.faults.is_empty();
+        Self {
+            tails: files.map(tail).sorted().collect(),
+            message: notable::find(&index, &lines, &cause).into_iter().find(may_be_cause),
+        }
+    }
+}
+
+/// Returns the Unix time from which a report's times count: when the network became ready, or else when the run began.
+fn read_zero(run_dir: &Path) -> Option<i64> {
+    let (mut run, mut begun) = (StoredRun::open(run_dir).ok()?, 0);
+    while let Some(timed) = run.read_next().ok()? {
+        match timed.record {
+            Record::Begin { wall, .. } => begun = ms(trialnet_model::Ms(wall)),
+            Record::Ready => return Some(begun + ms(timed.at)),
+            _ => {}
+        }
+    }
+    Some(begun)
+}

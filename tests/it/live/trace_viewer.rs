@@ -1,0 +1,132 @@
+//! The logs in `report.html`: a reader finds the cause of a real stall, and no log line can become markup.
+
+use std::fs;
+
+use super::browser::Browser;
+use super::trialnet;
+
+/// The proposal always arrives after its timeout.
+const STALL: &str = r#"
+[network]
+chain = "cometbft"
+block_time = "500ms"
+validators = 4
+config = { "consensus.timeout_propose" = "400ms", "consensus.timeout_propose_delta" = "0s" }
+[invariants]
+max_stall = "3s"
+[[steps]]
+expect.height = { at_least = 4, within = "60s" }
+[[steps]]
+delay = { latency = "600ms" }
+[[steps]]
+expect.progress = { blocks = 5, within = "60s" }
+"#;
+
+const HOSTILE: &str = "</script><script>window.injected = 1</script><img src=x onerror='window.injected = 1'><!--";
+
+/// Returns the time in seconds, the node and the text of each rendered line.
+fn read_lines(browser: &mut Browser) -> Vec<(f64, String, String)> {
+    let cells = "[...line.children].map((cell, at) => at ? cell.textContent : parseFloat(cell.textContent))";
+    let lines = format!("[...document.querySelectorAll('#log-lines .line')].map((line) => {cells})");
+    serde_json::from_value(browser.evaluate(&lines)).unwrap()
+}
+
+/// Returns the interval that the status line of the logs names, in seconds.
+fn read_interval(browser: &mut Browser) -> (f64, f64) {
+    let status = "document.getElementById('log-status').textContent";
+    let times = browser.evaluate(&format!(
+        "{status}.match(/from (.+?) s to (.+?) s/).slice(1).map(Number)"
+    ));
+    serde_json::from_value(times).unwrap()
+}
+
+#[test]
+#[ignore = "needs Chromium and CometBFT"]
+fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("stall.toml"), STALL).unwrap();
+    let run = trialnet(dir.path())
+        .args(["run", "stall.toml", "--dir", "run"])
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&run.stdout).contains("liveness/stall"),
+        "{run:?}"
+    );
+    // As the newest error, the line is also listed with the finding.
+    let run_dir = dir.path().join("run");
+    let index = trialnet_report::logs::LogIndex::open(&run_dir);
+    let in_stall = index
+        .lines(|_| true)
+        .filter(|line| line.text.contains("RoundStepPropose"))
+        .last()
+        .unwrap();
+    fs::remove_file(run_dir.join("report.html")).unwrap();
+    let hostile_log = run_dir.join("logs/<b>.node.log");
+    fs::write(&hostile_log, format!("ERR {HOSTILE}\n")).unwrap();
+    let times = fs::read_to_string(run_dir.join("log-times.tsv")).unwrap();
+    let row = format!(
+        "{}\t<b>.node.log\t{}",
+        in_stall.at,
+        hostile_log.metadata().unwrap().len()
+    );
+    let rows = itertools::sorted(times.lines().chain([row.as_str()])).map(|row| format!("{row}\n"));
+    fs::write(run_dir.join("log-times.tsv"), itertools::join(rows, "")).unwrap();
+    assert!(
+        trialnet(dir.path())
+            .args(["report", "run"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+
+    let mut browser = Browser::start();
+    browser.resize(1280, 900);
+    browser.open(&format!("file://{}", run_dir.join("report.html").display()));
+    browser.wait_for(
+        "document.querySelector('#log-lines .line') !== null",
+        "document.body.innerText",
+    );
+    let cause = read_interval(&mut browser);
+    assert!(
+        cause.0 > 0.0,
+        "the page opens on the stall, not on the start: {cause:?}"
+    );
+    assert_eq!(
+        browser.evaluate("document.querySelector('svg [data-series=round] .curve') !== null"),
+        true
+    );
+
+    browser.drag("#time .chart", 0.55, 0.98);
+    let (from, to) = read_interval(&mut browser);
+    assert!(from > cause.0, "{from} to {to} after {cause:?}");
+    browser.type_text("#log-search", "timed out module=consensus dur=400ms");
+    let lines = read_lines(&mut browser);
+    assert!(lines.iter().any(|(_, node, _)| node == "validator-0"), "{lines:?}");
+    assert!(lines.is_sorted_by_key(|(time, ..)| *time), "{lines:?}");
+    for (time, _, text) in &lines {
+        // The status line has one decimal.
+        assert!(
+            (from - 0.1..to + 0.1).contains(time) && text.contains("step=RoundStepPropose"),
+            "{time}: {text}"
+        );
+    }
+
+    browser.type_text("#log-search", "<img src=x");
+    browser.evaluate("document.querySelector('#time .chart').dispatchEvent(new MouseEvent('dblclick'))");
+    let lines = read_lines(&mut browser);
+    assert!(
+        matches!(&lines[..], [(_, node, text)] if node == "<b>" && text.ends_with(HOSTILE)),
+        "{lines:?}"
+    );
+    assert_eq!(
+        browser.evaluate("document.querySelector('.notable button').textContent"),
+        HOSTILE
+    );
+    assert_eq!(
+        browser.evaluate("'injected' in window || document.images.length > 0"),
+        false
+    );
+    assert_eq!(browser.problems("file://"), Vec::<String>::new());
+}
