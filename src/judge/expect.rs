@@ -8,6 +8,7 @@ pub(crate) mod conditions;
 mod halts;
 mod load_goals;
 mod metrics;
+mod periods;
 mod readings;
 mod rule;
 mod series;

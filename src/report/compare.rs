@@ -23,7 +23,7 @@ use crate::{finding, html, suite};
 
 /// The note below the table.
 const LEGEND: &str = "Changes are relative to the first column. A repeated side shows its median and [its range]. \
-    A ~ marks noise: the ranges overlap, or the change is below the resolution of the measurement. \
+    A ~ marks noise: the runs overlap, or the change is below the resolution of the measurement. \
     A series of each node shows its worst node.";
 
 /// The result of one network in one run.
@@ -132,9 +132,18 @@ struct Row {
     spreads: Vec<Option<Spread>>,
 }
 
+/// Why a change may be no real one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Noise {
+    /// The change is below the resolution of the measurement.
+    Resolution,
+    /// The values of repeated runs overlap.
+    Spread,
+}
+
 impl Row {
-    /// Returns the change of a side's median from that of the base in percent, and whether it is only noise.
-    fn change(&self, side: usize) -> Option<(f64, bool)> {
+    /// Returns the change of a side's median from that of the base in percent, and whether it may be noise.
+    fn change(&self, side: usize) -> Option<(f64, Option<Noise>)> {
         let (base, other) = self.spreads[0].zip(self.spreads[side])?;
         let difference = other.median - base.median;
         let percent = if difference == 0.0 {
@@ -142,8 +151,14 @@ impl Row {
         } else {
             100.0 * difference / base.median.abs()
         };
-        let overlaps = other.min <= base.max && base.min <= other.max;
-        Some((percent, overlaps || difference.abs() <= self.first.resolution))
+        let overlaps = other.quartiles.0 <= base.quartiles.1 && base.quartiles.0 <= other.quartiles.1;
+        let is_unresolved = difference.abs() <= self.first.resolution;
+        Some((
+            percent,
+            is_unresolved
+                .then_some(Noise::Resolution)
+                .or(overlaps.then_some(Noise::Spread)),
+        ))
     }
 
     fn format_cell(&self, side: usize) -> String {
@@ -152,16 +167,17 @@ impl Row {
         };
         let mut text = self.first.format(spread.median);
         if spread.min < spread.max {
-            text += &format!(
-                " [{} to {}]",
-                self.first.format(spread.min),
-                self.first.format(spread.max)
-            );
+            let [min, max] = [spread.min, spread.max].map(|value| self.first.format(value));
+            text = format!("{text} [{min} to {max}]");
         }
         match self.change(side).filter(|_| side > 0) {
             Some((percent, _)) if percent.round() == 0.0 => text + " (±0 %)",
-            Some((percent, is_noise)) if percent.is_finite() => {
-                format!("{text} ({}{:+} %)", if is_noise { "~" } else { "" }, percent.round())
+            Some((percent, noise)) if percent.is_finite() => {
+                format!(
+                    "{text} ({}{:+} %)",
+                    if noise.is_some() { "~" } else { "" },
+                    percent.round()
+                )
             }
             _ => text,
         }

@@ -23,6 +23,10 @@ use crate::describe::strip_controls;
 
 /// The most bytes of logs that a report reads: about 250,000 lines.
 pub(crate) const MAX_REPORT_BYTES: u64 = 48 << 20;
+/// The most lines that a report reads, however short they are.
+const MAX_REPORT_LINES: usize = 1_000_000;
+/// The bytes of a line beyond this many are skipped, so that memory use is bounded.
+const MAX_LINE: u64 = 4 << 20;
 /// The maximum length of a line in a report, in bytes.
 const MAX_REPORT_LINE: usize = 4000;
 /// By how many milliseconds a line's own timestamp may precede its arrival in the run directory. If it is further off,
@@ -72,7 +76,7 @@ impl LogIndex {
         let (mut lines, mut unread) = (Vec::new(), size(&self.chunks[selected.clone()]));
         let floor = unread.saturating_sub(max_bytes + max_bytes / 4);
         for mut line in self.merge(self.chunks[selected].iter()) {
-            if unread < floor {
+            if unread < floor || lines.len() >= MAX_REPORT_LINES {
                 omitted.1 += unread;
                 break;
             }
@@ -143,11 +147,11 @@ impl Iterator for FileLines<'_> {
             .is_some()
         {}
         let (chunk, mut bytes) = (*self.chunks.front()?, Vec::new());
-        self.offset += self
-            .reader
-            .read_until(b'\n', &mut bytes)
-            .ok()
-            .filter(|read| *read > 0)? as u64;
+        let mut length = self.reader.by_ref().take(MAX_LINE).read_until(b'\n', &mut bytes).ok()?;
+        if *bytes.last()? != b'\n' {
+            length += self.reader.skip_until(b'\n').ok()?;
+        }
+        self.offset += length as u64;
         let text = String::from_utf8_lossy(&bytes)
             .trim_end_matches(['\n', '\r'])
             .to_owned();

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::Definition;
 use trialnet_model::error::InfraCode;
 use trialnet_model::quorum::ExpectedLiveness;
@@ -444,7 +445,7 @@ impl Summary<'_> {
         );
         self.lines.truncate(limit.saturating_sub(logs.len()).max(required));
         let room = limit.saturating_sub(self.lines.len() + logs.len());
-        let tail_lines = if has_cause || message.is_some() {
+        let tail_lines = if has_cause || message.is_some() || first.code == FindingCode::ExpectSeries {
             0
         } else {
             room.min(TAIL_LINES) / logs.len().max(1)

@@ -102,14 +102,21 @@ fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) ->
         "the chain sustains the first rate of the ramp, {} tx/s",
         planned.ramp.first()?
     );
+    let is_complete = load.ramp_stages(ledger.findings().starvation()).len() == planned.ramp.len();
+    let was_down = |node| view.faults.was_rpc_blocked(node, since);
     let draft = match (ramp.sustained, ramp.limit) {
         (Some(_), Some(_)) => return None,
-        (Some(rate), None) if rate == planned.rate => return None,
+        (Some(_), None) if is_complete => return None,
         (_, None) => {
             let expected = "the commits of each stage of the ramp";
             DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed)
         }
         (None, Some(Limit::Trialnet)) => DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed),
+        // The share of a node that is down is not sent elsewhere.
+        (None, Some(_)) if view.nodes.ids_of(&planned.nodes).into_iter().any(was_down) => {
+            let observed = format!("{observed}; a fault disrupted one of the load's `nodes`");
+            DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed)
+        }
         (None, Some(_)) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed)
             .with_symptom(Symptom::TooSlow { since }),
     };

@@ -20,6 +20,8 @@ const MAX_UNSIGNED_BLOCKS: u64 = 20;
 const MIN_BLOCKS_OF_RUN: u64 = 10;
 /// How long those blocks must take. On a very fast chain, a short delay of the host costs many votes.
 const MIN_DURATION: Ms = Ms::secs(4);
+/// How long after a block its signers must have been read.
+const MAX_READ_DELAY: Ms = Ms::secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Participation {
@@ -62,17 +64,21 @@ impl Check for Participation {
     /// A validator that has missed only the few blocks of a short run has no obligation.
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let blocks = view.participation.blocks();
-        let end_height = view
-            .chain
-            .quorum_height_at(view.run.auditing().unwrap_or(view.run.now()));
-        let is_unread = blocks == 0 && end_height > view.run.ready_height().saturating_add(MIN_BLOCKS_OF_RUN);
+        let end = view.run.auditing().unwrap_or(view.run.now());
+        let is_unread = match blocks {
+            0 => view.chain.quorum_height_at(end) > view.run.ready_height().saturating_add(MIN_BLOCKS_OF_RUN),
+            _ => {
+                let due = view.chain.quorum_height_at(end.since(MAX_READ_DELAY));
+                due > view.participation.read_height().saturating_add(MAX_UNSIGNED_BLOCKS)
+            }
+        };
         let mut list: Vec<_> = self
             .evaluated
             .iter()
             .map(|node| (Some(*node), Obligation::Evaluated))
             .collect();
         if is_unread {
-            let (expected, observed) = ("the signers of the blocks", "no node returned them");
+            let (expected, observed) = ("the signers of the blocks", "no node returned those of the last blocks");
             let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed);
             list.push((None, Obligation::unchecked(draft)));
         }
@@ -106,12 +112,7 @@ impl Participation {
             blocks: 0,
         });
         (silence.last_height, silence.blocks) = (height, silence.blocks + 1);
-        // With epochs, a validator votes only once in each.
-        let network = &view.run.plan().network;
-        let two_epochs = network
-            .epoch()
-            .map_or(0, |epoch| 2 * epoch.0 / network.block_time.0.max(1));
-        let is_violated = silence.exceeds(view, MAX_UNSIGNED_BLOCKS.max(two_epochs));
+        let is_violated = silence.exceeds(view, MAX_UNSIGNED_BLOCKS);
         is_violated
             .then(|| self.silences.remove(&node))
             .flatten()
@@ -121,7 +122,12 @@ impl Participation {
 
 impl Silence {
     fn exceeds(&self, view: &View, blocks: u64) -> bool {
-        self.blocks >= blocks && view.run.now().since(self.since) >= MIN_DURATION
+        // With epochs, a validator votes only once in each.
+        let network = &view.run.plan().network;
+        let two_epochs = network
+            .epoch()
+            .map_or(0, |epoch| 2 * epoch.0 / network.block_time.0.max(1));
+        self.blocks >= blocks.max(two_epochs) && view.run.now().since(self.since) >= MIN_DURATION
     }
 
     fn to_draft(self, view: &View, node: NodeId) -> DraftFinding {

@@ -11,6 +11,7 @@ use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Win
 
 use crate::condition_state::ConditionState;
 use crate::expect::metrics::{Comparison, in_bounds};
+use crate::expect::periods::Periods;
 use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end};
 use crate::expect::rule::Decision;
 use crate::expect::series::{self, SeriesFeed};
@@ -76,6 +77,7 @@ pub(super) struct NodeCondition {
     /// The expectation, with its templates rendered once the engine has recorded them.
     expect: Expect,
     readings: Readings,
+    periods: Periods,
     /// The source of the readings of a built-in series. The engine polls the others.
     feed: Option<SeriesFeed>,
     /// For an `expect.balances`, by node: the height that was read, and the sum of balances and total supply.
@@ -115,6 +117,13 @@ impl Source for NodeCondition {
                         .id_of(node)
                         .map(|node_id| (node_id, (*height, result.clone()))),
                 );
+            }
+            Record::Step { .. } | Record::Fault { .. } | Record::Tick
+                if let (Some(_), Window::For(window)) = (tested_at_end(&self.expect), self.expect.window) =>
+            {
+                let checked = checked_nodes(view, &self.expect);
+                self.periods
+                    .update(view.run.now(), window, &checked, &mut self.readings);
             }
             _ => {}
         }
@@ -256,7 +265,12 @@ impl Source for NodeCondition {
                         view.nodes[*node].name()
                     ))
                 });
-                self.readings.describe_nodes(view, &expect.condition, &nodes) + &invalid.unwrap_or_default()
+                let ended = self.periods.ended().iter().filter_map(|(node, value)| {
+                    let value = tested_at_end(expect)?.format_value(value);
+                    Some(format!("; {} until its fault: {value}", view.nodes[*node].name()))
+                });
+                let remarks: String = ended.chain(invalid).collect();
+                self.readings.describe_nodes(view, &expect.condition, &nodes) + &remarks
             }
             Condition::Tx { of } => view.txs.describe(&view.nodes, of, &nodes),
             Condition::Balances => each(&|node, node_id| {
@@ -299,16 +313,30 @@ impl Source for NodeCondition {
         if let Some(feed) = &self.feed {
             feed.add_unfinished_interval(view, &self.expect, &mut self.readings);
         }
-        let Some(condition) = tested_at_end(&self.expect) else {
+        let (Some(condition), Window::For(window)) = (tested_at_end(&self.expect), self.expect.window) else {
             return Decision::Met;
         };
-        let subjects = match self.expect.scope() {
-            ExpectScope::Network => vec![None],
-            _ => self.subjects(view),
+        let results = match self.expect.scope() {
+            ExpectScope::Network => vec![(
+                None,
+                self.readings.value(None).and_then(|value| condition.test.test(value)),
+            )],
+            _ => {
+                let of_nodes = self.periods.test(view.run.now(), window, condition, &self.readings);
+                of_nodes
+                    .into_iter()
+                    .map(|(node, result)| (Some(node), result))
+                    .collect()
+            }
         };
-        let find = |result| {
-            let test = |subject: Subject| condition.test.test(self.readings.value(subject)?);
-            subjects.iter().copied().find(|subject| test(*subject) == result)
+        if results.is_empty() {
+            return Decision::Unobserved(None, "no node was without a fault for long enough".to_owned());
+        }
+        let find = |wanted| {
+            results
+                .iter()
+                .find(|(_, result)| *result == wanted)
+                .map(|(subject, _)| *subject)
         };
         match (find(Some(false)), find(None)) {
             (Some(subject), _) => self.fail(view, subject, when, Symptom::WrongValue),
@@ -373,6 +401,7 @@ impl NodeCondition {
             step,
             expect: expect.clone(),
             readings: Readings::default(),
+            periods: Periods::default(),
             feed: (expect.condition.builtin_series()).map(|series| SeriesFeed::new(series, step)),
             balances: BTreeMap::new(),
         }

@@ -102,6 +102,14 @@ impl Readings {
         track.observation = (!has_failed).then_some(Observation { sent, received, truth });
     }
 
+    /// Starts the statistic of `subject` anew with its next reading.
+    pub(super) fn restart(&mut self, subject: Subject) {
+        if let Some(track) = self.0.get_mut(&subject) {
+            track.increase = Increase::default();
+            track.statistics.clear();
+        }
+    }
+
     /// Returns the test of the latest reading. A statistic that is [`tested_at_end`] holds while it can still pass.
     pub(super) fn read(&self, subject: Subject) -> Option<Observation> {
         self.0.get(&subject)?.observation

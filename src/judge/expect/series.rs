@@ -46,7 +46,10 @@ impl SeriesFeed {
     pub(super) fn observe(&mut self, view: &View, record: &Record, expect: &Expect, readings: &mut Readings) {
         let (began, received) = (view.steps.began(&view.run, self.step), view.run.now());
         // A block's participants are read only after the next block.
-        let start_height = view.steps[self.step].start_height();
+        // A period therefore cannot count its last block, and counts the one before its first towards a minimum.
+        let is_minimum = super::readings::tested_at_end(expect).is_some_and(|tested| tested.upper_bound().is_none());
+        let shift = u64::from(is_minimum && self.series.is_participation());
+        let start_height = view.steps[self.step].start_height().saturating_sub(shift);
         let is_old_block = matches!(record, Record::Participation { height, .. } if *height <= start_height);
         let is_first = matches!(record, Record::Step { step, .. } if *step == self.step) && received == began;
         if self.series.is_participation() && (is_first || is_old_block) {
@@ -137,7 +140,7 @@ impl SeriesFeed {
     }
 
     /// For the block time, adds the longest wait for a block that is only partly in the step, if it exceeds the
-    /// statistic so far. A chain that halts would otherwise pass on the blocks before the halt.
+    /// statistic so far. The maximum would otherwise miss a halt.
     pub(super) fn add_unfinished_interval(&self, view: &View, expect: &Expect, readings: &mut Readings) {
         if self.series != BuiltinSeries::BlockTime {
             return;

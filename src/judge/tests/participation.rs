@@ -64,10 +64,13 @@ fn a_validator_under_a_fault_need_not_sign() {
 
 #[test]
 fn unread_signers_are_missing_evidence() {
-    let mut sim = up_with_signers(&plan(4), ALL);
-    sim.signers = None;
-    sim.run(10_000);
-    assert_eq!(sim.finish().verdict, Verdict::Inconclusive);
+    for read_blocks in [0, 3] {
+        let mut sim = up_with_signers(&plan(4), ALL);
+        sim.run(read_blocks * BLOCK);
+        sim.signers = None;
+        sim.run(20_000);
+        assert_eq!(sim.finish().verdict, Verdict::Inconclusive, "{read_blocks}");
+    }
 }
 
 /// Runs a step that expects every validator to take part in a block, and returns the findings.

@@ -17,8 +17,8 @@ fn selector() -> MetricSelector {
     }
 }
 
-fn of_metric(statistic: Statistic, test: Box<Predicate>) -> Condition {
-    let (series, test) = (Series::Metric(selector()), *test);
+fn of_metric(statistic: Statistic, test: Predicate) -> Condition {
+    let series = Series::Metric(selector());
     Condition::Series(
         SeriesCondition {
             series,
@@ -29,11 +29,11 @@ fn of_metric(statistic: Statistic, test: Box<Predicate>) -> Condition {
     )
 }
 
-fn reaches(least: u64) -> Box<Predicate> {
-    Box::new(Predicate {
+fn reaches(least: u64) -> Predicate {
+    Predicate {
         at_least: Some(least.into()),
         ..Predicate::default()
-    })
+    }
 }
 
 fn value(number: u64) -> Reading {
@@ -249,7 +249,7 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
         request: definition::query::Request::get("rpc", "/net_info"),
         pointer: "/peers".to_owned(),
     };
-    let peers = Condition::Response(query.into(), reaches(3));
+    let peers = Condition::Response(query.into(), reaches(3).into());
     assert_eq!(outcome(peers.clone(), WITHIN, |_, _| value(3)), "passed");
     assert_eq!(outcome(peers, WITHIN, |_, _| value(2)), "validator-0 expect/rpc");
 }
@@ -261,7 +261,7 @@ fn never_waits_for_a_reading_from_after_the_last_step() {
             request: definition::query::Request::get("rpc", "/health"),
             pointer: "/errors".to_owned(),
         };
-        let mut sim = start(Condition::Response(query.into(), reaches(1)), Window::Never);
+        let mut sim = start(Condition::Response(query.into(), reaches(1).into()), Window::Never);
         let read = |sim: &mut Sim, i: usize, errors, took| {
             sim.push(Record::Reading {
                 step: 0,

@@ -21,6 +21,7 @@ fn begin(series: BuiltinSeries, statistic: Statistic, most: f64) -> Sim {
     let mut plan = plan(4);
     plan.invariants.max_stall = Ms::secs(60);
     plan.with_expect(Condition::Series(condition.into()), None, Window::For(Ms(PERIOD)));
+    plan.with_fault("cut", sample::ISOLATE, &[2], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.began(0);
@@ -32,6 +33,8 @@ fn conclude(mut sim: Sim) -> (Verdict, Option<String>) {
     assert!(!matches!(sim.judge.step_outcome(0), StepOutcome::Pending(_)));
     sim.ended(0);
     sim.live = true;
+    sim.inject(1);
+    sim.revert("cut");
     let report = sim.finish();
     (
         report.verdict,
@@ -39,17 +42,22 @@ fn conclude(mut sim: Sim) -> (Verdict, Option<String>) {
     )
 }
 
+/// Lets a second pass, and records the memory of each node in MiB.
+fn measure(sim: &mut Sim, memory: impl Fn(usize) -> Option<f64>) {
+    sim.run(1000);
+    let value = |i: usize| Some((format!("validator-{i}"), memory(i)? * MIB));
+    sim.push(Record::Usage {
+        series: BuiltinSeries::Memory,
+        took: Ms(1),
+        values: (0..4).filter_map(value).collect(),
+    });
+}
+
 /// Measures the memory once a second. `memory` maps the second and the node to MiB.
 fn measure_memory(statistic: Statistic, most: f64, memory: impl Fn(u64, usize) -> Option<f64>) -> Sim {
     let mut sim = begin(BuiltinSeries::Memory, statistic, most * MIB);
     for second in 0..20 {
-        sim.run(1000);
-        let value = |i: usize| Some((format!("validator-{i}"), memory(second, i)? * MIB));
-        sim.push(Record::Usage {
-            series: BuiltinSeries::Memory,
-            took: Ms(1),
-            values: (0..4).filter_map(value).collect(),
-        });
+        measure(&mut sim, |i| memory(second, i));
     }
     sim
 }
@@ -123,5 +131,22 @@ fn a_halt_counts_as_a_slow_block() {
         sim.live = false;
         sim.run(PERIOD + 2000);
         assert_eq!(conclude(sim).0, Verdict::ExpectationFailed, "{blocks_before_halt}");
+    }
+}
+
+#[test]
+fn a_node_is_tested_on_its_time_without_a_fault_if_that_is_most_of_the_window() {
+    for (cut_at, is_reported) in [(8, true), (2, false)] {
+        let mut sim = begin(BuiltinSeries::Memory, Statistic::Slope, MIB);
+        for second in 0..15 {
+            if second == cut_at {
+                sim.inject(1);
+                sim.mode[2] = Mode::Stalled;
+            }
+            measure(&mut sim, |i| Some(if i == 2 { 16.0 * f64::from(second) } else { 50.0 }));
+        }
+        let is_leak = |finding: &Finding| finding.observed.contains("validator-2 until its fault: 16 MiB/s");
+        assert_eq!(sim.findings.iter().any(is_leak), is_reported, "{:?}", sim.findings);
+        assert_eq!(sim.findings.len(), usize::from(is_reported));
     }
 }

@@ -66,6 +66,11 @@ impl Participation {
         self.blocks
     }
 
+    /// Returns the height up to which the blocks have been read or skipped.
+    pub(crate) const fn read_height(&self) -> u64 {
+        self.read_height
+    }
+
     pub(crate) const fn shows_signers(&self) -> bool {
         self.shows_signers
     }

@@ -118,6 +118,14 @@ pub struct Statistics {
 }
 
 impl Statistics {
+    /// Forgets all values.
+    pub fn clear(&mut self) {
+        *self = Self {
+            histogram: self.histogram.as_ref().map(|_| Vec::new()),
+            ..Self::default()
+        };
+    }
+
     /// Creates empty statistics that can compute those in `needed`. Only percentiles need memory for the values.
     #[must_use]
     pub fn new(needed: &[Statistic]) -> Self {

@@ -40,6 +40,8 @@ pub(crate) struct Spread {
     pub(crate) median: f64,
     pub(crate) min: f64,
     pub(crate) max: f64,
+    /// The range without the lowest and the highest quarter of the values, so that more runs make it more precise.
+    pub(crate) quartiles: (f64, f64),
     /// Whether any of the values [is limited](Measurement::is_limited).
     pub(crate) is_limited: bool,
 }
@@ -58,6 +60,7 @@ impl Spread {
             median: values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]),
             min,
             max,
+            quartiles: (values[values.len() / 4], values[values.len() - 1 - values.len() / 4]),
             is_limited: selected.clone().any(|one| one.is_limited),
         })
     }
@@ -173,7 +176,9 @@ impl RunMetrics {
             BuiltinSeries::DataSize => MEBIBYTE,
             // A run begins and ends anywhere between two blocks.
             BuiltinSeries::Height | BuiltinSeries::Lag | BuiltinSeries::Proposed | BuiltinSeries::Signed => 1.0,
-            BuiltinSeries::Round | BuiltinSeries::Peers => 0.0,
+            // A single late proposal costs a round.
+            BuiltinSeries::Round => 1.0,
+            BuiltinSeries::Peers => 0.0,
         };
         match (statistic, self.report.timings.get("run")) {
             (Statistic::Slope, Some(duration_ms)) => of_level * 1000.0 / (*duration_ms).max(1) as f64,

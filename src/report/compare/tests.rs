@@ -64,7 +64,8 @@ fn a_regression_exceeds_the_threshold_and_the_spread() {
         (&[60.0], &[55.0], Verdict::Passed),
         (&[60.0], &[90.0], Verdict::Passed),
         (&[58.0, 60.0, 62.0], &[39.0, 40.0, 57.0], Verdict::ExpectationFailed),
-        (&[45.0, 60.0, 62.0], &[39.0, 40.0, 57.0], Verdict::Passed),
+        (&[45.0, 60.0, 62.0], &[39.0, 40.0, 57.0], Verdict::Inconclusive),
+        (&[5.0, 60.0, 60.0, 61.0, 61.0], &[5.0; 5], Verdict::ExpectationFailed),
     ] {
         let verdict = worst(side("a", base), side("b", change), "throughput < -10%");
         assert_eq!(verdict, expected, "{base:?} {change:?}");

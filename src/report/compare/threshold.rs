@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::Verdict;
 
-use super::{Comparison, Row};
+use super::{Comparison, Noise, Row};
 
 /// A change that fails a comparison, written like `throughput < -10%` or `latency.p95 > +20%`.
 #[derive(Clone, Debug, PartialEq)]
@@ -137,12 +137,17 @@ impl Comparison {
             true => percent < threshold.percent,
             false => percent > threshold.percent,
         };
-        let is_limited = row.spreads[side].is_some_and(|spread| spread.is_limited);
+        let is_limited = |side: usize| row.spreads[side].is_some_and(|spread| spread.is_limited);
         let (verdict, remark) = match row.change(side) {
             None => (Verdict::Inconclusive, "; a side lacks this measurement"),
+            Some(_) if is_limited(0) => (
+                Verdict::Inconclusive,
+                "; trialnet or the host limited the load of the base",
+            ),
             Some((percent, _)) if !is_beyond(percent) => (Verdict::Passed, ""),
-            Some((_, true)) => (Verdict::Passed, "; that is within the noise"),
-            Some(_) if is_limited => (Verdict::Inconclusive, "; trialnet or the host limited the load"),
+            Some((_, Some(Noise::Resolution))) => (Verdict::Passed, "; that is below the resolution"),
+            Some((_, Some(Noise::Spread))) => (Verdict::Inconclusive, "; the runs overlap, so repeat them more often"),
+            Some(_) if is_limited(side) => (Verdict::Inconclusive, "; trialnet or the host limited the load"),
             Some(_) => (Verdict::ExpectationFailed, ""),
         };
         ThresholdResult {

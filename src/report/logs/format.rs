@@ -14,19 +14,19 @@ pub(crate) enum Level {
     Info,
     Warning,
     Error,
+    Fatal,
 }
 
 /// The names of each level. A letter counts only at the start of a line, as in CometBFT's `E[` and klog's `E0105`.
-const LEVELS: [(Level, u8, &[&str]); 4] = [
+const LEVELS: [(Level, u8, &[&str]); 5] = [
     (Level::Debug, b'D', &["trace", "trc", "debug", "dbg", "dbug"]),
     (Level::Info, b'I', &["info", "inf", "notice"]),
     (Level::Warning, b'W', &["warning", "warn", "wrn"]),
+    (Level::Error, b'E', &["error", "err", "eror"]),
     (
-        Level::Error,
-        b'E',
-        &[
-            "error", "err", "eror", "crit", "critical", "fatal", "ftl", "panic", "panicked",
-        ],
+        Level::Fatal,
+        b'F',
+        &["crit", "critical", "fatal", "ftl", "panic", "panicked"],
     ),
 ];
 
@@ -97,10 +97,9 @@ pub(super) fn strip_header(line: &str) -> String {
         word.contains([':', '-', '/']) && 2 * digits >= word.len()
     };
     let is_level = |word: &str| word.len() <= 9 && !word.ends_with(':') && parse_level(word).is_some();
-    let words = line
-        .split_whitespace()
-        .skip_while(|word| is_time(word) || is_level(word));
-    itertools::join(words, " ")
+    let mut words = line.split_whitespace().skip_while(|word| is_time(word)).peekable();
+    words.next_if(|word| is_level(word));
+    itertools::join(words.skip_while(|word| is_time(word)), " ")
 }
 
 #[cfg(test)]
@@ -117,8 +116,8 @@ mod tests {
             ("WARN [11-22|16:55:03.424] Served error", Some(Level::Warning)),
             (r#"{"error":"none","level":"debug"}"#, Some(Level::Debug)),
             ("t=2026-11-22T16:55:03 level=info msg=error", Some(Level::Info)),
-            ("panic: runtime error", Some(Level::Error)),
-            ("thread 'main' panicked at src/main.rs:3:5:", Some(Level::Error)),
+            ("panic: runtime error", Some(Level::Fatal)),
+            ("thread 'main' panicked at src/main.rs:3:5:", Some(Level::Fatal)),
             ("runtime/debug.Stack()", None),
             ("panic({0x1, 0x2})", None),
             ("\t/usr/lib/go/src/runtime/panic.go:785 +0x132", None),
@@ -149,7 +148,7 @@ mod tests {
         let line = "I[2026-11-22|16:55:03.424] Timed out    dur=400ms height=5 hash=ABCD step=RoundStepPropose";
         assert_eq!(template(line), "I Timed out dur height hash step RoundStepPropose ");
         assert!(strip_header(line).starts_with("Timed out dur=400ms height=5"));
-        assert_eq!(strip_header("4:55PM ERR failed  to dial"), "failed to dial");
+        assert_eq!(strip_header("4:55PM ERR error  in dial"), "error in dial");
         assert_eq!(strip_header("panic: no"), "panic: no");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use itertools::Itertools as _;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::verdict::Report;
 use trialnet_model::{Ms, NodeName, Plan, count};
 
@@ -39,6 +40,8 @@ pub(crate) struct Cause {
     pub(crate) interval: Range<i64>,
     /// From when until the interval the network ran normally; `None` if that is too short to compare rates with.
     pub(crate) steady_since: Option<i64>,
+    /// Whether the chain made no blocks in the interval, so that no repeated message is routine.
+    pub(crate) is_stall: bool,
     /// The node of the finding.
     pub(crate) node: Option<NodeName>,
 }
@@ -65,6 +68,7 @@ impl Cause {
         Some(Self {
             interval: since - lead..end,
             steady_since: (since - zero >= 2 * lead && is_ready).then_some(zero),
+            is_stall: finding.code == FindingCode::LivenessStall,
             node: finding.node.clone(),
         })
     }
@@ -79,6 +83,8 @@ pub(crate) enum Reason {
     New,
     /// The message is much more frequent in the interval than before it.
     MoreFrequent,
+    /// The message is repeated during a stall that began too early to compare it with normal operation.
+    Repeated,
 }
 
 /// The lines that differ only in their numbers, hashes and addresses.
@@ -126,17 +132,24 @@ pub(crate) fn find(index: &LogIndex, lines: &[Line], cause: &Cause) -> Vec<Messa
     let (Some(first), Some(last)) = (lines.first(), lines.last()) else {
         return Vec::new();
     };
-    let compared_since = first.at.max(cause.steady_since.unwrap_or(first.at));
-    let times = (cause.interval.start - compared_since, last.at - cause.interval.start);
+    // An excerpt of large logs may have no lines from before the interval.
+    let steady_since = cause
+        .steady_since
+        .map(|since| since.max(first.at))
+        .filter(|since| *since < cause.interval.start);
+    let times = steady_since.map(|since| (cause.interval.start - since, last.at - cause.interval.start));
     let failing = cause
         .node
         .as_deref()
         .filter(|node| nodes.iter().any(|other| other != node));
+    let is_early_stall = cause.is_stall && times.is_none();
     let to_message = |(template, occurrences): (String, Occurrences<'_>)| {
         let line = &lines[*occurrences.inside.first()?];
+        let is_repeated = is_early_stall && occurrences.inside.len() >= MIN_FREQUENT_LINES;
         let reason = occurrences
             .reason(failing, times, line.level)
-            .filter(|_| !template.is_empty())?;
+            .or(is_repeated.then_some(Reason::Repeated));
+        let reason = reason.filter(|_| !template.is_empty())?;
         let node_of = |position: &usize| nodes[lines[*position].source].to_owned();
         let lowercase = line.text.to_lowercase();
         Some(Message {
@@ -188,27 +201,27 @@ impl Message {
         match self.reason {
             Reason::OnlyThisNode => format!("only on {nodes}, {lines}{hint}"),
             Reason::New => format!("new, {lines} on {nodes}{hint}"),
+            Reason::Repeated => format!("repeated during the stall, {lines} on {nodes}{hint}"),
             Reason::MoreFrequent => format!("much more frequent, {lines} on {nodes}{hint}"),
         }
     }
 }
 
 impl Occurrences<'_> {
-    /// `times` are the milliseconds that the logs cover before the interval and in it.
-    fn reason(&self, failing: Option<&str>, times: (i64, i64), level: Level) -> Option<Reason> {
+    /// `times` are the milliseconds of normal operation before the interval, if there is any, and those in it.
+    fn reason(&self, failing: Option<&str>, times: Option<(i64, i64)>, level: Level) -> Option<Reason> {
         let rate = |lines: usize, time: i64| lines as f64 / time.max(1) as f64;
+        let has_grown =
+            |(before, inside)| rate(self.inside.len(), inside) >= MIN_RATE_FACTOR * rate(self.before, before);
         // A restart repeats the messages of the start.
-        let is_more_frequent = self.inside.len() >= MIN_FREQUENT_LINES.max(self.at_start + 1)
-            && rate(self.inside.len(), times.1) >= MIN_RATE_FACTOR * rate(self.before, times.0);
-        // Without earlier lines, every message would be new.
-        let earlier = self.at_start + self.before;
-        let is_new = earlier == 0 && (times.0 > 0 || level >= Level::Warning);
+        let is_frequent = self.inside.len() >= MIN_FREQUENT_LINES.max(self.at_start + 1);
         if self.nodes.iter().all(|node| Some(*node) == failing) {
             Some(Reason::OnlyThisNode)
-        } else if is_new {
-            Some(Reason::New)
+        } else if self.at_start + self.before == 0 {
+            // Compared with the start alone, every routine message would be new.
+            (times.is_some() || level >= Level::Warning).then_some(Reason::New)
         } else {
-            (is_more_frequent && earlier > 0).then_some(Reason::MoreFrequent)
+            (is_frequent && times.is_some_and(has_grown)).then_some(Reason::MoreFrequent)
         }
     }
 }

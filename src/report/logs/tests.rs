@@ -84,10 +84,10 @@ fn notable_messages_are_new_more_frequent_or_only_on_the_failing_node() {
         for node in ["a.node", "b.node"] {
             let mut text = format!("INF committed height={second}\nERR a harmless error\n");
             if second >= 10 || second == 0 {
-                text += &format!("INF retrying attempt={second}\n");
+                text.extend([format!("INF retrying attempt={second}\n")]);
             }
             if second >= 12 {
-                text += &format!("INF timed out round={second}\n");
+                text.extend([format!("INF timed out round={second}\n")]);
             }
             if second == 11 {
                 text += "ERR stopping peer err=EOF\n";
@@ -106,6 +106,7 @@ fn notable_messages_are_new_more_frequent_or_only_on_the_failing_node() {
     let cause = Cause {
         interval: START + 10_000..START + 20_000,
         steady_since: Some(START + 1000),
+        is_stall: false,
         node: Some("b".to_owned()),
     };
     let messages = notable::find(&index, &index.excerpt(&cause.interval, u64::MAX / 2).lines, &cause);
@@ -119,4 +120,28 @@ fn notable_messages_are_new_more_frequent_or_only_on_the_failing_node() {
         (Reason::New, "stopping peer err=EOF", 2),
     ];
     assert_eq!(found.collect_vec(), expected);
+}
+
+#[test]
+fn a_stall_from_the_start_lists_its_repeated_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    for second in 0..20 {
+        write(
+            dir.path(),
+            "a.node",
+            1000 * second,
+            &format!("INF timed out round={second}\n"),
+        );
+    }
+    let index = LogIndex::open(dir.path());
+    for (is_stall, expected) in [(true, Some(Reason::Repeated)), (false, None)] {
+        let cause = Cause {
+            interval: START + 1500..START + 20_000,
+            steady_since: None,
+            is_stall,
+            node: None,
+        };
+        let messages = notable::find(&index, &index.excerpt(&cause.interval, 1000).lines, &cause);
+        assert_eq!(messages.first().map(|message| message.reason), expected);
+    }
 }

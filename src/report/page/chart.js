@@ -102,9 +102,9 @@ function reset() {
 }
 // Selects an interval, and zooms in if it would be too narrow.
 function selectAndZoom([from, to]) {
-  const margin = Math.max(1.5 * (to - from), 2000);
+  const margin = Math.max(1.5 * (to - from), 15000);
   view.all = true;
-  if (to - from < 0.1 * (runRange[1] - runRange[0]) || from < defaultRange()[0]) show(from - margin, to + margin);
+  if (to - from < 0.05 * (runRange[1] - runRange[0]) || from < defaultRange()[0]) show(from - margin, to + margin);
   select([from, to]);
 }
 function showInterval(interval) {

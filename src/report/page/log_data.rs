@@ -22,7 +22,7 @@ pub(super) struct LogData {
     /// The names of the logs, as `NODE.COMPONENT`.
     sources: Vec<String>,
     /// Base64 of gzip of one row per line: the milliseconds since the previous row (for the first, its time), the
-    /// position in `sources`, the level from 0 (debug) to 3 (error) and the text, separated by tabs.
+    /// position in `sources`, the level from 0 (debug) to 4 (fatal) and the text, separated by tabs.
     rows: String,
     /// The bytes of the logs that are left out before the rows, and after them.
     omitted: (u64, u64),

@@ -1,6 +1,6 @@
 // ---- the merged logs
 
-const LEVELS = ["debug", "info", "warning", "error"];
+const LEVELS = ["debug", "info", "warning", "error", "error fatal"];
 // The number of lines that are rendered at first, and added on request.
 const PAGE_LINES = 150;
 // The number of notable messages that are listed without a click.

@@ -404,7 +404,10 @@ impl<'a> LoadView<'a> {
     }
 }
 
-/// Whether `lost` of the `offered` transactions are few. One at each edge of a period may belong to its neighbor.
-fn is_tolerable(lost: f64, offered: f64) -> bool {
-    lost <= (TOLERANCE * offered).max(2.0)
+/// One transaction at each edge of a period may belong to its neighbor.
+pub(super) const EDGE_TRANSACTIONS: f64 = 2.0;
+
+/// Whether `lost` of the `offered` transactions are few.
+pub(super) fn is_tolerable(lost: f64, offered: f64) -> bool {
+    lost <= (TOLERANCE * offered).max(EDGE_TRANSACTIONS)
 }

@@ -333,7 +333,7 @@ impl Validator<'_, '_, '_> {
         if !ClientFactory::for_chain(net.chain?, net.plan.network.queries().cloned()).shows(series) {
             return self
                 .out
-                .reject_on_chain(span, &format!("this chain does not show {feature}"), help);
+                .reject_on_chain(span, format!("this chain does not show {feature}"), help);
         }
         if series.is_participation() {
             require_of_network(net, need::KEYS, &feature, span, self.out)?;
