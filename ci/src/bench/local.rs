@@ -34,21 +34,27 @@ pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Resu
     Ok(())
 }
 
-/// The supervisor samples the CPU, the memory and the data size of the nodes. All of its CPU time is counted.
+/// Adds up how long the measurements of the nodes' CPU, memory and data size took. Each runs on one thread, so that is
+/// an upper bound of their CPU time.
 pub(super) fn bench_sampling(results: &mut Results) -> Result<(), String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let scenario = devnode_scenario(4, 96, "35s").replace("200ms", "2s");
-    let (mut child, records) = spawn_trialnet(&scenario, dir.path(), LOCAL)?;
-    wait_until_ready(&mut child, &records)?;
-    let tasks = fs::read_dir(format!("/proc/{}/task", child.id())).map_err(|error| error.to_string())?;
-    let children = tasks
-        .flatten()
-        .filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-    let supervisor: Vec<u32> = children.filter_map(|list| list.trim().parse().ok()).collect();
-    let usage = Usage::measure(&supervisor, "VmRSS", 30);
+    let scenario = devnode_scenario(4, 96, "30s").replace("200ms", "2s");
+    let (child, records) = spawn_trialnet(&scenario, dir.path(), LOCAL)?;
     require_pass(child, &records)?;
+    let records = fs::read_to_string(&records).map_err(|error| error.to_string())?;
+    let time_and_duration = |line: &str| {
+        let line: Value = serde_json::from_str(line).ok()?;
+        // One measurement gives both the CPU and the memory. Durations are rounded down.
+        let usage = Some(&line["record"]["usage"]).filter(|usage| usage["series"] != "cpu")?;
+        Some((line["at"].as_f64()?, usage["took"].as_f64()? + 1.0))
+    };
+    let measurements: Vec<(f64, f64)> = records.lines().filter_map(time_and_duration).collect();
+    let [(start, _), .., (end, _)] = measurements[..] else {
+        return Err("the run has measured nothing".to_owned());
+    };
+    let busy: f64 = measurements.iter().map(|(_, took)| took).sum();
     let name = "sampling 100 local nodes (% of one CPU)";
-    results.add_size(name, usage.cpu_percent, None, Target::AtMost(2.0));
+    results.add(name, 100.0 * busy / (end - start), None, Target::AtMost(2.0));
     Ok(())
 }
 

@@ -17,6 +17,8 @@ use crate::page::series::{MAX_TIME, ms};
 const MAX_MESSAGES: usize = 12;
 /// The longest time after the start of a failure that still counts as its cause, in milliseconds.
 const MAX_DURATION: i64 = 60_000;
+/// The interval includes the injection of an active fault up to this many milliseconds before the failure.
+const MAX_FAULT_LEAD: i64 = 20_000;
 /// A message is more frequent if its rate has grown by this factor…
 const MIN_RATE_FACTOR: f64 = 3.0;
 /// …and it has this many lines in the interval.
@@ -58,6 +60,12 @@ impl Cause {
         let teardown = zero + durations.map(|time| ms(Ms(*time))).sum::<i64>();
         let finding = report.findings.first()?;
         let since = zero + finding.since_ms.clamp(-MAX_TIME, MAX_TIME);
+        let faults = report.faults.iter().filter(|fault| finding.faults.contains(&fault.id));
+        let injections = faults.filter_map(|fault| Some(zero + fault.planned_ms?));
+        let onset = injections
+            .filter(|at| (since - MAX_FAULT_LEAD..since).contains(at))
+            .min()
+            .unwrap_or(since);
         // A failure is observed up to a block and a poll after the event.
         let lead = ms(plan.network.block_time + plan.poll_interval());
         // The nodes' shutdown is logged in every run, so it is included only if it has failed.
@@ -66,8 +74,8 @@ impl Cause {
             false => since + MAX_DURATION,
         };
         Some(Self {
-            interval: since - lead..end,
-            steady_since: (since - zero >= 2 * lead && is_ready).then_some(zero),
+            interval: onset - lead..end,
+            steady_since: (onset - zero >= 2 * lead && is_ready).then_some(zero),
             is_stall: finding.code == FindingCode::LivenessStall,
             node: finding.node.clone(),
         })

@@ -47,7 +47,10 @@ function figure() {
     if (dragStart === null) return;
     const [from, to] = [dragStart, pointerTime(event)].sort((a, b) => a - b);
     dragStart = null;
-    if (scale && (to - from) > (view.to - view.from) * 0.005) select([from, to]);
+    if (scale && (to - from) > (view.to - view.from) * 0.005) {
+      logFilter.message = null;
+      select([from, to]);
+    }
   });
   chart.addEventListener("dblclick", reset);
   const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, eachNetwork(() => data.nodes.map((node, at) => {
@@ -108,7 +111,9 @@ function selectAndZoom([from, to]) {
   select([from, to]);
 }
 function showInterval(interval) {
+  clearLogFilter();
   selectAndZoom(interval);
+  updateLogs(firstNotableLine());
   chart.scrollIntoView({ block: "start" });
   chart.focus({ preventScroll: true });
 }
@@ -271,8 +276,8 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   }
   if (named) parts.push(s("text", { class: "name", x: 8, y: top + 10 }, "height"));
   for (const fault of faults) {
-    if (!inside(onset(fault), faultEnd(fault))) continue;
-    const [a, b] = clip(onset(fault), faultEnd(fault));
+    if (!inside(injection(fault), faultEnd(fault))) continue;
+    const [a, b] = clip(injection(fault), faultEnd(fault));
     parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: top, height: tall }));
   }
   for (const [gapStart, gapEnd] of data.unobserved) {
@@ -360,8 +365,8 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     const at = y + 14, height = 56;
     y = at + height + 10;
     for (const fault of faults) {
-      if (!inside(onset(fault), faultEnd(fault))) continue;
-      const [a, b] = clip(onset(fault), faultEnd(fault));
+      if (!inside(injection(fault), faultEnd(fault))) continue;
+      const [a, b] = clip(injection(fault), faultEnd(fault));
       parts.push(s("rect", { class: "shade", x: a, width: Math.max(1, b - a), y: at, height }));
     }
     parts.push(drawLane(series, { named, left, right, top: at, height }));

@@ -97,6 +97,7 @@ function observedIntervals(from, to) {
 // Returns for how many milliseconds of an interval the quorum height was unknown.
 const unobservedMs = (from, to) => data.unobserved.reduce((sum, [gapStart, gapEnd]) => sum + Math.max(0, Math.min(to, gapEnd) - Math.max(from, gapStart)), 0);
 
+const injection = (fault) => fault.injected_ms ?? fault.planned_ms;
 const onset = (fault) => fault.verified_ms ?? fault.injected_ms ?? fault.planned_ms;
 const faultEnd = (fault) => fault.reverted_ms ?? fault.revert_verified_ms ?? data.teardown ?? data.end;
 const recovered = (fault) => fault.recovery_ms === null || fault.revert_verified_ms === null ? null : fault.revert_verified_ms + fault.recovery_ms;

@@ -24,9 +24,12 @@ function describeLane({ name, unit, curves }, time) {
 }
 
 // Returns the points of a curve in the visible interval, and where the curve crosses its ends.
-function visiblePoints(points) {
+function visiblePoints(recorded, unit) {
+  // A count, such as that of the peers, may be recorded only when it changes.
+  const end = data.teardown ?? data.end, last = recorded.at(-1);
+  const points = unit === "count" && last[0] < end ? [...recorded, [end, last[1]]] : recorded;
   const before = points.findLast(([time]) => time < view.from), inside = points.filter(([time]) => time >= view.from && time <= view.to);
-  const continues = (points.at(-1)?.[0] ?? -Infinity) > view.to;
+  const continues = points.at(-1)[0] > view.to;
   if (before && (continues || inside.length)) inside.unshift([view.from, before[1]]);
   return continues && inside.length ? [...inside, [view.to, inside.at(-1)[1]]] : inside;
 }
@@ -34,7 +37,7 @@ function visiblePoints(points) {
 // Draws each curve of a series. A missing value is a gap, never zero.
 function drawLane({ name, unit, curves }, { named, left, right, top, height }) {
   const group = s("g", { role: "img", "aria-label": `series ${name}`, "data-series": name });
-  const visible = curves.map(([label, points]) => [label, visiblePoints(points)]);
+  const visible = curves.map(([label, points]) => [label, visiblePoints(points, unit)]);
   let low = Infinity, high = -Infinity;
   for (const [, points] of visible) for (const [, value] of points) if (value !== null) { low = Math.min(low, value); high = Math.max(high, value); }
   // Only a counter is far from zero; for anything else, a scale from its minimum would exaggerate noise.

@@ -9,8 +9,9 @@ const FIRST_MESSAGES = 4;
 let logLines = null;
 // The lines of each network, in the order to which its notable messages refer.
 let networkLines = [];
+// `words` are the search terms as regular expressions, all of which must match.
 // `message` is the set of lines of one notable message, if the reader has chosen one.
-const logFilter = { pattern: null, node: "", level: 0, message: null };
+const logFilter = { words: [], node: "", level: 0, message: null };
 // The lines that pass the filters, and the range of them that is rendered.
 const logList = { lines: [], first: 0, last: 0, marked: null };
 const logParts = {};
@@ -33,6 +34,8 @@ async function decodeLogs() {
   });
 }
 
+const firstNotableLine = () => eachNetwork(() => networkLines[networkIndex]?.[data.logs.messages[0]?.rows[0]]).find(Boolean);
+
 let latestLoad = 0;
 async function loadLogs() {
   const load = ++latestLoad, decoded = await Promise.all(eachNetwork(decodeLogs));
@@ -45,14 +48,12 @@ async function loadLogs() {
   const nodes = new Set(logLines.map((line) => line.source.node));
   const options = [...nodes].sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
   if (options.length >= logParts.node.length) logParts.node.replaceChildren(h("option", { value: "" }, "All nodes"), ...options.map((node) => h("option", { selected: node === logFilter.node }, node)));
-  // After a failure, the list starts at the first of the notable messages.
-  const marked = eachNetwork(() => decoded[networkIndex][data.logs.messages[0]?.rows[0]]).find(Boolean);
-  if (!isReading) updateLogs(marked);
+  if (!isReading) updateLogs(firstNotableLine());
 }
 
 function logViewer() {
-  const search = h("input", { type: "search", id: "log-search", placeholder: "Search", "aria-label": "Search the logs", oninput: () => {
-    logFilter.pattern = search.value ? new RegExp(search.value.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&").replace(/ +/g, " +"), "i") : null;
+  const search = h("input", { type: "search", id: "log-search", placeholder: "Search for lines with all of these words", "aria-label": "Search the logs", oninput: () => {
+    logFilter.words = (search.value.match(/\S+/g) ?? []).map((word) => new RegExp(word.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i"));
     logFilter.message = null;
     updateLogs();
   } });
@@ -66,21 +67,21 @@ function logViewer() {
 }
 
 function clearLogFilter() {
-  Object.assign(logFilter, { pattern: null, node: "", level: 0, message: null });
+  Object.assign(logFilter, { words: [], node: "", level: 0, message: null });
   [logParts.search.value, logParts.node.value, logParts.level.value] = ["", "", 0];
 }
 
 // Applies the filters, and renders the first lines, the last ones of a run in progress, or those around `marked`.
 function updateLogs(marked = null) {
   if (!logLines) return;
-  const { pattern, node, level, message } = logFilter;
+  const { words, node, level, message } = logFilter;
   const [from, to] = view.selection ?? (view.all ? [-Infinity, Infinity] : [view.from, view.to]);
-  const passes = (line) => line.level >= level && (!node || line.source.node === node) && (!message || message.has(line)) && (!pattern || pattern.test(line.text));
+  const passes = (line) => line.level >= level && (!node || line.source.node === node) && (!message || message.has(line)) && words.every((word) => word.test(line.text));
   const passing = logLines.filter(passes), lines = passing.filter((line) => line.time >= from && line.time <= to);
   const followsEnd = data.progress === "live" && !view.selection;
   const first = Math.max(0, marked ? lines.indexOf(marked) - PAGE_LINES / 2 : followsEnd ? lines.length - PAGE_LINES : 0);
   Object.assign(logList, { lines, first, last: first + PAGE_LINES, marked });
-  const isFiltered = pattern || node || level || message, outside = passing.length - lines.length;
+  const isFiltered = words.length || node || level || message, outside = passing.length - lines.length;
   const action = (text, onclick) => [" ", h("button", { type: "button", onclick }, text)];
   logParts.status.replaceChildren();
   populate(logParts.status, {}, [count(lines.length, isFiltered ? "matching line" : "line"), from === -Infinity ? "" : ` from ${formatTime(from)} to ${formatTime(to)}`,
@@ -88,7 +89,7 @@ function updateLogs(marked = null) {
     outside > 0 && action("Show all times", reset), Boolean(isFiltered) && action("Clear filters", () => { clearLogFilter(); updateLogs(); })]);
   renderLogLines();
   const { list } = logParts, row = list.querySelector(".marked");
-  list.scrollTop = row ? row.offsetTop - list.clientHeight / 3 : followsEnd ? list.scrollHeight : 0;
+  list.scrollTop = row ? row.offsetTop - 40 : followsEnd ? list.scrollHeight : 0;
 }
 
 function renderLogLines() {
@@ -105,8 +106,9 @@ function renderLogLines() {
 }
 
 function logRow(line) {
-  const match = logFilter.pattern?.exec(line.text);
-  const text = match ? [line.text.slice(0, match.index), h("mark", {}, match[0]), line.text.slice(match.index + match[0].length)] : line.text;
+  // With one group, `split` puts the matches at the odd positions.
+  const parts = logFilter.words.length ? line.text.split(new RegExp(`(${logFilter.words.map((word) => word.source).join("|")})`, "i")) : [line.text];
+  const text = parts.map((part, at) => at % 2 ? h("mark", {}, part) : part);
   const showContext = () => { clearLogFilter(); updateLogs(line); };
   return h("div", { class: `line ${LEVELS[line.level]}${line === logList.marked ? " marked" : ""}`, onpointerenter: () => drawCursor(line.time) },
     h("button", { type: "button", title: "Show this line among all others", onclick: showContext }, formatTime(line.time, 1)),

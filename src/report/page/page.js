@@ -198,12 +198,15 @@ function checks() {
   const evidence = (check) => [check.extent, ...(check.exemptions ?? []).map(describeExemption)].filter(Boolean).join("; ") || "–";
   const rows = report.checks.filter((check) => check.step === undefined).flatMap((check) => check.obligations.map(({ state, nodes, reason }) =>
     [check.name, state, nodes.length ? formatNames(nodes) : "the network", reason ?? evidence(check)]));
+  const colors = { failed: "bad", unchecked: "warn", waived: "soft", held: "good" }, order = Object.keys(colors);
+  rows.sort((a, b) => order.indexOf(a[1]) - order.indexOf(b[1]));
+  for (const row of rows) row[1] = h("span", { class: colors[row[1]] }, row[1]);
   return rows.length && data.progress !== "live" ? section("checks", "Checks", table(["check", "state", "nodes", "evidence"], rows, [])) : null;
 }
 
 function files() {
   const link = (path) => h("li", {}, h("a", { href: `./${path.split("/").map(encodeURIComponent).join("/")}` }, path));
-  const group = (name, paths) => paths.length > 0 && h("details", {}, h("summary", {}, `${name} (${count(paths.length, "file")})`), h("ul", { class: "files" }, paths.map(link)));
+  const group = (name, paths) => paths.length > 0 && h("details", {}, h("summary", {}, `${name} (${count(paths.length, "file")})`), h("p", { class: "keys" }, "These links work only while this page is in its run directory."), h("ul", { class: "files" }, paths.map(link)));
   return section("files", "Scenario and files", h("pre", { id: "scenario", tabindex: 0 }, page.scenario_text),
     group("Diagnostics: the nodes' state at the failure", page.files.filter((path) => /(^|\/)diagnostics\//.test(path))),
     group("Complete logs", page.files.filter((path) => /(^|\/)logs\//.test(path))));

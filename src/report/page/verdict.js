@@ -20,7 +20,7 @@ function summary() {
   if (first) {
     const more = report.findings.length - 1;
     return [h("a", { href: `#${scopedId("finding-0")}` }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}, ${formatTime(first.since_ms)} after ready`,
-      first.faults.length ? ` while ${formatNames(first.faults)} ${first.faults.length === 1 ? "was" : "were"} active` : "", more ? `; and ${count(more, "more finding")}.` : "."];
+      first.faults.length ? `, during ${first.faults.length === 1 ? "the fault" : "the faults"} ${formatNames(first.faults.map((id) => `“${id}”`))}` : "", more ? `; and ${count(more, "more finding")}.` : "."];
   }
   if (report.verdict === "interrupted") return "No findings; stopped because another network failed.";
   const done = report.steps.filter((step) => step.state === "ok").length;
@@ -35,7 +35,8 @@ function head() {
   const cards = [
     [String(last), "quorum height", "height"],
     [data.longest_stall ? formatDuration(data.longest_stall[1]) : "–", `longest stall${stall ? `, during ${stall.id}` : ""}`],
-    [total ? `${Math.min(100, Math.floor(100 * compared / total))} %` : "–", `of heights compared between nodes (${compared} of ${total})`],
+    // Beside a finding, this would read as if the nodes agreed.
+    !report.findings.length && [total ? `${Math.min(100, Math.floor(100 * compared / total))} %` : "–", `of heights compared between nodes (${compared} of ${total})`],
     [String(injectedFaults.length), injectedFaults.length === 1 ? "fault" : "faults"],
     [String(report.findings.length), report.findings.length === 1 ? "finding" : "findings"],
     [formatDuration((data.teardown ?? data.end) - (data.ready ? 0 : data.start)), data.ready ? data.progress === "live" ? "since ready" : "from ready to the end" : data.progress === "live" ? "since the start; not ready yet" : "total; never ready"],
@@ -46,7 +47,7 @@ function head() {
     h("p", { class: "lead" }, summary()),
     !networkName && data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
     // After a failure, the first screen is needed for its cause.
-    h("div", { class: report.findings.length ? "figures" : "cards" }, cards.map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
+    h("div", { class: report.findings.length ? "figures" : "cards" }, cards.filter(Boolean).map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
 }
 // The header of a scenario with several networks: the most severe verdict, and then each network's own header.
 function headOfNetworks() {
@@ -112,9 +113,8 @@ function findings() {
       // An infrastructure error has no expected state, only a message.
       finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
       finding.excuse && ["excuse", `${finding.excuse.cause}, so ${finding.excuse.code} is not blamed on the chain`],
-      ...(finding.diagnosis ?? []).map((line, at) => [at ? "" : "state", line]),
       ["since", `${formatTime(finding.since_ms)} after ready`],
-      ["faults", finding.faults.map(describeById).join("; ") || "none"],
+      ["active faults", finding.faults.map(describeById).join("; ") || "none"],
       finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps.find((step) => step.index === finding.step)?.title ?? ""}`],
     ].filter(Boolean);
     const interval = (at === 0 && data.logs.cause) || [finding.since_ms - FINDING_MARGIN, finding.since_ms + FINDING_MARGIN];
@@ -122,6 +122,7 @@ function findings() {
       h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding), " ", h("code", {}, finding.code))),
       h("dl", {}, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
       at === 0 && notableMessages(),
+      finding.diagnosis?.length > 0 && h("details", { open: finding.diagnosis.length === 1 }, h("summary", {}, "State of the nodes"), finding.diagnosis.map((line) => h("p", {}, line))),
       h("div", { class: "tools" }, h("button", { type: "button", onclick: () => showInterval(interval) }, "Show in timeline and logs")),
     );
   });

@@ -50,6 +50,8 @@ impl Page {
         data["end"] = json!(60_000);
         data["teardown"] = json!(60_000);
         data["unobserved"] = json!([]);
+        data["logs"]["cause"] = Value::Null;
+        data["logs"]["messages"] = json!([]);
         data["report"]["faults"] = json!([]);
         change(data);
         let page = format!("{head}{DATA}{document}</script>{tail}");

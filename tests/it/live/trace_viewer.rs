@@ -53,10 +53,10 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
         String::from_utf8_lossy(&run.stdout).contains("liveness/stall"),
         "{run:?}"
     );
-    // As the newest error, the line is also listed with the finding.
+    // Add a hostile line to the stall. As a new error, it is also listed with the finding.
     let run_dir = dir.path().join("run");
     let index = trialnet_report::logs::LogIndex::open(&run_dir);
-    let in_stall = index
+    let last_timeout = index
         .lines(|_| true)
         .filter(|line| line.text.contains("RoundStepPropose"))
         .last()
@@ -67,7 +67,7 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
     let times = fs::read_to_string(run_dir.join("log-times.tsv")).unwrap();
     let row = format!(
         "{}\t<b>.node.log\t{}",
-        in_stall.at,
+        last_timeout.at - 2000,
         hostile_log.metadata().unwrap().len()
     );
     let rows = itertools::sorted(times.lines().chain([row.as_str()])).map(|row| format!("{row}\n"));
@@ -101,7 +101,7 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
     browser.drag("#time .chart", 0.55, 0.98);
     let (from, to) = read_interval(&mut browser);
     assert!(from > cause.0, "{from} to {to} after {cause:?}");
-    browser.type_text("#log-search", "timed out module=consensus dur=400ms");
+    browser.type_text("#log-search", "dur=400ms timed out");
     let lines = read_lines(&mut browser);
     assert!(lines.iter().any(|(_, node, _)| node == "validator-0"), "{lines:?}");
     assert!(lines.is_sorted_by_key(|(time, ..)| *time), "{lines:?}");
