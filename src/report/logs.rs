@@ -62,7 +62,7 @@ pub(crate) fn node_of(source: &str) -> &str {
 }
 
 impl LogIndex {
-    /// Returns the lines of the files for whose position in [`Self::sources`] `is_selected` holds, in the order of time.
+    /// Returns the lines of the files whose position in [`Self::sources`] `is_selected`, in the order of time.
     pub fn lines<F: Fn(usize) -> bool>(&self, is_selected: F) -> impl Iterator<Item = Line> + use<'_, F> {
         self.merge(self.chunks.iter().filter(move |chunk| is_selected(chunk.file)))
     }

@@ -2,8 +2,8 @@
 //!
 //! It is built from the run directory of a finished or incomplete run; [`super::live`] serves the same page for a
 //! run in progress. The records are downsampled into series (100 nodes for an hour give a page of a few megabytes),
-//! which the script draws as SVG above the merged logs. There is no charting library: they do not draw lanes, gaps and curves on one
-//! shared axis, and each is several times larger than the script.
+//! which the script draws as SVG above the merged logs. There is no charting library: they do not draw lanes, gaps and
+//! curves on one shared axis, and each is several times larger than the script.
 
 pub(super) mod collector;
 mod lanes;

@@ -54,25 +54,25 @@ impl Source {
         names.filter(|path| path.is_file()).collect()
     }
 
-    /// Returns the file that contains the span `span`.
+    /// Returns the file that contains `span`.
     pub(crate) fn file_at(&self, span: &Span) -> &Self {
         let before = self.files().take_while(|source| source.start <= span.start);
         before.last().unwrap_or(self)
     }
 
-    /// Returns whether the span `span` is in a file that is compiled into trialnet.
+    /// Returns whether `span` is in a file that is compiled into trialnet.
     pub(crate) fn is_builtin_at(&self, span: &Span) -> bool {
         self.file_at(span).is_builtin
     }
 
-    /// Returns the text of the span `span`.
+    /// Returns the text of `span`.
     pub(crate) fn slice(&self, span: &Span) -> &str {
         let source = self.file_at(span);
         let range = span.start - source.start..span.end.saturating_sub(source.start);
         source.text().get(range).unwrap_or_default()
     }
 
-    /// Resolves `path`, which is written at the span `span`, from the directory of the file that contains that span.
+    /// Resolves `path`, which is written at `span`, from the directory of the file that contains that span.
     pub(crate) fn resolve(&self, path: &str, span: &Span) -> PathBuf {
         let file = Path::new(&self.file_at(span).file.name);
         // A pipe has no directory of its own.
@@ -108,7 +108,7 @@ impl Source {
         self.append(Self::new(name, text))
     }
 
-    /// Returns the 1-based line at which the span `span` starts in its file.
+    /// Returns the 1-based line at which `span` starts in its file.
     pub(crate) fn line(&self, span: &Span) -> usize {
         let file = self.file_at(span);
         crate::diag::line_column(file.text(), span.start - file.start).0

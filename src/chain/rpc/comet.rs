@@ -63,7 +63,7 @@ impl CometClient {
         }
     }
 
-    /// Makes the client not [show](NodeClient::shows) the signers, for a chain whose commits have only a quorum of them.
+    /// Makes the client not [show](NodeClient::shows) the signers, for a chain whose commits have only a quorum.
     pub(crate) fn without_signers(self) -> Self {
         Self {
             shows_signers: false,

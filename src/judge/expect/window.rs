@@ -90,8 +90,8 @@ pub(crate) trait Source: std::fmt::Debug + Clone + Send + Sync {
         false
     }
 
-    /// Decides a `for` window that was observed without a gap or a violation. `when` is the window as text. A source may
-    /// test a statistic of the whole period here.
+    /// Decides a `for` window that was observed without a gap or a violation. `when` is the window as text. A source
+    /// may test a statistic of the whole period here.
     fn conclude(&mut self, _view: &View, _when: String) -> Decision {
         Decision::Met
     }

@@ -42,8 +42,8 @@ struct MessageData {
 }
 
 impl LogData {
-    /// Reads at most `max_bytes` of the logs around `cause`, or else from their end. `zero` is the page's time 0 in Unix
-    /// milliseconds.
+    /// Reads at most `max_bytes` of the logs around `cause`, or else from their end. `zero` is the page's time 0 in
+    /// Unix milliseconds.
     pub(super) fn read(index: &LogIndex, cause: Option<&Cause>, zero: i64, max_bytes: u64) -> Self {
         let focus = cause.map_or(i64::MAX..i64::MAX, |cause| cause.interval.clone());
         let mut excerpt = index.excerpt(&focus, max_bytes);

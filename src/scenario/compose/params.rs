@@ -194,7 +194,7 @@ fn check_value(name: &At<String>, parameter: &Parameter) -> Option<Problem> {
     ))
 }
 
-/// Converts a value to TOML, with the span `span` for all its parts.
+/// Converts a value to TOML, with `span` for all its parts.
 pub(super) fn to_toml(value: &Value, span: &Span) -> Spanned<DeValue<'static>> {
     let converted = match value {
         Value::Null => DeValue::String("".into()),

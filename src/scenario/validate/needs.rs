@@ -76,7 +76,7 @@ pub(super) fn forbid_defined(
     }
 }
 
-/// Rejects the expectation or upgrade at the span `span` if the nodes cannot report the data `what` over RPC.
+/// Rejects the expectation or upgrade at `span` if the nodes cannot report the data `what` over RPC.
 pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.plan.network.exposes(what) {
         return Some(());
@@ -90,7 +90,7 @@ pub(super) fn require_query(net: &CheckedNetwork, what: RpcData, span: &Span, ou
     reject_missing_query(key, span, out)
 }
 
-/// Rejects the key at the span `span`, which needs the query `key` of the chain definition.
+/// Rejects the key at `span`, which needs the query `key` of the chain definition.
 pub(super) fn reject_missing_query(key: &str, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let message = format!("the chain definition has no `{key}` query");
     let help = format!("add `{key}` to `[queries]`");

@@ -53,7 +53,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Records an error at the span `span` of the scenario file. Returns the error, so that callers can add to it.
+    /// Records an error at `span` of the scenario file. Returns the error, so that callers can add to it.
     pub(crate) fn report(
         &mut self,
         code: &'static str,
@@ -109,12 +109,12 @@ impl<'a> Reporter<'a> {
         self.warnings.push(Problem { severity, ..problem });
     }
 
-    /// Returns the text of the span `span`, which may be in an included file.
+    /// Returns the text of `span`, which may be in an included file.
     pub(crate) fn text(&self, span: &Span) -> &'a str {
         self.source.slice(span)
     }
 
-    /// Returns the 1-based line of the scenario file at which the span `span` starts.
+    /// Returns the 1-based line of the scenario file at which `span` starts.
     pub(crate) fn line(&self, span: &Span) -> usize {
         self.source.line(span)
     }

@@ -7,7 +7,7 @@ use trialnet_model::codes::scenario as code;
 use super::reporter::Reporter;
 use crate::diag::{Span, did_you_mean};
 
-/// Reports the error in `rendered`, the result of rendering the template whose TOML value has the span `span`.
+/// Reports the error in `rendered`, the result of rendering the template whose TOML value has `span`.
 pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
     // The built-in templates test whether this variable is defined.
     if out.text(span).contains(".advertised") && !out.source.is_builtin_at(span) {

@@ -66,7 +66,7 @@ pub(crate) fn merge_cluster_file<'a>(
     Ok(())
 }
 
-/// Returns the table `key` of `parent`, which is added at the span `span` if it is missing; `None` for another type.
+/// Returns the table `key` of `parent`, which is added at `span` if it is missing; `None` for another type.
 fn get_or_add_table<'t, 'a>(parent: &'t mut DeTable<'a>, key: &'a str, span: &Span) -> Option<&'t mut DeTable<'a>> {
     let empty = Spanned::new(span.clone(), DeValue::Table(DeTable::new()));
     match parent

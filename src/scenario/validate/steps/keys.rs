@@ -33,7 +33,7 @@ pub(super) fn action_key<'s>(step: &'s At<raw::Step>, out: &mut Reporter<'_>) ->
     only_key(&step.present, &ACTIONS, &step.at, ("step", "action"), out)
 }
 
-/// Returns the one key of `choices` that the table at the span `span` has. Reports a table with none or several.
+/// Returns the one key of `choices` that the table at `span` has. Reports a table with none or several.
 /// `table` and `choice` are the nouns for the messages.
 pub(super) fn only_key<'s>(
     present: &'s raw::PresentKeys,

@@ -84,7 +84,7 @@ fn finality_duration(net: &CheckedNetwork, time: &At<Ms>, out: &mut Reporter<'_>
     Some(time.value)
 }
 
-/// Returns the duration of an epoch, or rejects the key at the span `span` if the chain has no epochs.
+/// Returns the duration of an epoch, or rejects the key at `span` if the chain has no epochs.
 fn require_epoch(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<Ms> {
     net.chain?;
     net.plan.network.epoch().or_else(|| {

@@ -167,7 +167,7 @@ impl Validator<'_, '_, '_> {
                     r#"write `{ name = "throughput", at_least = 90, for = "10s" }`"#,
                 ),
                 _ => (
-                    "a transaction that is not committed has no latency, so only a maximum of a percentile can count it",
+                    "an uncommitted transaction has no latency, so only a maximum of a percentile can count it",
                     r#"write `{ name = "latency", of = "p95", at_most = "2s", for = "10s" }`"#,
                 ),
             };
