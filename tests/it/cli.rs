@@ -314,6 +314,11 @@ const FILTERS: &[(&str, &str)] = &[
         r"(?m)^ .*(restarted \(|tearing down|validator-0 (\d+|unreachable|down), ).*\n",
         "",
     ),
+    // The turns of the proposers and the nodes' usage vary.
+    (
+        r"(?m)^(  (?:proposed|usage) +)\w.*\n(?: {13}.*\n)*",
+        "${1}MEASUREMENTS\n",
+    ),
     (r"(?m)^( *\| ).*\n(?: *\| .*\n)*", "${1}the last lines of the log\n"),
     (r"(?m)^ *\+?\d+\.\d+s  ", "   TIME  "),
     (r"\d+(\.\d+)?m?s after ready", "TIME after ready"),
@@ -323,6 +328,8 @@ const FILTERS: &[(&str, &str)] = &[
         r"exempt\s+for\s+\S+\s+of\s+\S+\s+\(kill\s+",
         "exempt for TIME of TIME (kill ",
     ),
+    // Checks share a line only if their exemptions, which differ by milliseconds, are rounded alike.
+    (r"minority(: .*\n(?:.*\n)*?) +restarts: .*\n", "minority, restarts$1"),
     (r"(?m)^(  faults .*)\n {13}", "$1 "),
     (
         r"(up|verified|recovered|for|in) (after |in )?(\d+\.\d+s|\d+ ms)",

@@ -213,7 +213,7 @@ fn same_blames_the_minority_and_needs_a_value_from_every_node() {
             same: true,
             ..Predicate::default()
         };
-        let same = of_metric(Statistic::Last, predicate.into());
+        let same = of_metric(Statistic::Last, predicate);
         outcome(same, WITHIN, |_, i| readings[i].clone())
     };
     assert_eq!(run([1, 1, 1, 1].map(value)), "passed");
@@ -326,7 +326,7 @@ fn nodes_can_agree_on_an_empty_value_that_the_step_asks_for() {
         equals: Some(json!("")),
         ..Predicate::default()
     };
-    let empty = of_metric(Statistic::Last, predicate.into());
+    let empty = of_metric(Statistic::Last, predicate);
     assert_eq!(outcome(empty, WITHIN, |_, _| Reading::Value(json!(""))), "passed");
 }
 
@@ -336,7 +336,7 @@ fn a_value_that_no_other_node_shares_is_never_the_same() {
         same: true,
         ..Predicate::default()
     };
-    let same = of_metric(Statistic::Last, predicate.into());
+    let same = of_metric(Statistic::Last, predicate);
     assert_eq!(outcome(same, Window::Never, |_, i| value(i as u64)), "passed");
 }
 

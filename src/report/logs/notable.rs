@@ -61,7 +61,7 @@ impl Cause {
         let finding = report.findings.first()?;
         let since = zero + finding.since_ms.clamp(-MAX_TIME, MAX_TIME);
         let faults = report.faults.iter().filter(|fault| finding.faults.contains(&fault.id));
-        let injections = faults.filter_map(|fault| Some(zero + fault.planned_ms?));
+        let injections = faults.filter_map(|fault| Some(zero + fault.planned_ms?.clamp(-MAX_TIME, MAX_TIME)));
         let onset = injections
             .filter(|at| (since - MAX_FAULT_LEAD..since).contains(at))
             .min()
