@@ -296,6 +296,7 @@ impl Shared {
         let Ok(mut meter) = self.cpu_wait.try_lock() else {
             return;
         };
+        #[cfg_attr(not(target_os = "linux"), expect(unused_mut, reason = "only Linux has disk servers"))]
         let mut nodes = self.process_groups();
         // A node that waits for its disk server is not ready to run, so only the server shows the lack of CPU time.
         #[cfg(target_os = "linux")]
