@@ -27,6 +27,10 @@ pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
 /// The environment variable that names the node to which a process belongs.
 pub const NODE_VARIABLE: &str = "TRIALNET_NODE";
 
+/// The environment variable that names the local node in which a command runs. Unlike [`NODE_VARIABLE`], it does not
+/// subject the process to the node's faults.
+pub const COMMAND_VARIABLE: &str = "TRIALNET_COMMAND_IN";
+
 /// The environment variable in which the supervisor names the component (one process of a node) that it starts.
 pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";
 

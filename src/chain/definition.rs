@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod genesis;
+pub mod host_files;
 mod jobs;
 mod overrides;
 pub(crate) mod path;
@@ -12,10 +13,11 @@ pub mod service;
 pub(crate) mod topology;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::json;
 use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
-use trialnet_model::definition::{self, Definition, Handshake};
+use trialnet_model::definition::{self, Definition, FileSource, Handshake};
 use trialnet_model::{Network, Node, Plan, Resources, Start};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
@@ -154,7 +156,12 @@ fn render_node(
     let mut files = render_files(&definition.files, variables).map_err(failed)?;
     for file in &mut files {
         // Resetting such a file would allow double-signing.
-        if definition.signing_state.iter().any(|path| file.path.starts_with(path)) {
+        if definition
+            .signing_state
+            .iter()
+            .flatten()
+            .any(|path| file.path.starts_with(path))
+        {
             file.write = WritePolicy::Once;
         }
     }
@@ -220,19 +227,27 @@ fn file(path: &str, content: impl Into<Content>) -> File {
 /// The words that mark a file as secret if its path contains one.
 const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
 
-/// Renders templates, given by path, as files in the home directory. A file is secret if its template mentions
-/// `private`, or its path suggests a secret. It is left out if its template renders as `omit`.
+/// Returns the files with these paths in the home directory. A file is secret if it is copied from the host, if its
+/// template mentions `private`, or if its path suggests a secret. It is left out if its template renders as `omit`.
 pub(crate) fn render_files(
-    templates: &BTreeMap<String, String>,
+    sources: &BTreeMap<String, FileSource>,
     variables: &Variables,
 ) -> Result<Vec<File>, TemplateError> {
     let mut files = Vec::new();
-    for (path, template) in templates {
-        let content = variables.render(template)?;
-        files.extend((content.trim() != OMIT).then(|| File {
-            secret: template.contains("private") || SECRET_NAMES.iter().any(|word| path.contains(word)),
-            ..file(path, content)
-        }));
+    for (path, source) in sources {
+        match source {
+            FileSource::Template(template) => {
+                let content = variables.render(template)?;
+                files.extend((content.trim() != OMIT).then(|| File {
+                    secret: template.contains("private") || SECRET_NAMES.iter().any(|word| path.contains(word)),
+                    ..file(path, content)
+                }));
+            }
+            FileSource::Copy { from } => files.push(File {
+                secret: true,
+                ..file(path, host_files::read_file(Path::new(&variables.render(from)?))?)
+            }),
+        }
     }
     Ok(files)
 }

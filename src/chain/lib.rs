@@ -22,8 +22,8 @@ pub mod tx;
 
 pub use adapter::capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance, Ibc,
-    Jailing, MembershipMethod, Messages, PowerTransactions, ProposalStatus, Route, StateSync, Transactions,
-    TrustOptions, ValidatorVotes,
+    Jailing, MembershipMethod, Messages, PowerTransactions, ProposalStatus, ReadyMadeHome, Route, StateSync,
+    Transactions, TrustOptions, ValidatorVotes,
 };
 pub use adapter::config::ConfigProblem;
 pub use adapter::info::{ChainInfo, NodeCost};

@@ -1,7 +1,9 @@
 //! The format of a network's saved state.
 //!
 //! An archive is a tar file whose first entry is [`MANIFEST`], followed by `NAME.tar` for each node and service. A run
-//! directory that has kept its homes holds the same manifest in `homes`.
+//! directory that has kept its homes holds the same manifest in `homes`, and so does a [`StateDir`].
+
+mod state_dir;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,6 +19,7 @@ use trialnet_model::files::archive::{self, Selection, reject};
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::data::SavedHashes;
 
+pub use self::state_dir::{Session, StateDir};
 use crate::{Chain, HOME};
 
 /// The file name of the [`Manifest`].
@@ -32,6 +35,9 @@ pub struct Manifest {
     /// The hashes that the nodes have reported.
     #[serde(default)]
     pub hashes: SavedHashes,
+    /// The version that each node has run last, if the run has upgraded any. Only a [`StateDir`] stores them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, String>,
     /// The secret from which all private keys derive.
     pub key_secret: [u8; 32],
     /// The Unix time, in seconds, at which the setup of the chain's first run began.
@@ -94,12 +100,15 @@ pub fn saved_paths(plan: &Plan, chain: &dyn Chain, name: &str) -> Vec<String> {
     let definition = chain.definition(&plan.network);
     // A job may have left files anywhere, and does not run again.
     if plan.service(name).is_some()
+        || plan.network.data.state_dir.is_some()
+        || plan.network.data.directories.contains_key(name)
         || definition.data_files.is_empty()
         || definition.jobs.iter().any(|job| job.per_node)
     {
         return vec![String::new()];
     }
-    [definition.data_files, definition.signing_state, definition.key_files].concat()
+    let signing_state = definition.signing_state.unwrap_or_default();
+    [definition.data_files, signing_state, definition.key_files].concat()
 }
 
 /// The saved files of one node or service.

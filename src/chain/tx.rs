@@ -102,13 +102,8 @@ pub(crate) fn senders(plan: &Plan) -> Vec<String> {
     let plan = plan.genesis_plan();
     let planned = plan.steps.iter().filter(|step| !plan.is_sent(step.index));
     let spare = (0..plan.network.preparation.senders).map(spare_name);
-    let needs_txs = plan
-        .network
-        .definition
-        .as_ref()
-        .is_some_and(|chain| chain.blocks_need_txs);
     let for_blocks = (0..SENDERS)
-        .filter(|_| needs_txs)
+        .filter(|_| plan.network.blocks_need_txs())
         .map(|slot| sender(&Load::for_blocks(), slot));
     planned.flat_map(senders_of).chain(for_blocks).chain(spare).collect()
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
+use trialnet_chain::saved_state::StateDir;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
@@ -39,6 +40,11 @@ pub(crate) fn create_deployer(
             let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
             local.scenario = plan.title();
             local.fuse_nodes = plan.fuse_nodes();
+            if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
+                let with_home = |name: &NodeName| (name.clone(), homes.join(name));
+                local.lasting_homes = plan.lasting_names().map(with_home).collect();
+                local.address_seed = Some(plan.seed.wrapping_add(position as u64));
+            }
             Arc::new(Local::new(local, records))
         }
         BackendKind::Kubernetes => {

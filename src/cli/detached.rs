@@ -32,7 +32,7 @@ use crate::run::{Launch, Mode, RunOptions, RunOutcome};
 /// The hidden subcommand of the detached process.
 const SUBCOMMAND: &str = "run-detached";
 /// The file in the run directory that receives the standard error of the detached process.
-const LOG: &str = "trialnet.log";
+pub(crate) const LOG: &str = "trialnet.log";
 /// How long a network stays up by default.
 pub(crate) const DEFAULT_LIFETIME: Ms = Ms::secs(24 * 60 * 60);
 /// The interval for checking whether the owner of a run still exists.

@@ -257,6 +257,9 @@ impl Launch {
             detached: mode != Mode::Foreground,
             run_dir,
             control: socket,
+            state_dirs: (plan.networks().iter())
+                .filter_map(|plan| plan.network.data.state_dir.clone())
+                .collect(),
         };
         let controls = networks
             .iter()

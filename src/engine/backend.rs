@@ -44,6 +44,12 @@ pub trait Deployer: Send + Sync {
         None
     }
 
+    /// Returns whether the homes of the nodes are those in the plan's state directory. Otherwise the engine copies them
+    /// from and to that directory.
+    fn runs_in_state_dir(&self) -> bool {
+        false
+    }
+
     /// Reserves addresses, ports and mount paths for all nodes, before their configuration is generated. Called once.
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError>;
 

@@ -1,4 +1,5 @@
-//! Sends the requests without which a chain makes no blocks: transactions, or requests to mine.
+//! Sends the requests without which a chain makes no blocks: requests to mine, or transactions for as long as the judge
+//! needs blocks.
 
 use std::sync::Arc;
 
@@ -9,12 +10,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use trialnet_chain::SENDERS;
 use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_judge::Judge;
 use trialnet_model::Ms;
-use trialnet_model::definition::query::Query;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::{Load, Node, NodeName, Plan, Start};
+use trialnet_model::{Load, NodeName, Plan, Start};
 
 use crate::network::Network;
 
@@ -23,53 +24,22 @@ type Sent = Result<(), RpcError>;
 
 /// How long trialnet may be unable to send to any node before that is an infrastructure error.
 const NOT_SENT_TIMEOUT: Ms = Ms::secs(10);
+/// After this many rejected transactions and no accepted one, trialnet's transactions do not suit the application.
+const MAX_REJECTIONS: u32 = 3;
 
-/// Sends the definition's `init` requests to each node that starts with the network and has no saved data.
-pub(crate) async fn initialize_nodes(network: &Network) -> Result<(), InfraError> {
-    let planned = &network.plan.network;
-    let requests = planned.queries().map_or(&[][..], |queries| &queries.init);
-    let is_new = |node: &&Node| node.start == Start::Auto && !planned.data.has_data_for(&node.name, &node.group);
-    let mut nodes = planned.nodes.iter().filter(is_new).peekable();
-    let mut height = 0;
-    while let Some(Node { name, .. }) = nodes.next().filter(|_| !requests.is_empty()) {
-        let node = name.clone();
-        network
-            .engine
-            .wait_for(move |judge| judge.view().height(&node).filter(|own| *own >= height))
-            .await;
-        let rpc = network.rpc[name].with_fresh_connections(network.plan.timeouts.start);
-        let connection = rpc.connection();
-        let variables = connection.node_variables().with("last", &nodes.peek().is_none().into());
-        for Query { request, .. } in requests {
-            let sent = Box::pin(connection.send(request, &variables)).await;
-            sent.context(
-                InfraCode::Rpc,
-                format!("the `init` request `{request}` to {name} failed"),
-            )?;
-        }
-        height = rpc
-            .status()
-            .await
-            .context(InfraCode::Rpc, format!("cannot read the height of {name}"))?
-            .height;
+/// Mines a block if only steps make blocks and the chain has none: the network is ready only when it has a block.
+/// `height` is the height that the `init` requests have reached, which the observer may not have seen yet.
+pub(crate) async fn mine_first_block(network: &Network, height: u64) -> Result<(), InfraError> {
+    let definition = network.plan.network.definition.as_ref();
+    if height > 0 || !definition.is_some_and(|chain| chain.on_demand && chain.queries.mine.is_some()) {
+        return Ok(());
     }
-    // The network is ready only when it has a block, and no step can mine one before that.
-    let is_on_demand = planned.definition.as_ref().is_some_and(|chain| chain.on_demand);
-    if is_on_demand && planned.queries().is_some_and(|queries| queries.mine.is_some()) {
-        let first = network.first_node().to_owned();
-        if network
-            .engine
-            .wait_for(move |judge| judge.view().height(&first))
-            .await
-            .max(height)
-            == 0
-        {
-            mine_block(network, network.first_node())
-                .await
-                .context(InfraCode::Rpc, "cannot mine the first block")?;
-        }
+    let first = network.first_node().to_owned();
+    if network.engine.wait_for(move |judge| judge.view().height(&first)).await > 0 {
+        return Ok(());
     }
-    Ok(())
+    let mined = mine_block(network, network.first_node()).await;
+    mined.context(InfraCode::Rpc, "cannot mine the first block")
 }
 
 /// Waits until the nodes have executed a block that is newer than their start. The judge reports a chain that stalls.
@@ -123,17 +93,20 @@ async fn mine_block(network: &Network, node: &str) -> Sent {
         .map(drop)
 }
 
-/// Starts sending the requests, if the chain needs them. The receiver holds `Ok` once a node has accepted one, and
-/// until then the last error.
+/// Starts sending the requests, if the chain needs them. The receiver holds `Ok` once a node has accepted one or if the
+/// first block needs none, and until then the last error.
 pub(crate) fn start_block_requests(network: &Arc<Network>) -> watch::Receiver<Sent> {
-    let definition = network.plan.network.definition.as_ref();
+    let definition = network.plan.network.stored_definition();
     let Some(definition) = definition.filter(|chain| chain.needs_block_requests()) else {
         return watch::channel(Ok(())).1;
     };
-    let (first, receiver) = watch::channel(Err(RpcError::Failed {
-        cause: RpcFailure::Timeout,
-        detail: "no response".to_owned(),
-    }));
+    let (first, receiver) = watch::channel(match network.chain.info().makes_first_block {
+        true => Ok(()),
+        false => Err(RpcError::Failed {
+            cause: RpcFailure::Timeout,
+            detail: "no response".to_owned(),
+        }),
+    });
     network.spawn(send_block_requests(
         Arc::clone(network),
         definition.blocks_need_txs,
@@ -162,11 +135,20 @@ async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watc
     let mut reached = Instant::now();
     let nodes: Arc<[_]> = network.rpc.values().cloned().map(Mutex::new).collect();
     let mut miners = choose_miners(&network.plan);
+    // The number of transactions that the nodes have rejected, for as long as they have accepted none.
+    let mut rejections = Some(0);
     for number in 0.. {
         tick.tick().await;
-        // A node without a quorum may not respond, which must not delay the next transaction.
         if needs_txs {
-            sending.spawn(send_block_tx(Arc::clone(&network), number, Arc::clone(&nodes)));
+            let is_starting = first.borrow().is_err();
+            let has_first_block = network.chain.info().makes_first_block;
+            let needs_block = move |judge: &Judge| judge.view().needs_block_requests(has_first_block);
+            if is_starting || network.engine.query(needs_block).await {
+                // A node without a quorum may not respond, which must not delay the next transaction.
+                sending.spawn(send_block_tx(Arc::clone(&network), number, Arc::clone(&nodes)));
+            } else {
+                reached = Instant::now();
+            }
         } else if let Some(miner) = miners.next() {
             let network = Arc::clone(&network);
             sending.spawn(async move { Some(mine_block(&network, &miner).await) });
@@ -176,8 +158,15 @@ async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watc
             if first.borrow().is_err() {
                 first.send_modify(|first| first.clone_from(&sent));
             }
+            let has_started = first.borrow().is_ok();
+            rejections = match &sent {
+                Ok(()) => None,
+                Err(RpcError::Refused { .. }) if has_started => rejections.map(|count| count + 1),
+                Err(_) => rejections,
+            };
             match sent {
-                Err(error) if first.borrow().is_ok() && error.to_failure().0.is_infrastructure() => {
+                Err(error) if rejections >= Some(MAX_REJECTIONS) => return network.engine.record(no_blocks(error)),
+                Err(error) if has_started && error.to_failure().0.is_infrastructure() => {
                     if reached.elapsed() > NOT_SENT_TIMEOUT.duration() {
                         return network.engine.record(no_blocks(error));
                     }

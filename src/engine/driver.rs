@@ -4,11 +4,13 @@
 //! follows on every path.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use crate::publish::Listeners;
 use futures::FutureExt as _;
 use futures::future::try_join;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,11 +23,12 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::record::{Phase, Record};
+use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
-use crate::blocks::{initialize_nodes, no_blocks, start_block_requests, warm_up};
+use crate::blocks::{mine_first_block, no_blocks, start_block_requests, warm_up};
 use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::coordinator::{Coordinator, Stage};
@@ -34,12 +37,15 @@ use crate::download::download_binaries;
 use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::follow::participation::start_following_participation;
+use crate::init::initialize_nodes;
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::saved_state;
+use crate::state_dir::{StateKeeper, read_versions};
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
 use crate::{Cancel, Control, Inspector, Keep, diagnostics, usage};
+use trialnet_chain::saved_state::Session;
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -75,6 +81,11 @@ pub(crate) struct RunDriver {
     pub(crate) loads: Arc<Loads>,
     /// The running network; set once the nodes have been started.
     pub(crate) network: OnceLock<Arc<Network>>,
+    /// The tasks that forward the published ports. They end when the network is removed, so a held one keeps them.
+    pub(crate) forwarding: Mutex<JoinSet<()>>,
+    /// The plan's state directory, which is locked from the start of the run until its nodes are gone.
+    pub(crate) state: Mutex<Option<Arc<StateKeeper>>>,
+    pub(crate) run_id: String,
 }
 
 impl RunDriver {
@@ -341,6 +352,12 @@ impl RunDriver {
             reason => late(&format!("{summary}: {reason}")),
         };
         engine.record(Record::Phase(Phase::Preparing));
+        let is_in_place = deployer.runs_in_state_dir();
+        if let Some(path) = &self.plan.network.data.state_dir {
+            let run = self.run_id.clone();
+            *lock(&self.state) = Some(StateKeeper::open(path, &Session { run, is_in_place })?.into());
+        }
+        let listeners = Listeners::bind(&self.plan.network.published).await?;
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
         let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
@@ -351,8 +368,9 @@ impl RunDriver {
             .as_ref()
             .and_then(|inputs| inputs.addresses().scratch)
             .unwrap_or_default();
+        let nodes = &prepared.rendered.nodes;
         let specs =
-            run_blocking(|| saved_state::add_initial_data(&self.plan, self.chain, &prepared.rendered.nodes, &scratch));
+            run_blocking(|| saved_state::add_initial_data(&self.plan, self.chain, nodes, &scratch, is_in_place));
         let specs = specs.context(InfraCode::SavedState, "cannot read the nodes' initial data")?;
 
         engine.record(Record::Phase(Phase::Starting));
@@ -364,6 +382,7 @@ impl RunDriver {
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
         let network = self.connect(ops, prepared, dialer)?;
+        *lock(&self.forwarding) = listeners.forward(&network.ops.nodes);
         usage::start_measuring(&network);
         environment.publish(&network);
         self.control.set_inspector(Some(Inspector {
@@ -374,9 +393,16 @@ impl RunDriver {
         // These come first, because the chain may be waiting for one of them.
         Box::pin(services.start_services(&network, ServiceStart::WithNodes)).await?;
         let remaining = limit.since(self.clock.now().since(begun));
-        let Ok(initialized) = timeout(remaining.duration(), Box::pin(initialize_nodes(&network))).await else {
+        let mut last_failure = None;
+        let initialize = async {
+            let height = Box::pin(initialize_nodes(&network, &mut last_failure)).await?;
+            Box::pin(mine_first_block(&network, height)).await
+        };
+        let Ok(initialized) = timeout(remaining.duration(), initialize).await else {
             let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;
-            return Err(late(&format!("not every node got its `init` requests: {nodes}")));
+            return Err(late(
+                &last_failure.unwrap_or_else(|| format!("not every node got its `init` requests: {nodes}")),
+            ));
         };
         initialized?;
         let mut first_tx = start_block_requests(&network);
@@ -415,6 +441,9 @@ impl RunDriver {
         // The reports count time from `Ready`, so all networks record it at once.
         self.coordinator.synchronize(Stage::Running).await;
         start_following_participation(network);
+        if let Some(state) = self.state_keeper() {
+            state.start_checkpoints(network)?;
+        }
         self.engine.record(Record::Ready);
         Ok(())
     }
@@ -476,7 +505,13 @@ impl RunDriver {
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
             .await;
         self.over.cancel();
+        let state = self.state_keeper();
+        if let Some(state) = state.as_ref().filter(|_| !self.was_ready.load(Ordering::Relaxed)) {
+            state.abandon();
+        }
+        let state = state.filter(|_| self.was_ready.load(Ordering::Relaxed));
         if let Some(network) = self.network.get() {
+            let versions = read_versions(network).await;
             if should_hold || self.coordinator.is_any_held() {
                 if is_complete {
                     kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
@@ -488,15 +523,19 @@ impl RunDriver {
             self.control.set_inspector(None);
             // A stopped node would start again if its lease expired during the shutdown.
             let renewals = renew_leases(Arc::clone(&network.ops.nodes), self.engine.clone());
-            let _renewals = is_complete.then(|| AbortOnDropHandle::new(tokio::spawn(renewals)));
+            let _renewals = (is_complete || state.is_some()).then(|| AbortOnDropHandle::new(tokio::spawn(renewals)));
             let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
             kill.run_until_cancelled(release).await;
             if is_complete {
                 kill.run_until_cancelled(Box::pin(shut_down(network))).await;
                 kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
-                if let Some(Err(error)) = kill.run_until_cancelled(Box::pin(self.save_state(network))).await {
-                    self.engine.record(error);
-                }
+                let saved = kill.run_until_cancelled(Box::pin(self.save_state(network))).await;
+                self.record_save_failure(saved.or_else(|| self.plan.network.data.save.is_none().then_some(Ok(()))));
+            }
+            if let Some(state) = state {
+                let has_passed = is_complete && self.engine.verdict().await == Verdict::Passed;
+                let save = Box::pin(state.save(network, versions, has_passed));
+                self.record_save_failure(kill.run_until_cancelled(save).await);
             }
             network.logs.stop();
         }
@@ -514,6 +553,25 @@ impl RunDriver {
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,
+        }
+    }
+
+    fn state_keeper(&self) -> Option<Arc<StateKeeper>> {
+        lock(&self.state).clone()
+    }
+
+    /// Records why the network's data was not saved. `result` is `None` if a signal has cancelled the saving.
+    fn record_save_failure(&self, result: Option<Result<(), InfraError>>) {
+        let cancelled = || {
+            Err(InfraError::new(
+                InfraCode::SavedState,
+                "a signal has cancelled the saving of the data",
+            ))
+        };
+        if let Err(error) = result.unwrap_or_else(cancelled) {
+            // The records of a held run have ended.
+            tracing::warn!("{}", trialnet_model::error::with_causes(&error));
+            self.engine.record(error);
         }
     }
 
@@ -567,7 +625,11 @@ impl RunDriver {
     }
 
     async fn destroy(&self, grace: Ms, keep_homes: bool) -> Vec<String> {
-        self.deployer.destroy(Teardown { grace, keep_homes }).await
+        let mut forwarding = std::mem::take(&mut *lock(&self.forwarding));
+        forwarding.shutdown().await;
+        let leftovers = self.deployer.destroy(Teardown { grace, keep_homes }).await;
+        *lock(&self.state) = None;
+        leftovers
     }
 }
 

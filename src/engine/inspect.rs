@@ -67,14 +67,19 @@ impl Inspector {
             .command_env(&self.network, true, self.network.first_node())
     }
 
-    /// Returns the addresses at which the host reaches each node and service, by port name.
+    /// Returns the addresses at which the host reaches each node and service, by port name. A published port has its
+    /// fixed address.
     #[must_use]
     pub fn endpoints(&self) -> BTreeMap<NodeName, BTreeMap<String, SocketAddr>> {
         let mut endpoints = BTreeMap::new();
         for (name, node) in self.network.host_addresses().nodes {
             let ports = node.ports.into_iter();
             let addresses = ports.map(|(port, number)| (port, SocketAddr::new(node.ip, number)));
-            endpoints.insert(name, addresses.collect());
+            endpoints.insert(name, addresses.collect::<BTreeMap<_, _>>());
+        }
+        for published in &self.network.plan.network.published {
+            let ports = endpoints.entry(published.node.clone()).or_default();
+            ports.insert(published.port.clone(), published.address);
         }
         endpoints
     }

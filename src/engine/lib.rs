@@ -22,6 +22,7 @@ mod environment;
 mod faults;
 mod follow;
 mod ibc;
+mod init;
 mod inspect;
 mod logs;
 mod network;
@@ -29,7 +30,9 @@ mod objects;
 mod outputs;
 mod prepare;
 mod probe;
+mod publish;
 mod saved_state;
+mod state_dir;
 mod steps;
 mod tx_results;
 mod usage;
@@ -156,7 +159,7 @@ async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
     dispatcher.process_now(Record::Begin {
         format: FORMAT,
         trialnet: env!("CARGO_PKG_VERSION").to_owned(),
-        run: setup.run,
+        run: setup.run.clone(),
         scenario: plan.title(),
         seed: plan.seed,
         backend: plan.backend,
@@ -177,6 +180,9 @@ async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
         loads: Arc::default(),
         coordinator,
         network: std::sync::OnceLock::new(),
+        forwarding: std::sync::Mutex::default(),
+        state: std::sync::Mutex::default(),
+        run_id: setup.run,
     };
     let driver = tokio::spawn(Arc::new(driver).run());
     let report = dispatcher.run(inbox).await;

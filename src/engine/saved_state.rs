@@ -1,5 +1,7 @@
 //! Saves the state of a network, and gives nodes their initial data. [`trialnet_chain::saved_state`] has the format.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -15,31 +17,52 @@ use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::files::archive::Selection;
 use trialnet_model::files::progress::Progress;
+use trialnet_model::plan::data::DataDirectory;
 
 use crate::network::Network;
 
-async fn describe_state(network: &Network) -> Option<Manifest> {
+/// Returns the manifest of a network, without the heights and hashes that the judge knows.
+/// `None` if trialnet did not create the nodes.
+pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool) -> Option<Manifest> {
     let inputs = network.prepared.inputs.as_ref()?;
-    let plan = inputs.complete_plan(&network.faults.current_plan());
-    let started = network.faults.started_nodes();
-    let is_gateway = |name: &str| plan.service(name).is_some_and(|service| service.is_gateway);
-    let targets = plan.target_names().enumerate();
-    let saved = targets.filter(|(index, name)| started.contains(*name) && !plan.is_twin(*index) && !is_gateway(name));
-    let names: Vec<_> = saved.map(|(_, name)| name.clone()).collect();
-    let heights = network.engine.query(move |judge| {
-        names
-            .iter()
-            .map(|name| (name.clone(), judge.view().height(name).unwrap_or(0)))
-            .collect()
-    });
+    let mut plan = inputs.complete_plan(&network.faults.current_plan());
+    // Otherwise the manifest would grow with each session. Later runs read only the genesis and these steps.
+    if let Some(saved) = plan.saved_from.as_mut()
+        && saved.power_changes().next().is_none()
+        && saved.proposals().next().is_none()
+        && let Some(earlier) = saved.saved_from.take()
+    {
+        *saved = earlier;
+    }
+    let names = plan.lasting_names().filter(|name| is_saved(name));
     Some(Manifest {
-        heights: heights.await,
-        hashes: network.engine.query(Judge::hashes_to_save).await,
+        heights: names.map(|name| (name.clone(), 0)).collect(),
+        hashes: plan.network.data.hashes.clone(),
+        versions: BTreeMap::new(),
         key_secret: plan.key_secret?.0,
         time: inputs.addresses().time,
         outputs: inputs.outputs.clone(),
         plan,
     })
+}
+
+/// Adds the heights and hashes that the nodes of a later run must have.
+pub(crate) async fn add_history(network: &Network, manifest: &mut Manifest) {
+    for (name, height) in &mut manifest.heights {
+        let name = name.clone();
+        *height = (network
+            .engine
+            .query(move |judge| judge.view().height(&name).unwrap_or(0)))
+        .await;
+    }
+    manifest.hashes = network.engine.query(Judge::hashes_to_save).await;
+}
+
+async fn describe_state(network: &Network) -> Option<Manifest> {
+    let started = network.faults.started_nodes();
+    let mut manifest = describe_setup(network, |name| started.contains(name))?;
+    add_history(network, &mut manifest).await;
+    Some(manifest)
 }
 
 /// Creates a file that only its owner can read, because it holds private keys.
@@ -84,7 +107,10 @@ pub(crate) async fn save_archive(network: &Network, to: &Path) -> Result<(), Inf
         let json = serde_json::to_vec(&manifest)?;
         archive.append_data(&mut file_header(json.len() as u64), MANIFEST, &json[..])?;
         for name in manifest.heights.keys() {
-            download(network, name, &mut archive).await?;
+            let size = pack_files(network, name).await?;
+            // This writes only the header. A tar file consists of whole blocks, so the content needs no padding.
+            archive.append_data(&mut file_header(size), format!("{name}.tar"), io::empty())?;
+            download(network, name, size, archive.get_mut()).await?;
         }
         archive.into_inner()?.sync_all()?;
         Ok::<_, BoxError>(fs_err::rename(&partial.0, to)?)
@@ -102,54 +128,73 @@ fn file_header(size: u64) -> tar::Header {
     header
 }
 
-/// Appends the files of the node or service `name` to `archive`, as `NAME.tar`.
-async fn download(network: &Network, name: &str, archive: &mut tar::Builder<fs_err::File>) -> Result<(), BoxError> {
+/// Makes the backend pack the files of the stopped node or service `name`, and returns the size of the tar file.
+pub(crate) async fn pack_files(network: &Network, name: &str) -> Result<u64, BoxError> {
     let volumes = network.ops.volumes()?;
     let paths = saved_paths(&network.plan, network.chain, name);
     let packed = volumes.copy(name, &SnapshotOp::Pack { paths }).await;
     packed.map_err(|error| error.prefixed(name))?;
-    let size: u64 = volumes.read(name, SnapshotOp::ARCHIVE_SIZE).await?.parse()?;
+    Ok(volumes.read(name, SnapshotOp::ARCHIVE_SIZE).await?.parse()?)
+}
+
+/// Writes the tar file of `size` bytes that [`pack_files`] has made to `to`.
+pub(crate) async fn download(
+    network: &Network,
+    name: &str,
+    size: u64,
+    to: &mut (impl io::Write + Send),
+) -> Result<(), BoxError> {
+    let volumes = network.ops.volumes()?;
     let progress = Progress::start(format!("saving the data of {name}"), size);
-    // This writes only the header. A tar file consists of whole blocks, so the content needs no padding.
-    archive.append_data(&mut file_header(size), format!("{name}.tar"), io::empty())?;
     for number in 0.. {
         let part = BASE64.decode(volumes.read(name, &SnapshotOp::archive_part(number)).await?)?;
         if part.is_empty() {
             break;
         }
-        archive.get_mut().write_all(&part)?;
+        to.write_all(&part)?;
         progress.advance(part.len() as u64);
     }
     Ok(())
 }
 
 /// Returns `specs` with the archives that the backend unpacks before each first start. They are written into `scratch`.
+/// `runs_in_place` says whether the backend runs the nodes in the plan's state directory.
 pub(crate) fn add_initial_data(
     plan: &Plan,
     chain: &dyn Chain,
     specs: &[NodeSpec],
     scratch: &Path,
+    runs_in_place: bool,
 ) -> io::Result<Vec<NodeSpec>> {
     let data = &plan.network.data;
     let of_target = |name: &str| scratch.join(format!("{name}.tar"));
-    let of_group = |name: &str| scratch.join(format!("{name}.group.tar"));
-    visit_saved_files(plan, chain, |name, files| match files {
+    let has_saved_data = runs_in_place && data.from == data.state_dir;
+    let to_archive = |name: &str, files| match files {
         SavedFiles::Kept(selection) => pack(&selection, "", &of_target(name)),
         SavedFiles::Packed(section) => {
             let progress = Progress::start(format!("reading the data of {name}"), section.size());
             let mut reader = io::BufReader::with_capacity(1 << 20, progress.track(section));
             io::copy(&mut reader, &mut create_private(&of_target(name))?).map(drop)
         }
-    })?;
-    for (group, directory) in &data.groups {
-        pack(&directory.select_files()?, &directory.to, &of_group(group))?;
+    };
+    if !has_saved_data {
+        visit_saved_files(plan, chain, to_archive)?;
     }
+    // Nodes with the same directory share its archive.
+    let mut packed = BTreeMap::new();
     let mut specs = specs.to_vec();
-    for (index, spec) in specs.iter_mut().enumerate() {
-        let path = match plan.network.nodes.get(index) {
-            Some(node) if data.groups.contains_key(&node.group) => of_group(&node.group),
+    for spec in &mut specs {
+        let path = match data.directories.get(&spec.name) {
+            _ if data.heights.contains_key(&spec.name) && has_saved_data => continue,
             _ if data.heights.contains_key(&spec.name) => of_target(&spec.name),
-            _ => continue,
+            Some(DataDirectory { from, to, .. }) => match packed.entry((from, to)) {
+                Entry::Occupied(entry) => PathBuf::clone(entry.get()),
+                Entry::Vacant(entry) => {
+                    pack(&DataDirectory::select_files(from)?, to, &of_target(&spec.name))?;
+                    entry.insert(of_target(&spec.name)).clone()
+                }
+            },
+            None => continue,
         };
         let archive = File {
             volume: HOME.into(),

@@ -16,6 +16,7 @@ mod branches;
 mod catch_up;
 mod chain;
 pub(crate) mod change;
+mod demand;
 mod double_signs;
 pub(crate) mod exemptions;
 pub(crate) mod fault_scope;
@@ -45,6 +46,7 @@ use trialnet_model::{Ms, Plan};
 use crate::view::branches::Branches;
 use crate::view::chain::Chain;
 use crate::view::change::Change;
+use crate::view::demand::Demand;
 use crate::view::double_signs::DoubleSigns;
 use crate::view::exemptions::Exemptions;
 use crate::view::fault_scope::FaultScopes;
@@ -86,6 +88,7 @@ pub struct View {
     pub(crate) settle: Settle,
     /// What the latest record has changed, where the record alone does not show that.
     pub(crate) change: Option<Change>,
+    demand: Demand,
     quorum_inputs: QuorumInputs,
     /// Whether a [`Change::PowerMismatch`] has occurred.
     has_power_mismatch: bool,
@@ -112,6 +115,7 @@ impl View {
             series: SeriesTracks::default(),
             settle: Settle::default(),
             change: None,
+            demand: Demand::default(),
             quorum_inputs: QuorumInputs::default(),
             has_power_mismatch: false,
         }

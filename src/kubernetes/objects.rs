@@ -255,7 +255,12 @@ pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId], scope: &RunSco
             ports: (node.ports.iter())
                 .map(|port| (port.name.to_string(), port.number))
                 .collect(),
-            advertised: node.ports.iter().filter_map(advertised).collect(),
+            advertised: node
+                .ports
+                .iter()
+                .filter(|port| port.is_peer)
+                .filter_map(advertised)
+                .collect(),
             volumes: (node.volumes.iter())
                 .map(|volume| (volume.clone(), pod::volume_path(volume)))
                 .collect(),

@@ -16,6 +16,7 @@ use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
+use trialnet_model::record::Record;
 
 use super::{Local, REQUEST_TIMEOUT, blocking};
 
@@ -70,6 +71,50 @@ pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
 /// Chooses free loopback addresses and ports for the nodes and their link proxies.
 pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
     validate(requests, links)?;
+    let options = &local.shared.options;
+    let preferred = options
+        .address_seed
+        .filter(|_| cfg!(target_os = "linux"))
+        .map(choose_lasting_slot);
+    let in_preferred = match preferred {
+        Some(slot) => claim_slot(local, slot, requests, links).await?,
+        None => None,
+    };
+    if let (Some(slot), None) = (preferred, &in_preferred) {
+        let text = format!("the nodes get other addresses than usual, because 127.{slot}.0.0/16 is in use");
+        local.shared.record(Record::Warning(text));
+    }
+    let mut addresses = match in_preferred {
+        Some(addresses) => addresses,
+        None => claim_any_slot(local, requests, links).await?,
+    };
+    for (name, node) in &mut addresses.nodes {
+        for (volume, path) in node.volumes.iter_mut().filter(|(volume, _)| *volume != SOCKETS) {
+            *path = options.home(name).join(volume);
+        }
+    }
+    Ok(addresses)
+}
+
+/// Returns a slot in the upper half, which other runs take last.
+const fn choose_lasting_slot(seed: u64) -> u8 {
+    64 + (seed % 63) as u8
+}
+
+/// Returns the addresses in `slot`; `None` if another run has reserved it.
+async fn claim_slot(
+    local: &Local,
+    slot: u8,
+    requests: &[NodeRequest],
+    links: &[LinkId],
+) -> Result<Option<Addresses>, InfraError> {
+    let except = (1..=126).filter(|other| *other != slot).collect();
+    let claimed: Option<u8> = local.request(LocalRequest::Claim { except }, REQUEST_TIMEOUT).await?;
+    let (homes, requests, links) = (local.shared.options.homes(), requests.to_vec(), links.to_vec());
+    blocking(move || in_slot(claimed?, &homes, &requests, &links, true).ok()).await
+}
+
+async fn claim_any_slot(local: &Local, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
     let mut except = Vec::new();
     loop {
         let claim = LocalRequest::Claim { except: except.clone() };

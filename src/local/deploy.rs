@@ -12,7 +12,7 @@ use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{Deployer, NodeOps, Teardown, async_trait};
-use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
+use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::sync::lock;
@@ -58,7 +58,8 @@ impl Local {
         if let Some(tracked) = lock(&self.shared.nodes).get(&spec.name) {
             (spec.components).retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
         }
-        self.write_home(&spec.name.clone(), move |dir| home::write(dir, &spec))
+        let scratch = self.shared.options.homes().join(SCRATCH);
+        self.write_home(&spec.name.clone(), move |dir| home::write(dir, &scratch, &spec))
             .await
     }
 
@@ -68,7 +69,7 @@ impl Local {
         node: &str,
         write: impl FnOnce(&Path) -> Result<(), InfraError> + Send + 'static,
     ) -> Result<(), InfraError> {
-        let (shared, home) = (Arc::clone(&self.shared), self.shared.options.homes().join(node));
+        let (shared, home) = (Arc::clone(&self.shared), self.shared.options.home(node));
         let written = blocking(move || match *lock(&shared.homes_open) {
             true => write(&home),
             false => Err(InfraError::new(InfraCode::TornDown, "the run was already torn down")),
@@ -78,7 +79,7 @@ impl Local {
 
     fn define(&self, spec: &NodeSpec) -> Result<NodeDef, InfraError> {
         let options = &self.shared.options;
-        let home = options.homes().join(&spec.name);
+        let home = options.home(&spec.name);
         let define = |component: &Component| {
             Ok(ComponentDef {
                 name: component.name.clone(),
@@ -103,6 +104,10 @@ impl Deployer for Local {
         Some(&self.shared.options.run_dir)
     }
 
+    fn runs_in_state_dir(&self) -> bool {
+        !self.shared.options.lasting_homes.is_empty()
+    }
+
     async fn reserve(&self, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
         let mut addresses = address::choose(self, requests, links).await?;
         let define = |link: &LinkId| {
@@ -116,7 +121,21 @@ impl Deployer for Local {
                 throughput_probe: address::throughput_probe(listen),
             })
         };
-        let defs = links.iter().map(define).collect::<Result<_, InfraError>>()?;
+        let mut defs = links.iter().map(define).collect::<Result<Vec<_>, InfraError>>()?;
+        for NodeRequest { node, ports, .. } in requests {
+            let own = &addresses.nodes[node];
+            let advertised = |port: &Port| own.advertised.get_key_value(&*port.name).filter(|_| port.is_peer);
+            for (port, address) in ports.iter().filter_map(advertised) {
+                defs.push(LinkDef {
+                    link: LinkId::to_self(node, port),
+                    listen: *address,
+                    target: address::port_address(&addresses, node, port)?,
+                    advertised: Some(*address),
+                    source: address::link_source(own.ip),
+                    throughput_probe: None,
+                });
+            }
+        }
         let baseline = blocking(traffic::Baseline::read).await?;
         self.command(LocalRequest::OpenLinks(defs)).await?;
         self.write_home(SCRATCH, |dir| home::create_volumes(dir, &[])).await?;
@@ -132,7 +151,7 @@ impl Deployer for Local {
         let (name, volumes) = (job.node.as_ref().unwrap_or(&scratch), job.volumes.clone());
         self.write_home(name, move |dir| home::create_volumes(dir, &volumes))
             .await?;
-        let home = options.homes().join(name);
+        let home = options.home(name);
         let binary = home::resolve_binary(&job.program, &options.exe)?;
         let task = Task {
             env: home::environment(&options.run_id, None, &home, &job.env),
@@ -162,7 +181,7 @@ impl Deployer for Local {
         lock(&self.shared.oom_kills).poll();
         // Each of these may be a mount point or a symbolic link.
         let mut directories = vec![options.run_dir.clone(), options.logs(), options.homes()];
-        directories.extend(lock(&self.shared.nodes).keys().map(|node| options.homes().join(node)));
+        directories.extend(lock(&self.shared.nodes).keys().map(|node| options.home(node)));
         let supervisor = self.shared.supervisor.get().map(Helper::pid);
         host::check(directories, supervisor).await
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use trialnet_agent::binary::{find_program, is_executable};
 use trialnet_agent::data::{files, large_files};
 use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE};
-use trialnet_model::definition::spec::{Content, NodeSpec, Program, SCRATCH};
+use trialnet_model::definition::spec::{Content, NodeSpec, Program};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::files::confined::ConfinedDir;
 
@@ -68,14 +68,14 @@ pub(super) fn environment(
     all
 }
 
-/// Writes a node's files into its home, before every start.
-pub(super) fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
+/// Writes a node's files into its home, before every start. Large files are stored in `scratch`.
+pub(super) fn write(home: &Path, scratch: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let write = |volume: ConfinedDir| match &file.content {
             Content::Bytes(bytes) => files::write(&volume, &file.path, file.write, file.secret, || Ok(bytes)),
             Content::Path { .. } => {
-                let stored = large_files::import(&home.with_file_name(SCRATCH), &file.content)?;
+                let stored = large_files::import(scratch, &file.content)?;
                 large_files::install(&stored, &volume, &file.path, file.write)
             }
         };
@@ -112,7 +112,7 @@ pub(super) fn working_directory(home: &Path, volumes: &[String]) -> PathBuf {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use trialnet_model::definition::spec::{Component, File, WritePolicy};
+    use trialnet_model::definition::spec::{Component, File, SCRATCH, WritePolicy};
 
     use super::*;
 
@@ -143,6 +143,10 @@ mod tests {
             volumes: vec!["data".to_owned()],
             started: true,
         }
+    }
+
+    fn write(home: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
+        super::write(home, &home.with_file_name(SCRATCH), spec)
     }
 
     fn chain(binary: &str) -> Program {

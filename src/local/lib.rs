@@ -75,6 +75,11 @@ pub struct LocalOptions {
     pub state_dir: Option<PathBuf>,
     /// The nodes whose disks get faults; see [`trialnet_model::Plan::fuse_nodes`].
     pub fuse_nodes: BTreeSet<NodeName>,
+    /// The home directories that outlast the run, by node or service. All others are in the run directory.
+    pub lasting_homes: BTreeMap<NodeName, PathBuf>,
+    /// Selects the loopback range to try first, for nodes whose data may contain their addresses. Equal values select
+    /// the same range.
+    pub address_seed: Option<u64>,
 }
 
 impl LocalOptions {
@@ -89,6 +94,8 @@ impl LocalOptions {
             lease: Ms::secs(10),
             state_dir: None,
             fuse_nodes: BTreeSet::new(),
+            lasting_homes: BTreeMap::new(),
+            address_seed: None,
         }
     }
 
@@ -103,6 +110,11 @@ impl LocalOptions {
 
     fn homes(&self) -> PathBuf {
         self.run_dir.join("homes")
+    }
+
+    /// Returns the home directory of a node, a service or a job.
+    fn home(&self, name: &str) -> PathBuf {
+        (self.lasting_homes.get(name).cloned()).unwrap_or_else(|| self.homes().join(name))
     }
 
     fn logs(&self) -> PathBuf {
@@ -229,6 +241,7 @@ impl Local {
         move |event| match (shared.upgrade(), event) {
             (Some(shared), Ok(Event::Node { node, event, .. })) => shared.on_node_event(&node, event),
             (Some(shared), Ok(Event::Error { error, .. }) | Err(error)) => shared.record(error.into()),
+            (Some(shared), Ok(Event::Refused(text))) => shared.record(Record::Warning(text)),
             (None, _) => {}
         }
     }
@@ -281,9 +294,12 @@ impl Shared {
 
     /// Measures the volumes of each node. Blocks while it reads their directories.
     fn measure_data(&self) -> BTreeMap<NodeName, u64> {
-        let homes = self.options.homes();
         let volumes_of = |(name, tracked): (&NodeName, &TrackedNode)| {
-            let paths = tracked.spec.volumes.iter().map(|volume| homes.join(name).join(volume));
+            let paths = tracked
+                .spec
+                .volumes
+                .iter()
+                .map(|volume| self.options.home(name).join(volume));
             (name.clone(), paths.collect::<Vec<_>>())
         };
         let volumes: Vec<_> = lock(&self.nodes).iter().map(volumes_of).collect();

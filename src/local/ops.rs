@@ -117,8 +117,9 @@ impl Nodes for Local {
         let spec = self.with_node(node, |tracked| tracked.spec.clone())?;
         let found = spec.components.iter().find(|known| known.name == component);
         let component = found.ok_or_else(|| unknown_component(node, component))?;
-        let home = options.homes().join(node);
-        let env = component.env.clone().into_iter().chain(exec.env.clone()).collect();
+        let home = options.home(node);
+        let mut env: BTreeMap<_, _> = component.env.clone().into_iter().chain(exec.env.clone()).collect();
+        env.insert(trialnet_agent::COMMAND_VARIABLE.to_owned(), node.to_owned());
         let task = Task {
             binary: home::resolve_binary(&component.program, &options.exe)?,
             aliases: component.program.aliases(),
@@ -230,7 +231,7 @@ impl Volumes for Local {
         let Some(volume) = self.with_node(node, |tracked| tracked.spec.volumes.first().cloned())? else {
             return Ok(Vec::new());
         };
-        let (root, pattern) = (self.shared.options.homes().join(node).join(volume), pattern.to_owned());
+        let (root, pattern) = (self.shared.options.home(node).join(volume), pattern.to_owned());
         let digests = blocking(move || corrupt::digests(&root, &pattern)).await?;
         digests.map_err(|error| error.on_node(node))
     }

@@ -24,18 +24,19 @@ pub struct Definition {
     pub components: Vec<Component>,
     /// The setup jobs, in the order in which they run.
     pub jobs: Vec<Job>,
-    /// Templates for the jobs whose output files are copied into each node's home: `JOB` or `JOB/DIRECTORY`.
+    /// Templates for the files that are copied into each node's home: the outputs of a job as `JOB` or `JOB/DIRECTORY`,
+    /// or the absolute path of a file or a directory on the host.
     pub inputs: Vec<String>,
-    /// Templates of the files that are written into a node's home at each start, by relative path.
-    pub files: BTreeMap<String, String>,
+    /// The files that are written into a node's home at each start, by relative path.
+    pub files: BTreeMap<String, FileSource>,
     /// The path of the genesis file, relative to a node's home.
     pub genesis: Option<String>,
     /// The time from the start of the setup to the template variable `genesis_time`.
     pub genesis_delay: Ms,
     /// The files and directories, relative to a node's home, that record what a validator has signed. A wipe and a
-    /// restore keep them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub signing_state: Vec<String>,
+    /// restore keep them. Empty if a validator may safely lose all its data, and `None` if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signing_state: Option<Vec<String>>,
     /// The files and directories, relative to a node's home, that hold its consensus key. A twin gets a copy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_files: Vec<String>,
@@ -55,7 +56,7 @@ pub struct Definition {
     /// The Prometheus metrics that the engine scrapes in every run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<crate::record::reading::MetricSelector>,
-    /// Whether the chain makes blocks only for transactions, so that trialnet must send one per block time.
+    /// Whether the chain makes blocks only for transactions, so that trialnet must send them while it needs blocks.
     pub blocks_need_txs: bool,
     /// Whether only steps make blocks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -72,6 +73,9 @@ pub struct Definition {
     /// Whether every validator has one vote, although the consensus model allows weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub equal_votes: bool,
+    /// The number of validators that must start with the network; 0 for any.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub min_validators: u64,
     /// What `trialnet explore` may vary on this chain.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub explore: crate::plan::explore::SearchSpace,
@@ -90,7 +94,7 @@ impl Definition {
         main.map_or("", |component| &component.version)
     }
 
-    /// Returns whether trialnet must send requests throughout a run for the chain to make blocks.
+    /// Returns whether trialnet must send requests for the chain to make blocks.
     #[must_use]
     pub const fn needs_block_requests(&self) -> bool {
         self.blocks_need_txs || self.queries.mine.is_some() && !self.on_demand
@@ -105,6 +109,25 @@ impl Definition {
     /// Returns the ports of all components, each with its name.
     pub fn ports(&self) -> impl Iterator<Item = (&String, &Port)> {
         self.components.iter().flat_map(|component| &component.ports)
+    }
+}
+
+/// The origin of a file's content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum FileSource {
+    /// The template of the content.
+    Template(String),
+    /// A file on the host, which is copied without being rendered.
+    Copy {
+        /// The template of its absolute path.
+        from: String,
+    },
+}
+
+impl From<&str> for FileSource {
+    fn from(template: &str) -> Self {
+        Self::Template(template.to_owned())
     }
 }
 
@@ -245,8 +268,8 @@ pub struct Job {
     pub executable: Executable,
     /// Templates of the environment variables, by name.
     pub env: BTreeMap<String, String>,
-    /// Templates of the files that are written before the commands run, by relative path.
-    pub files: BTreeMap<String, String>,
+    /// The files that are written before the commands run, by relative path.
+    pub files: BTreeMap<String, FileSource>,
     /// Whether the job also gets the genesis from [`Definition::files`], with the scenario's changes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub genesis: bool,

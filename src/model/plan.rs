@@ -282,6 +282,13 @@ impl Plan {
         self.saved_plan().map_or(self, Self::genesis_plan)
     }
 
+    /// Returns the nodes and services whose data belongs to a saved state: all but twins and gateways.
+    pub fn lasting_names(&self) -> impl Iterator<Item = &NodeName> {
+        let nodes = self.network.nodes.iter().filter(|node| !node.is_twin());
+        let services = self.services.iter().filter(|service| !service.is_gateway);
+        (nodes.map(|node| &node.name)).chain(services.map(|service| &service.name))
+    }
+
     /// Returns the steps that change the validator set.
     pub fn memberships(&self) -> impl Iterator<Item = (&Step, &membership::Membership)> {
         self.steps.iter().filter_map(|step| match &step.action {

@@ -101,6 +101,8 @@ pub enum Record {
     StepSent(Box<crate::plan::sent::SentStep>),
     /// The run has failed, and its network stays up for inspection. The records end without a teardown.
     Held,
+    /// A message about something that trialnet did or found, which may explain a failure. The judge ignores it.
+    Warning(String),
     /// An event of a node's process.
     Node {
         /// The node whose process or data changed.
@@ -583,6 +585,7 @@ impl Record {
             | Self::Ready
             | Self::StepSent(_)
             | Self::Held
+            | Self::Warning(_)
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }

@@ -113,6 +113,12 @@ pub(crate) fn details(
             continue;
         };
         let run_dir = short_path(&network_path(run_dir, network));
+        let saves = usize::from(network.network.data.save.is_some());
+        let lines_left = layout.lines.map(|lines| lines.saturating_sub(saves));
+        let layout = Layout {
+            lines: lines_left,
+            ..layout
+        };
         let logs = Quotes::read(&run_dir, own, network, TAIL_LINES);
         let section = match own.verdict {
             // The failure of another network has stopped this one.
@@ -124,6 +130,16 @@ pub(crate) fn details(
             lines.push(format!("network {}: {}", paint::bold(name), own.verdict));
         }
         lines.extend(section);
+        if let Some(path) = network.network.data.save.as_deref().map(short_path) {
+            lines.push(match report.verdict {
+                Verdict::Passed => format!("  {:<LABEL$}  {}", "saved", path.display()),
+                _ => format!(
+                    "  {}  {}: the run did not pass",
+                    paint::warn("not saved"),
+                    path.display()
+                ),
+            });
+        }
     }
     lines
 }

@@ -160,7 +160,10 @@ impl NetworkReporter {
                 self.timings.apply(timed);
                 match timed.record {
                     Record::Ready => self.print_heading(Some(timed.at)),
-                    Record::Held | Record::Stopped { .. } | Record::Observer { connected: false, .. }
+                    Record::Held
+                    | Record::Warning(_)
+                    | Record::Stopped { .. }
+                    | Record::Observer { connected: false, .. }
                         if !self.verbosity.is_verbose =>
                     {
                         self.print_notice(&text);
@@ -363,6 +366,7 @@ fn describe_record(run: &RunState, at: Ms, record: &Record) -> Option<String> {
             let label = paint::warn("interrupted");
             format!("{label} by {signal}: reverting faults and cleaning up; a second signal kills the nodes")
         }
+        Record::Warning(text) => format!("{} {text}", paint::warn("warning:")),
         Record::Held => format!(
             "{}: the network stays up with its faults",
             paint::warn("teardown postponed")

@@ -13,11 +13,10 @@ use crate::raw;
 use crate::source::Source;
 
 /// The keys of a definition that describe what the Rust code implements.
-const IMPLEMENTED_KEYS: [&str; 8] = [
+const IMPLEMENTED_KEYS: [&str; 7] = [
     "client",
     "queries",
     "equal_votes",
-    "empty_blocks",
     "on_demand",
     "may_lose_blocks",
     "validator_id",

@@ -74,6 +74,8 @@ fn is_path(key: &str, value: &str) -> bool {
             is_explicitly_relative(value)
         }
         _ if is_user_data => false,
+        [.., "inputs"] if parts.contains(&"chain") => is_explicitly_relative(value),
+        [.., "groups", _, "data"] => true,
         // A name without a slash is looked up on PATH.
         [.., "binary"] => !parts.contains(&"files") && value.contains('/'),
         [.., "tls", "ca", "from"] | [.., "data", "from" | "save"] => true,

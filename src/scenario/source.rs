@@ -189,7 +189,7 @@ mod tests {
         let definition = loaded.plan.first().network.definition.as_ref().unwrap();
         let binary = definition.components[0].executable.binary.as_deref();
         assert_eq!(binary, root.path().join("chains/noded").to_str());
-        assert_eq!(definition.files["app"], "{{ node.name }}");
+        assert_eq!(definition.files["app"], "{{ node.name }}".into());
         let copy = load(&other, [&loaded.text, "", ""]).unwrap();
         assert_eq!(copy.plan.first().network, loaded.plan.first().network);
     }

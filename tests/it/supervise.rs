@@ -214,6 +214,7 @@ impl Client {
                 Message::Response { id, .. } => panic!("unexpected response to request {id}"),
                 Message::Event(Event::Node { number, event, .. }) => self.events.push_back((number, event)),
                 Message::Event(Event::Error { id, error }) => self.errors.push_back((id, error)),
+                Message::Event(Event::Refused(text)) => panic!("{text}"),
             }
         }
     }
@@ -259,6 +260,7 @@ impl Client {
             }
             match self.receive().await.expect("an error before the connection closes") {
                 Message::Event(Event::Error { id, error }) => self.errors.push_back((id, error)),
+                Message::Event(Event::Refused(text)) => panic!("{text}"),
                 Message::Event(Event::Node { number, event, .. }) => self.events.push_back((number, event)),
                 other => panic!("{other:?}"),
             }

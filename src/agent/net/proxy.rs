@@ -35,6 +35,7 @@ use trialnet_model::fault::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
 
+pub(crate) use self::advertised::OnRefusal;
 use crate::supervise::protocol::SpecLink;
 
 /// How many bytes a proxy may buffer in each direction of a delayed connection. Allows 40 MB/s at a delay of 100 ms.

@@ -37,17 +37,28 @@ pub fn held_by(roots: &BTreeSet<u32>, sockets: &[Socket]) -> BTreeMap<u32, Vec<S
     held
 }
 
-/// Returns the node of the run `run` that holds the client's end of the TCP connection from `client` to `server`;
-/// `None` if no node does, or if that end is already closed. Blocks.
-pub(crate) fn find_dialing_node(run: &str, client: SocketAddr, server: SocketAddr) -> Option<NodeName> {
+/// The owner of the client's end of a connection.
+pub(crate) enum Dialer {
+    /// A process of this node, or a command that runs in it.
+    Node(NodeName),
+    /// Any other process.
+    Other,
+}
+
+/// Finds out which node of the run `run` holds the client's end of the TCP connection from `client` to `server`; `None`
+/// if that end is already closed. Blocks.
+pub(crate) fn identify_dialer(run: &str, client: SocketAddr, server: SocketAddr) -> Option<Dialer> {
     let is_client = |socket: &Socket| (socket.local, socket.remote) == (client, server) && socket.inode != 0;
-    let inode = socket_table()?.into_iter().find(is_client)?.inode;
-    process_table::list_pids().find_map(|pid| {
+    let find_inode = || Some(socket_table()?.into_iter().find(is_client)?.inode);
+    let inode = find_inode()?;
+    let node = process_table::list_pids().find_map(|pid| {
         // A process that has cleared its environment belongs to the node of its group's leader.
-        let of_leader = || process_table::node_of(process_table::group_of(pid)?, run);
-        let node = process_table::node_of(pid, run).or_else(of_leader)?;
+        let of_leader = || process_table::node_or_command_of(process_table::group_of(pid)?, run);
+        let node = process_table::node_or_command_of(pid, run).or_else(of_leader)?;
         socket_inodes(pid).any(|held| held == inode).then_some(node)
-    })
+    });
+    // A node may have closed the socket during the search.
+    node.map(Dialer::Node).or_else(|| find_inode().map(|_| Dialer::Other))
 }
 
 /// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use trialnet_model::record::process::ExecutionState;
 
-use crate::{NODE_VARIABLE, RUN_VARIABLE};
+use crate::{COMMAND_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 
 /// The run state and start time of a process, as the operating system reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,8 +182,15 @@ fn variable<'a>(environment: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the node name in the environment of process `pid`; `None` if the process is not part of a node of `run`.
-pub(crate) fn node_of(pid: u32, run: &str) -> Option<String> {
+fn node_of(pid: u32, run: &str) -> Option<String> {
     variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
+}
+
+/// Returns the node of `run` of which the process `pid` is a part, or in which it runs as a command.
+pub(crate) fn node_or_command_of(pid: u32, run: &str) -> Option<String> {
+    let environment = environment_in_run(pid, run)?;
+    let node = variable(&environment, NODE_VARIABLE).or_else(|| variable(&environment, COMMAND_VARIABLE));
+    node.map(str::to_owned)
 }
 
 /// A live process that belongs to one of a run's nodes, as found in the process table.

@@ -3,13 +3,16 @@
 
 pub mod protocol;
 
-use std::collections::BTreeMap;
+use crate::net::proxy::OnRefusal;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
+use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
 use trialnet_model::Ms;
@@ -31,6 +34,8 @@ use crate::wire::{Connection, Outbox, Responder};
 
 /// The nodes' time between SIGTERM and SIGKILL when the local supervisor cleans up without a teardown request.
 const ORPHAN_GRACE: Ms = Ms(1000);
+/// How many refused connections to advertised addresses a run reports.
+const MAX_REPORTED_REFUSALS: usize = 2;
 
 /// Runs the local supervisor until teardown.
 #[must_use]
@@ -140,7 +145,10 @@ impl LocalSupervisor {
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
-            LocalRequest::OpenLinks(defs) => core.links.open_local(defs, &self.entry.run),
+            LocalRequest::OpenLinks(defs) => {
+                core.links
+                    .open_local(defs, &self.entry.run, &report_first_refusals(&core.platform.clients))
+            }
             LocalRequest::SetLinks { shapes, rates } => core.set_links(&shapes, &rates),
             LocalRequest::Renew => {
                 core.renew_lease();
@@ -179,6 +187,18 @@ impl LocalSupervisor {
         self.slot = None;
         left
     }
+}
+
+/// Returns a callback that tells the `clients` about the first few different refusals. With peer exchange and a sparse
+/// topology, nodes cause them throughout a run.
+fn report_first_refusals(clients: &[Outbox]) -> OnRefusal {
+    let (clients, reported) = (clients.to_vec(), Mutex::new(BTreeSet::new()));
+    Arc::new(move |text| {
+        let mut reported = lock(&reported);
+        if reported.len() < MAX_REPORTED_REFUSALS && reported.insert(text.clone()) {
+            Event::Refused(text).broadcast(&mut clients.clone());
+        }
+    })
 }
 
 /// The [`Platform`] of the local supervisor. It runs nodes on the host, and identifies their processes by the run ID

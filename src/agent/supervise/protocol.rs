@@ -311,6 +311,8 @@ pub enum Event {
         /// The failure that the supervisor reports.
         error: InfraError,
     },
+    /// The local supervisor has refused a connection to an advertised address, as this text describes.
+    Refused(String),
 }
 
 impl Event {

@@ -44,6 +44,21 @@ pub struct ChainCapabilities {
     pub genesis_reports: Option<&'static dyn GenesisReports>,
 }
 
+/// The result of [`Configuration::read_home`].
+#[derive(Clone, Debug, Default)]
+pub struct ReadyMadeHome {
+    /// The ID of the node's peer-to-peer key.
+    pub peer_id: Option<String>,
+    /// The node's public consensus key, in base64.
+    pub consensus_key: Option<String>,
+    /// The genesis of the node's chain.
+    pub genesis: Option<trialnet_model::plan::data::ReadyMadeGenesis>,
+    /// The block time, with the configuration keys that cause it. A scenario's `block_time` replaces both.
+    pub timing: Option<(trialnet_model::Ms, BTreeMap<String, serde_json::Value>)>,
+    /// The other configuration keys on which the plan depends.
+    pub config: BTreeMap<String, serde_json::Value>,
+}
+
 /// The validation rules for the chain's own settings, which a scenario gives under `config`.
 pub trait Configuration: Send + Sync {
     /// Validates one configuration key and its value for a node that runs `version`.
@@ -85,6 +100,11 @@ pub trait Configuration: Send + Sync {
         Some(1)
     }
 
+    /// Returns whether the network's settings make a validator wait for a transaction before it proposes a block.
+    fn disables_empty_blocks(&self, _network: &Network) -> bool {
+        false
+    }
+
     /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such
     /// a key.
     fn is_shared(&self, _key: &str) -> bool {
@@ -110,6 +130,15 @@ pub trait Configuration: Send + Sync {
     /// Returns the configuration key that sets the genesis field at the dotted `path`, for a scenario's `genesis.set`.
     fn genesis_key(&self, path: &str) -> String {
         format!("{}{path}", crate::definition::genesis::PREFIX)
+    }
+
+    /// Reads the public facts in a node's home directory that another tool has made. Any file may be missing. By
+    /// default, the generated files replace those in the directory.
+    ///
+    /// # Errors
+    /// The file that is invalid, and why.
+    fn read_home(&self, _home: &Path) -> Result<ReadyMadeHome, String> {
+        Ok(ReadyMadeHome::default())
     }
 
     /// Reads a scenario's genesis file at `path` into `network`: the file's text, or its outline if it may be large,

@@ -64,6 +64,8 @@ pub struct ChainInfo {
     pub commits_evidence: bool,
     /// Whether a node answers queries and checks transactions correctly only after it has executed a block.
     pub needs_warm_up: bool,
+    /// Whether the chain makes its first block without a transaction, even if it makes no other empty blocks.
+    pub makes_first_block: bool,
     /// The configuration key that turns peer exchange on or off; `None` if nodes cannot find their peers through seed
     /// nodes, as [`Network::discovery`](trialnet_model::Network::discovery) describes.
     pub peer_exchange_key: Option<&'static str>,
@@ -112,6 +114,7 @@ impl ChainInfo {
             can_misbehave: false,
             commits_evidence: false,
             needs_warm_up: false,
+            makes_first_block: false,
             peer_exchange_key: None,
             detected_keys: &[],
         }
@@ -158,6 +161,7 @@ impl ChainInfo {
             can_misbehave: adapter.can_misbehave,
             commits_evidence: adapter.commits_evidence,
             needs_warm_up: adapter.needs_warm_up,
+            makes_first_block: adapter.makes_first_block,
             peer_exchange_key: adapter.peer_exchange_key.as_deref(),
             detected_keys: leak_list(&adapter.detected_keys),
             ..defaults
@@ -203,6 +207,7 @@ struct AdapterTable {
     can_misbehave: bool,
     commits_evidence: bool,
     needs_warm_up: bool,
+    makes_first_block: bool,
     peer_exchange_key: Option<String>,
     detected_keys: Vec<String>,
 }

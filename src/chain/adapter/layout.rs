@@ -29,6 +29,7 @@ impl NodeLayout {
         let ports = components.iter().flat_map(|component| {
             component.ports.iter().map(|(name, port)| Port {
                 wildcard_bind: component.wildcard_bind,
+                is_peer: port.peer,
                 ..Port::new(name.clone(), port.number)
             })
         });

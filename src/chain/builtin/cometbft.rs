@@ -1,7 +1,9 @@
 //! CometBFT 0.37, 0.38 and 1.0, with the built-in key-value application (kvstore) or an external application that runs
 //! as a second process.
 //!
-//! Trialnet generates all node files. By default, each node has a fixed list of peers. CometBFT retries a lost peer
+//! Trialnet generates the node files that a group's `data` lacks.
+//!
+//! By default, each node has a fixed list of peers. CometBFT retries a lost peer
 //! only every 5 to 8 seconds, so both nodes of a pair list each other, and a restarted node reconnects at once.
 //!
 //! All P2P traffic uses the addresses that the backend reserved for the plan's links. Peer exchange is off unless
@@ -13,6 +15,7 @@
 
 pub(crate) mod config;
 pub(crate) mod consensus_key;
+pub(crate) mod ready_made;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,6 +29,7 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 
 use self::consensus_key::{KEY_TYPE, KEY_TYPES};
+use self::ready_made::ReadyMadeFiles;
 use crate::definition::genesis;
 use crate::definition::render::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use crate::keys::ed25519;
@@ -37,7 +41,7 @@ use crate::tx::membership::kvstore_tx;
 use crate::tx::workload::Workload;
 use crate::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, ExternalKeys,
-    JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ValidatorKey, chain_id,
+    JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ReadyMadeHome, ValidatorKey, chain_id,
 };
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
@@ -83,6 +87,9 @@ const SIGNER_KEY: &str = "priv_validator_laddr";
 const SIGNER: &str = "signer";
 /// The configuration key that turns off the port `pprof` if it is `false`.
 const PPROF_KEY: &str = "rpc.pprof_laddr";
+/// The configuration keys that make a validator wait for transactions, without a limit or for at most an interval.
+const EMPTY_BLOCKS: &str = "consensus.create_empty_blocks";
+const EMPTY_BLOCKS_INTERVAL: &str = "consensus.create_empty_blocks_interval";
 /// The setup job in which a validator generates its own key.
 const KEY_JOB: &str = "key";
 
@@ -134,7 +141,7 @@ impl Chain for Cometbft {
         for (index, node) in plan.network.nodes.iter().enumerate() {
             if has_own_key(plan, node) {
                 keys.insert(node.name.clone(), generated_key(plan, node, outputs)?);
-            } else if plan.network.ever_configures(KEY_TYPE) {
+            } else if plan.network.ever_configures(KEY_TYPE) || plan.network.data.directories.contains_key(&node.name) {
                 keys.insert(node.name.clone(), consensus_key::public_key(plan, &node.name));
             }
             let family = family_of(plan, &node.version);
@@ -146,7 +153,8 @@ impl Chain for Cometbft {
         if let Some(error) = errors.into_iter().next() {
             return Err(error.into());
         }
-        let network = json!({ "genesis": json_file(&document) });
+        let genesis = ReadyMadeFiles(plan).genesis()?;
+        let network = json!({ "genesis": genesis.unwrap_or_else(|| json_file(&document)) });
         Ok(ChainVariables { network, nodes, keys })
     }
 
@@ -199,6 +207,16 @@ impl Configuration for Cometbft {
         genesis::initial_height(&network.config)
     }
 
+    fn disables_empty_blocks(&self, network: &Network) -> bool {
+        let is_interval = |value: &Value| value.as_str().and_then(config::parse_duration) > Some(Ms(0));
+        let overrides = &network.overrides;
+        let settings = (overrides.groups.values().chain(overrides.versions.values())).chain([&overrides.network]);
+        let mut args = settings.map(|settings| settings.args.to_string());
+        network.config_values(EMPTY_BLOCKS).any(|value| *value == false)
+            || network.config_values(EMPTY_BLOCKS_INTERVAL).any(is_interval)
+            || args.any(|args| args.contains(&format!("{EMPTY_BLOCKS}=false")))
+    }
+
     fn is_shared(&self, key: &str) -> bool {
         key.starts_with(genesis::PREFIX)
     }
@@ -214,6 +232,10 @@ impl Configuration for Cometbft {
             return Err(problem.with_help("remove `key_type` or `keys`"));
         }
         Ok(())
+    }
+
+    fn read_home(&self, home: &Path) -> Result<ReadyMadeHome, String> {
+        ready_made::read_home(home)
     }
 
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
@@ -368,10 +390,17 @@ pub(super) fn core_variables(
         ));
     }
     settings.insert("p2p.seed_mode", is_seed.into());
-    let has_own_key = has_own_key(plan, node);
+    let (files, owner) = (ReadyMadeFiles(plan), node.key_owner());
+    let mut all_settings = files.settings(&node.name)?;
+    if network.app.is_some() {
+        all_settings.remove("proxy_app");
+    }
+    all_settings.extend(settings.into_iter().map(|(key, value)| (key.to_owned(), json!(value))));
+    let key_file = (files.consensus_key(owner)?).or_else(|| consensus_key::key_file(plan, owner));
     Ok(json!({
-        "settings": settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key,
-        "key_file": consensus_key::key_file(plan, node.key_owner()).unwrap_or_default(), "core_defaults": "",
+        "settings": all_settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key(plan, node),
+        "key_file": key_file.unwrap_or_default(), "node_key_file": files.node_key(&node.name)?.unwrap_or_default(),
+        "core_defaults": "",
     }))
 }
 

@@ -45,6 +45,7 @@ use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
 use tx::{Account, Candidate, SignerData, build_tx, restake, send, unjail};
 
+use super::cometbft::ready_made::ReadyMadeFiles;
 use super::cometbft::{self, Cometbft, Family};
 use crate::adapter::config::ValueKind;
 use crate::builtin::cometbft::consensus_key::{self, KEY_TYPE, KEY_TYPES};
@@ -60,8 +61,8 @@ use crate::tx::sender;
 use crate::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use crate::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
-    Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, RpcFuture, SENDERS, Transactions,
-    TrustOptions, ValidatorKey, chain_id,
+    Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, ReadyMadeHome, RpcFuture,
+    SENDERS, Transactions, TrustOptions, ValidatorKey, chain_id,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
@@ -141,12 +142,23 @@ impl Chain for CosmosSdk {
     ) -> Result<ChainVariables, ChainError> {
         let network = &plan.network;
         let job = setup_output(outputs)?;
-        let document = genesis::document(plan.genesis_plan(), job)?;
+        let files = ReadyMadeFiles(plan);
+        let genesis = match files.genesis()? {
+            Some(text) => text,
+            None => json_file(&genesis::document(plan.genesis_plan(), job)?),
+        };
         let core_defaults = defaults::read(job, "config.toml");
         let mut nodes = Vec::new();
         for (index, node) in network.nodes.iter().enumerate() {
             let mut variables = cometbft::core_variables(plan, addresses, index, Family::V0_37, is_sdk_key)?;
             let mut app = app_defaults(plan, addresses.nodes.get(&node.name));
+            if let Some(text) = files.read(&node.name, "config/app.toml")? {
+                let own = text
+                    .parse()
+                    .map_err(|error| ChainError::of_config(node, format!("app.toml: {error}")))?;
+                variables["app_defaults"] = defaults::without_addresses(own).into();
+                app.as_object_mut().map(|keys| keys.remove("minimum-gas-prices"));
+            }
             for (key, value) in network.config.iter().chain(&node.config) {
                 set_app_key(&mut app, key, value)?;
                 if let Some(key) = key.strip_prefix(CORE) {
@@ -159,7 +171,7 @@ impl Chain for CosmosSdk {
             nodes.push(variables);
         }
         Ok(ChainVariables {
-            network: json!({ "genesis": json_file(&document), "app_defaults": defaults::read(job, "app.toml") }),
+            network: json!({ "genesis": genesis, "app_defaults": defaults::read(job, "app.toml") }),
             nodes,
             keys: network
                 .nodes
@@ -240,12 +252,20 @@ impl Configuration for CosmosSdk {
         crate::definition::genesis::initial_height(&network.config)
     }
 
+    fn disables_empty_blocks(&self, network: &Network) -> bool {
+        Cometbft.disables_empty_blocks(network)
+    }
+
     fn is_shared(&self, key: &str) -> bool {
         INFO.detected_keys.contains(&key) || key.starts_with(GENESIS)
     }
 
     fn is_in_genesis(&self, key: &str) -> bool {
         [BECH32_PREFIX, DENOM, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
+    }
+
+    fn read_home(&self, home: &Path) -> Result<ReadyMadeHome, String> {
+        Cometbft.read_home(home)
     }
 
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {

@@ -8,7 +8,7 @@ use trialnet_model::definition::{self, Definition};
 use trialnet_model::{Node, Plan};
 
 use super::program::{resolve_job, with_program};
-use super::{file, render_env, render_files};
+use super::{file, host_files, render_env, render_files};
 use crate::definition::overrides;
 use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
 use crate::{Chain, ChainError, HOME, JobOutputs};
@@ -103,10 +103,12 @@ fn build_job(
     inputs.retain(|path, _| !job.files.contains_key(path));
     let mut files = render_files(&job.files, &variables).map_err(failed)?;
     if let Some(path) = definition.genesis.as_ref().filter(|_| job.genesis) {
-        let template = definition.files.get(path).map_or("", String::as_str);
-        let mut genesis = file(path, variables.render(template).map_err(failed)?);
-        overrides::edit_genesis(&mut genesis, plan, &variables)?;
-        files.push(genesis);
+        let mut sources = definition.files.clone();
+        sources.retain(|other, _| other == path);
+        for mut genesis in render_files(&sources, &variables).map_err(failed)? {
+            overrides::edit_genesis(&mut genesis, plan, &variables)?;
+            files.push(genesis);
+        }
     }
     files.extend(inputs.into_iter().map(|(path, content)| secret_file(&path, content)));
     let mut commands = variables.render_commands(&job.run).map_err(failed)?;
@@ -153,6 +155,10 @@ fn collect_inputs(
     let mut contents = Contents::new();
     for template in inputs {
         let input = variables.render(template).map_err(|error| error.of(subject))?;
+        if template.starts_with('/') {
+            contents.extend(host_files::read_files(Path::new(&input)).map_err(|error| error.of(subject))?);
+            continue;
+        }
         let (job, directory) = input.split_once('/').unwrap_or((input.as_str(), ""));
         let runs = outputs.iter().filter(|(name, _)| name.split('/').next() == Some(job));
         let mut selected = Contents::new();

@@ -168,7 +168,11 @@ fn a_placeholder_stands_for_each_file_that_a_job_may_output() {
         let plan = network(|definition| {
             definition.jobs = vec![job("init", false, "", &[])];
             definition.jobs[0].outputs = vec!["keys".into(), "gentx/*.json".into()];
-            definition.files = [("copy".into(), format!("{{{{ jobs.init.files['{path}'] }}}}"))].into();
+            definition.files = [(
+                "copy".into(),
+                format!("{{{{ jobs.init.files['{path}'] }}}}").as_str().into(),
+            )]
+            .into();
         });
         crate::sample::render(&plan).is_ok()
     };

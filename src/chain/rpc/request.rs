@@ -128,7 +128,7 @@ impl Connection {
     ) -> Result<T, RpcError> {
         let mut extended = variables.clone();
         for (name, earlier) in &request.with {
-            let received = self.receive(earlier, variables).await?;
+            let received = self.receive(earlier, &extended).await?;
             let response = received.decode(|body| parse_response(earlier, body, exceeds_float))?;
             extended = extended.with(name, &response);
         }

@@ -177,6 +177,7 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         "group": node.group,
         "role": node.role,
         "power": node.power,
+        "start": node.start,
         "version": node.version,
         "keys": {
             "consensus": ed25519(Purpose::Validator, node.key_owner()),
@@ -185,6 +186,17 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
             "libp2p": libp2p::describe_identity(plan.key_seed(), &node.name),
         },
     });
+    // The private keys of a ready-made home stay in its files.
+    let directories = &plan.network.data.directories;
+    if let Some(id) = directories.get(&node.name).and_then(|home| home.peer_id.as_ref()) {
+        table["keys"]["ed25519"] = json!({ "id": id });
+    }
+    if let Some(public) = directories
+        .get(node.key_owner())
+        .and_then(|home| home.consensus_key.as_ref())
+    {
+        table["keys"]["consensus"] = json!({ "public": public });
+    }
     add_addresses(&mut table, reserved);
     if let Some(reserved) = reserved {
         let peer_ports = plan.network.peer_port_names().into_iter();

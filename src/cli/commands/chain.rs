@@ -1,6 +1,7 @@
 //! `trialnet chain check`: runs generated scenarios against a chain definition, and reports which of its queries and
 //! which faults work.
 
+mod advice;
 mod queries;
 
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand, ValueHint};
 use trialnet_chain::template::Variables;
+use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Event;
@@ -21,7 +23,7 @@ use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
 
 use self::queries::QueryWatcher;
 use super::context::Context;
-use super::options::{Backend, ClusterArgs, ClusterFileArg};
+use super::options::{Backend, ClusterArgs, ClusterFileArg, CreateArg};
 use super::run::print_leftovers;
 use super::scenarios::print_diagnostics;
 use crate::error::{self, CommandError};
@@ -29,6 +31,7 @@ use crate::{exit, run};
 
 /// The default size of the network: the smallest in which a BFT chain tolerates a failed validator.
 const DEFAULT_NODES: usize = 4;
+const MAX_NODES: u8 = 20;
 
 /// A subcommand of `trialnet chain`.
 #[derive(Clone, Debug, Subcommand)]
@@ -49,8 +52,8 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
 
-    /// Number of validators [default: 4, or 1 if the definition has no peer port].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=20))]
+    /// Number of validators [default: 4, or 1 if the definition has no peer port, or its `min_validators`].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_NODES)))]
     nodes: Option<u8>,
 
     /// Run only these checks, besides the queries.
@@ -65,6 +68,9 @@ pub(crate) struct CheckArgs {
     cluster_file: ClusterFileArg,
 
     #[command(flatten)]
+    create: CreateArg,
+
+    #[command(flatten)]
     cluster: ClusterArgs,
 }
 
@@ -77,8 +83,9 @@ impl CheckArgs {
 /// The template of the checks' scenarios.
 const SCENARIO: &str = include_str!("chain/scenario.toml.j2");
 const QUERIES: &str = "queries";
+const TX: &str = "tx";
 /// The names of the checks, in order. Each starts a new network.
-const CHECKS: [&str; 7] = [QUERIES, "tx", "kill", "pause", "restart", "partition", "delay"];
+const CHECKS: [&str; 7] = [QUERIES, TX, "kill", "pause", "restart", "partition", "delay"];
 
 /// The result of one check, with a text that explains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +103,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         CommandError::already_printed(exit::SCENARIO_INVALID)
     })?;
     let directory = default_path(Path::new("."), "chain-check", SystemTime::now(), &run::run_id())?;
+    let flags = args.create.apply(args.cluster.flags(), &plan, ui).await?;
     let nodes = plan.network.nodes.len();
     ui.out(&format!("{} with {}\n", args.file.display(), count(nodes, "node")));
     let is_selected = |name: &&str| *name == QUERIES || args.only.is_empty() || args.only.contains(&(*name).into());
@@ -109,7 +117,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
                 continue;
             }
         };
-        let mut options = context.run_options(Some(directory.join(name)), args.cluster.flags());
+        let mut options = context.run_options(Some(directory.join(name)), flags.clone());
         options.cancel = context.cancel.child();
         let cancel = options.cancel.clone();
         let mut watcher = QueryWatcher::new(&plan, args.within(&plan.network));
@@ -124,16 +132,25 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         if context.cancel.stop.is_cancelled() {
             return Ok(exit::INTERRUPTED);
         }
-        for (query, outcome) in watcher.rows() {
+        for (query, outcome) in watcher.rows().into_iter().filter(|_| name == QUERIES) {
             print_row(query, &outcome, ui);
             if matches!(outcome, Outcome::Fails(_)) {
+                print_advice(&advice::for_query(query), ui);
                 exit_code = exit::SCENARIO_FAILED;
             }
         }
         // If the watcher stopped the run, its rows have stated the reason.
         if ran.report.verdict != Verdict::Interrupted {
             let row = if name == QUERIES { "progress" } else { name };
-            print_row(row, &outcome_of(name, &ran.report), ui);
+            print_row(row, &outcome_of(name, &plan, &ran.report), ui);
+            if let Some(advice) = ran
+                .report
+                .findings
+                .first()
+                .and_then(|first| advice::for_finding(name, first))
+            {
+                print_advice(advice, ui);
+            }
             exit_code = exit::worst([exit_code, exit::for_report(&ran.report)]);
         }
         if name == QUERIES && exit_code != exit::PASSED {
@@ -148,14 +165,41 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
 /// Validates the definition, and returns a plan with the nodes to start.
 fn load_network(args: &CheckArgs) -> Result<Plan, Diagnostics> {
     let plan_with = |nodes| load(args, QUERIES, nodes, &Network::default()).map(|loaded| loaded.plan.into_first());
-    match (args.nodes, plan_with(1)) {
-        (None, Ok(plan)) if plan.network.peer_ports.is_empty() => Ok(plan),
-        _ => plan_with(args.nodes.map_or(DEFAULT_NODES, usize::from)),
+    if let Some(nodes) = args.nodes {
+        return plan_with(nodes.into());
     }
+    if let Some(plan) = plan_with(1).ok().filter(|plan| plan.network.peer_ports.is_empty()) {
+        return Ok(plan);
+    }
+    plan_with(DEFAULT_NODES).or_else(|errors| {
+        let has_error = |code| errors.problems().iter().any(|problem| problem.code == code);
+        // The definition may need more validators, or have the files of fewer.
+        let more = (DEFAULT_NODES + 1..=MAX_NODES.into()).filter(|_| has_error(code::NO_NODES));
+        let fewer = (1..DEFAULT_NODES).rev().filter(|_| has_error(code::UNREADABLE));
+        let plan = more.chain(fewer).find_map(|nodes| plan_with(nodes).ok());
+        plan.ok_or(errors)
+    })
 }
 
 /// Generates and validates the scenario of a check. Its steps depend on the chain that `network` describes.
 fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Result<LoadedScenario, Diagnostics> {
+    // The quorum analysis knows whether the others can continue without the fault's target.
+    let may_progress = nodes > 1 && network.consensus != ConsensusModel::Unknown;
+    let with_progress = may_progress.then(|| load_variant(args, check, nodes, network, true).ok());
+    match with_progress.flatten().filter(|loaded| loaded.warnings.is_empty()) {
+        Some(loaded) => Ok(loaded),
+        None => load_variant(args, check, nodes, network, false),
+    }
+}
+
+/// Like [`load`]. `tolerates_fault` says whether the chain must make blocks during the fault.
+fn load_variant(
+    args: &CheckArgs,
+    check: &str,
+    nodes: usize,
+    network: &Network,
+    tolerates_fault: bool,
+) -> Result<LoadedScenario, Diagnostics> {
     let path = std::path::absolute(&args.file).unwrap_or_else(|_| args.file.clone());
     let variables = Variables::default()
         .with("check", &check.into())
@@ -169,10 +213,12 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
             "can_look_up_tx",
             &network.queries().is_none_or(Queries::can_find_tx).into(),
         )
+        .with("tolerates_fault", &tolerates_fault.into())
         .with(
-            "has_quorum_rule",
-            &(network.consensus != ConsensusModel::Unknown).into(),
-        );
+            "on_demand",
+            &network.definition.as_ref().is_some_and(|chain| chain.on_demand).into(),
+        )
+        .with("depth", &network.consensus.finality_depth(nodes).into());
     let text = variables
         .render(SCENARIO)
         .expect("the template has all of its variables");
@@ -182,30 +228,43 @@ fn load(args: &CheckArgs, check: &str, nodes: usize, network: &Network) -> Resul
     Ok(run::apply_host_settings(Path::new(name), runs, args.cluster_file.path.as_deref(), &options)?.remove(0))
 }
 
-fn outcome_of(check: &str, report: &Report) -> Outcome {
+fn outcome_of(check: &str, plan: &Plan, report: &Report) -> Outcome {
     if let Some(first) = report.findings.first() {
         return Outcome::Fails(finding::one_line(first, 1_000));
     }
-    Outcome::Works(describe_agreement(check, report.coverage.compared))
+    Outcome::Works(describe_agreement(
+        check,
+        plan.network.nodes.len(),
+        report.coverage.compared,
+    ))
 }
 
 /// Describes how many blocks a check compared. Only the first check says if there were none; all share the reason.
-fn describe_agreement(check: &str, compared: u64) -> String {
+fn describe_agreement(check: &str, nodes: usize, compared: u64) -> String {
     match compared {
-        0 if check == QUERIES => "no blocks were compared between nodes".to_owned(),
+        0 if check == QUERIES && nodes == 1 => "the node makes blocks".to_owned(),
+        0 if check == QUERIES => "the nodes make blocks; without `queries.block`, a fork goes unnoticed".to_owned(),
         0 => String::new(),
         _ => format!("the nodes agree on {}", count(compared, "block")),
     }
 }
 
+fn print_advice(advice: &str, ui: &Ui) {
+    print_columns("", &paint::warn("fix    "), advice, ui);
+}
+
 fn print_row(name: &str, outcome: &Outcome, ui: &Ui) {
-    const INDENT: usize = 21;
     let (result, text) = match outcome {
         Outcome::Works(text) => (paint::good("ok     "), text),
         Outcome::Fails(text) => (paint::bad("FAILED "), text),
         Outcome::Skipped(text) => (paint::dim("skipped"), text),
     };
-    let text = wrap_indented(text, INDENT, 120, 20).join("\n");
+    print_columns(name, &result, text, ui);
+}
+
+fn print_columns(name: &str, result: &str, text: &str, ui: &Ui) {
+    const INDENT: usize = 21;
+    let text = wrap_indented(text, INDENT, ui.width(), 20).join("\n");
     ui.out(format!("{name:<10}  {result}  {}", text.trim_start()).trim_end());
 }
 
@@ -232,8 +291,11 @@ mod tests {
 
     #[test]
     fn only_the_first_check_says_that_no_blocks_were_compared() {
-        let texts = CHECKS.map(|check| describe_agreement(check, 0));
-        assert_eq!(texts.concat(), "no blocks were compared between nodes");
-        assert_eq!(describe_agreement("kill", 2), "the nodes agree on 2 blocks");
+        let texts = CHECKS.map(|check| describe_agreement(check, 4, 0));
+        assert_eq!(
+            texts.concat(),
+            "the nodes make blocks; without `queries.block`, a fork goes unnoticed"
+        );
+        assert_eq!(describe_agreement("kill", 4, 2), "the nodes agree on 2 blocks");
     }
 }

@@ -5,8 +5,9 @@ use std::sync::LazyLock;
 
 use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum, ValueHint};
-use trialnet_kubernetes::provider::Flags;
-use trialnet_model::{BackendKind, Capability, Provider, env};
+use trialnet_kubernetes::provider::{Flags, ensure_kept};
+use trialnet_model::{BackendKind, Capability, Plan, Provider, env};
+use trialnet_report::ui::Ui;
 
 /// A backend that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,6 +85,36 @@ impl ClusterArgs {
             allow_remote: self.allow_remote,
             ..Flags::default()
         }
+    }
+}
+
+/// Creates a cluster for the runs of a command.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct CreateArg {
+    /// Create a kind cluster for each run, and delete it afterwards. With --cluster, create that cluster only if it is
+    /// missing, and keep it for later runs.
+    #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
+    create: bool,
+}
+
+impl CreateArg {
+    /// Returns the `flags` for runs of `plan`. If they name the cluster to create, creates it now unless it exists.
+    pub(super) async fn apply(&self, mut flags: Flags, plan: &Plan, ui: &Ui) -> crate::error::Result<Flags> {
+        flags.create = self.create;
+        if let Some(name) = flags
+            .cluster
+            .as_ref()
+            .filter(|_| self.create && plan.backend.has(Capability::Pod))
+        {
+            let announce = || {
+                ui.err(&format!(
+                    "creating the kind cluster {name}; `kind delete cluster --name {name}` removes it"
+                ));
+            };
+            flags.kubeconfig = Some(ensure_kept(name, &plan.kubernetes, announce).await?);
+            flags.create = false;
+        }
+        Ok(flags)
     }
 }
 

@@ -26,7 +26,7 @@ use trialnet_report::{markdown, repeated};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 use super::context::{Context, print_json};
-use super::options::{Backend, ClusterArgs};
+use super::options::{Backend, ClusterArgs, CreateArg};
 use super::scenarios::{FileRun, LoadArgs, print_diagnostics};
 use super::shard::Shard;
 use super::status::render_with_commands;
@@ -115,10 +115,9 @@ pub(crate) struct RunArgs {
     /// Exit only when the namespace and its volumes are gone, instead of when its pods are deleted.
     #[arg(long, help_heading = "Cluster")]
     wait: bool,
-    /// Create a kind cluster for this run, and delete it afterwards. With --cluster, create that cluster only if it is
-    /// missing, and keep it for later runs.
-    #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
-    create: bool,
+
+    #[command(flatten)]
+    create: CreateArg,
 
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -165,7 +164,9 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         runs = shard.select(runs);
         ui.err(&format!("this shard has {} of {total}", runs.len()));
     }
-    Box::pin(ensure_named_cluster(args, &mut options, &runs, context)).await?;
+    if let Some((_, run)) = runs.first() {
+        options.cluster = Box::pin(args.create.apply(options.cluster, run.plan.first(), context.ui)).await?;
+    }
     append_markdown(args, markdown::HEADER)?;
     let (exit_code, results, not_run) = match runs.first() {
         _ if is_suite => {
@@ -399,30 +400,6 @@ fn publish_result(args: &RunArgs, result: &RunResult, ui: &Ui) {
     }
 }
 
-/// With `--create --cluster NAME`, creates that kind cluster unless it exists, and makes `options` use it.
-async fn ensure_named_cluster(
-    args: &RunArgs,
-    options: &mut RunOptions,
-    runs: &[FileRun],
-    context: Context<'_>,
-) -> Result<()> {
-    let flags = &mut options.cluster;
-    let (true, true, Some(name), Some((_, run))) =
-        (args.backend.uses_cluster(), flags.create, &flags.cluster, runs.first())
-    else {
-        return Ok(());
-    };
-    let announce = || {
-        context.ui.err(&format!(
-            "creating the kind cluster {name}; `kind delete cluster --name {name}` removes it"
-        ))
-    };
-    let created = trialnet_kubernetes::provider::ensure_kept(name, &run.plan.first().kubernetes, announce).await;
-    flags.kubeconfig = Some(created.map_err(CommandError::from)?);
-    flags.create = false;
-    Ok(())
-}
-
 /// Appends text to the file that `--markdown` names, if any.
 fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
     let Some(path) = &args.markdown else { return Ok(()) };
@@ -439,7 +416,6 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
         return Err(CommandError::usage(message).with_help(help));
     }
     let mut options = context.run_options(None, args.cluster.flags());
-    options.cluster.create = args.create;
     options.cluster.background_deletion = !args.wait;
     options.keep = match args.keep {
         Keep::Never => trialnet_engine::Keep::Never,

@@ -1,5 +1,7 @@
 //! `trialnet up`, `inject`, `heal` and `down`: start a session, and control any run through its API.
 
+mod state;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use super::run::{link_latest_at_start, print_leftovers};
 use super::scenarios::{LoadArgs, reject_scenario};
 use super::status::render_with_commands;
 use crate::control::RunHandle;
-use crate::control::api::{ControlError, RunEvent, StepRequest, StepSource};
+use crate::control::api::{ControlError, FinishResult, RunEvent, StepRequest, StepSource};
 use crate::detached::{self, Detached, Detachment};
 use crate::error::{CommandError, Result};
 use crate::exit;
@@ -49,6 +51,16 @@ pub(crate) struct UpArgs {
     /// The run directory, which must be new or empty [default: under .trialnet/runs].
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
+
+    /// Keep the nodes' data in this directory, and continue the network that it already has. Delete the directory to
+    /// start a new network.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    state: Option<PathBuf>,
+
+    /// End the session that uses the --state directory first, so that its nodes restart on the current binary and
+    /// scenario.
+    #[arg(long, requires = "state")]
+    restart: bool,
 
     /// How long the session lasts. It then ends as with `trialnet down`.
     #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
@@ -160,7 +172,13 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         .load
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
-    let session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
+    let mut session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
+    if let Some(root) = &args.state {
+        if args.restart {
+            Box::pin(end_session_in(&state::locate(root, session.plan.first())?, context)).await?;
+        }
+        session = state::apply(&session, root, ui).await?;
+    }
     let options = context.run_options(args.dir.clone(), args.cluster.flags());
     let detachment = Detachment {
         mode: Mode::Session,
@@ -191,6 +209,21 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         }
         Detached::Ended(outcome) => Ok(exit::for_report(&outcome.report)),
     }
+}
+
+/// Ends the session that uses the state directory `path`, if there is one. Its verdict does not matter.
+async fn end_session_in(path: &Path, context: Context<'_>) -> Result<()> {
+    for run in RunHandle::list().await? {
+        if run.info().state_dirs.iter().any(|used| used == path) {
+            let result = finish_run(&run, false, context).await?;
+            if result.exit_code != exit::PASSED {
+                context.ui.err(&result.summary);
+            }
+            print_leftovers(&result.leftovers, context.ui);
+            state::report_saved(&run.info().state_dirs, &run.info().run_dir, context.ui)?;
+        }
+    }
+    Ok(())
 }
 
 /// Sends one step to a run, and returns the exit code of its result.
@@ -262,22 +295,29 @@ pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
     Ok(exit_code)
 }
 
-async fn end_run(run: &RunHandle, args: &DownArgs, Context { ui, cancel, .. }: Context<'_>) -> Result {
-    let finish = async {
-        if !args.now
-            && let Some(finished) = cancel.stop.run_until_cancelled(run.finish()).await
-        {
-            return finished;
-        }
-        run.interrupt().await
-    };
-    let result = show_progress(run, ui, finish, |_| u64::MAX).await?;
+async fn end_run(run: &RunHandle, args: &DownArgs, context: Context<'_>) -> Result {
+    let (ui, result) = (context.ui, finish_run(run, args.now, context).await?);
     match args.json {
         false => ui.out(&result.summary),
         true => print_json(ui, &result),
     }
     print_leftovers(&result.leftovers, ui);
-    Ok(result.exit_code)
+    let saved = state::report_saved(&run.info().state_dirs, &run.info().run_dir, ui);
+    Ok(exit::worst([
+        result.exit_code,
+        saved.map_or_else(|error| error.print(ui), |()| exit::PASSED),
+    ]))
+}
+
+/// Ends a run, at once if `now` is set or the user interrupts the wait, and shows its progress.
+async fn finish_run(run: &RunHandle, now: bool, Context { ui, cancel, .. }: Context<'_>) -> Result<FinishResult> {
+    let finish = async {
+        if !now && let Some(finished) = cancel.stop.run_until_cancelled(run.finish()).await {
+            return finished;
+        }
+        run.interrupt().await
+    };
+    show_progress(run, ui, finish, |_| u64::MAX).await
 }
 
 /// Makes a request, and prints the run's progress lines up to the event that `last_event` reads from the response.

@@ -40,6 +40,9 @@ pub struct RunInfo {
     pub run_dir: PathBuf,
     /// The path of the control socket.
     pub control: PathBuf,
+    /// The directory in which each network's data outlasts the run; empty without `trialnet up --state`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub state_dirs: Vec<PathBuf>,
 }
 
 /// How far a run has got.

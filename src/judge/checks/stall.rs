@@ -20,10 +20,11 @@ use crate::view::nodes::polls::MAX_GAP;
 
 const MAX_STALL: CheckId = CheckId::Invariant(Invariant::MaxStall);
 
-/// The timer runs from the last block, or from the moment that a quorum was back and had synced.
+/// The timer runs from the last block, or from the moment that a quorum was back and had synced. On a chain
+/// without empty blocks, it runs only while a transaction is pending.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stall {
-    /// When the current wait for a block began; `None` while the chain may halt.
+    /// When the current wait for a block began; `None` while the chain may halt or is idle.
     began: Option<Ms>,
     /// The largest limit that has applied during the current wait. Delayed links raise the limit.
     limit: Ms,
@@ -61,7 +62,8 @@ impl Stall {
             self.longest = self.longest.max((view.run.now().since(began), self.limit));
         }
         let live_since = view.quorum.liveness().live_since;
-        let began = live_since.map(|since| since.max(ready).max(view.chain.progressed()));
+        let due_since = live_since.zip(view.blocks_demanded_since());
+        let began = due_since.map(|(live, demanded)| live.max(demanded).max(ready).max(view.chain.progressed()));
         if began != self.began {
             self.began = began;
             self.limit = Ms(0);
@@ -69,7 +71,10 @@ impl Stall {
         self.limit = self.limit.max(view.quorum.stall_limit(&view.run));
 
         let Some(began) = began else {
-            return Evaluation::Exempt(view.exemptions().explain_halt());
+            return match live_since {
+                Some(_) => Evaluation::Fine,
+                None => Evaluation::Exempt(view.exemptions().explain_halt()),
+            };
         };
         let Some(from) = ledger.timeout_start(MAX_STALL, None, began) else {
             return Evaluation::StillViolated;

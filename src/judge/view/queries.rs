@@ -202,6 +202,12 @@ impl View {
         self.chain.quorum_height()
     }
 
+    /// Returns the current version of each node; empty if no node was upgraded.
+    #[must_use]
+    pub fn upgraded_versions(&self) -> BTreeMap<NodeName, String> {
+        self.upgrades.current_versions(&self.nodes)
+    }
+
     /// Returns the last height that a node reported.
     #[must_use]
     pub fn height(&self, node: &str) -> Option<u64> {

@@ -38,6 +38,7 @@ impl View {
         self.apply_event(record);
         // Only a record about a node changes whether that node can vote.
         self.refresh_quorum(observed.as_slice());
+        self.update_demand(record);
         let mut series = std::mem::take(&mut self.series);
         series.apply(self, record);
         self.series = series;

@@ -544,7 +544,7 @@ impl Follower {
                     }
                     connection.notify(&SupervisorRequest::Acknowledge(id));
                 }
-                Some(Event::Node { .. }) | None => {}
+                Some(Event::Node { .. } | Event::Refused(_)) | None => {}
             }
         }
     }

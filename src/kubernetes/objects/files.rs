@@ -1,6 +1,7 @@
 //! The files mounted into a node's containers: the chain's configuration and keys, and the supervisors' settings.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Component as Part, Path, PathBuf};
 use std::sync::Arc;
 
@@ -267,7 +268,8 @@ fn initial_link_shapes(spec: &NodeSpec, component: &Component, options: &Options
     options.shapes.iter().filter(own).cloned().collect()
 }
 
-/// Returns the node's outgoing links whose proxies run in the container of `spec.components[index]`.
+/// Returns the node's outgoing links whose proxies run in the container of `spec.components[index]`, including those
+/// that lead from the node's advertised addresses to itself.
 ///
 /// A link's proxy runs in the first component that has a port named `link.port`, or else in the node's first component.
 fn outbound_links(
@@ -276,10 +278,11 @@ fn outbound_links(
     addresses: &Addresses,
     links: &[LinkId],
 ) -> Result<Vec<SpecLink>, InfraError> {
-    let dials = |link: &&LinkId| {
-        let has = |component: &Component| component.ports.contains(&link.port);
-        link.from == spec.name && spec.components.iter().position(has).unwrap_or(0) == index
+    let is_proxied_here = |port: &String| {
+        let has = |component: &Component| component.ports.contains(port);
+        spec.components.iter().position(has).unwrap_or(0) == index
     };
+    let dials = |link: &&LinkId| link.from == spec.name && is_proxied_here(&link.port);
     let spec_links = links.iter().filter(dials).map(|link| {
         let listen = addresses.links.get(link);
         let to = addresses.nodes.get(&link.to);
@@ -299,5 +302,15 @@ fn outbound_links(
             )),
         }
     });
-    spec_links.collect()
+    let own = addresses.nodes.get(&spec.name).into_iter().flat_map(|own| {
+        let advertised = own.advertised.iter();
+        let proxied = advertised.filter(|(port, address)| address.ip().is_loopback() && is_proxied_here(port));
+        proxied.map(|(port, listen)| SpecLink {
+            link: LinkId::to_self(&spec.name, port),
+            listen: *listen,
+            host: Ipv4Addr::LOCALHOST.to_string(),
+            port: own.ports[port],
+        })
+    });
+    spec_links.chain(own.map(Ok)).collect()
 }

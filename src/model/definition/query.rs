@@ -21,10 +21,10 @@ pub struct Request {
     /// The HTTP headers or gRPC metadata, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// The requests that are sent first, by the name of the template variable that holds each response. They have no
-    /// `with` or `transform` of their own.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub with: BTreeMap<String, Self>,
+    /// The requests that are sent first and in this order, each with the name of the template variable that holds its
+    /// response for the later ones. They have no `with` or `transform` of their own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<(String, Self)>,
     /// The template of a text that replaces the response, which it reads as the variable `response`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transform: Option<String>,
@@ -88,7 +88,7 @@ impl Request {
             port: port.to_owned(),
             tls: None,
             headers: BTreeMap::new(),
-            with: BTreeMap::new(),
+            with: Vec::new(),
             transform: None,
         }
     }
@@ -98,6 +98,16 @@ impl Request {
     pub fn get(port: &str, path: &str) -> Self {
         let path = path.to_owned();
         Self::new(port, Operation::Http { path, body: None })
+    }
+
+    /// Returns the requests of [`Self::with`], and then this one.
+    pub fn sequence(&self) -> impl Iterator<Item = &Self> {
+        self.with.iter().map(|(_, earlier)| earlier).chain([self])
+    }
+
+    /// Returns the names of the variables that hold the responses to [`Self::with`].
+    pub fn response_names(&self) -> impl Iterator<Item = &str> {
+        self.with.iter().map(|(name, _)| name.as_str())
     }
 
     /// Returns whether the request is a command that runs inside the node.
@@ -184,12 +194,22 @@ pub struct Queries {
     /// The request that makes a node mine one block.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mine: Option<Query>,
-    /// The requests that each initial node gets once, before the network is ready, given the template variable `last`.
+    /// The requests that each initial node gets once, before the network is ready.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub init: Vec<Query>,
+    pub init: Vec<InitRequest>,
     /// The HTTP path to which the built-in Ethereum client posts its calls; `None` for `/`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_path: Option<String>,
+}
+
+/// A request that sets a running node up. Its templates also have the variables `first` and `last`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitRequest {
+    /// The request to send to the node.
+    pub request: Request,
+    /// A template that renders as `true` for the nodes that get the request; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_if: Option<String>,
 }
 
 /// The query for a block. The pointers are relative to the queried value; `null` means that there is no such block.
@@ -339,6 +359,13 @@ impl Queries {
             ("validators", self.validators.as_ref().map(|list| &list.query)),
         ];
         all.into_iter().filter_map(|(name, query)| Some((name, query?)))
+    }
+
+    /// Returns whether the client or a polled query shows that the port `rpc` serves HTTP.
+    #[must_use]
+    pub fn reads_rpc_port(&self) -> bool {
+        let is_to_rpc = |(_, query): (_, &Query)| !query.request.is_command() && query.request.port == "rpc";
+        self.client.is_some() || self.polled().any(is_to_rpc)
     }
 
     /// Returns whether trialnet signs Ethereum transactions itself: with an Ethereum client and without `send_tx`.

@@ -277,6 +277,8 @@ pub struct Port {
     pub number: u16,
     /// Whether the process binds the port on all IP addresses, instead of only on the node's.
     pub wildcard_bind: bool,
+    /// Whether the node's peers dial the port, so that the node has an advertised address for it.
+    pub is_peer: bool,
 }
 
 impl Port {
@@ -286,6 +288,7 @@ impl Port {
             name: name.into(),
             number,
             wildcard_bind: false,
+            is_peer: false,
         }
     }
 }
@@ -317,7 +320,8 @@ pub struct NodeAddresses {
     /// Port numbers by name.
     pub ports: BTreeMap<String, u16>,
     /// By port name, the one address at which every node that has a link to that port reaches it, through the link's
-    /// proxy. Empty on a host whose only loopback address is 127.0.0.1.
+    /// proxy. For a peer port, it also leads the node to itself. Empty on a host whose only loopback address is
+    /// 127.0.0.1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub advertised: BTreeMap<String, SocketAddr>,
     /// Mount paths as the node's processes see them, by volume name.

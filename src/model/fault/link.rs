@@ -18,6 +18,16 @@ pub struct LinkId {
 }
 
 impl LinkId {
+    /// Returns the link over which a node reaches its own advertised address. No fault applies to it.
+    #[must_use]
+    pub fn to_self(node: &str, port: &str) -> Self {
+        Self {
+            from: node.to_owned(),
+            to: node.to_owned(),
+            port: port.to_owned(),
+        }
+    }
+
     /// Returns the bytes that make the dialed port respond; `None` if it sends data unprompted.
     #[must_use]
     pub fn find_handshake<'a>(&self, handshakes: &'a Handshakes) -> Option<&'a Vec<u8>> {

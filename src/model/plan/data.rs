@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,15 @@ pub struct Data {
     pub hashes: SavedHashes,
     /// The archive to which the state is saved if the run passes.
     pub save: Option<PathBuf>,
-    /// The directories that are copied into the homes of nodes, by group name.
-    pub groups: BTreeMap<String, DataDirectory>,
+    /// The directory in which the data outlasts the run, from `trialnet up --state`. It is also `from` if it has a state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_dir: Option<PathBuf>,
+    /// The directories that are copied into the homes of nodes, by node name.
+    #[serde(default)]
+    pub directories: BTreeMap<String, DataDirectory>,
+    /// The genesis in one of the `directories`, which all nodes get unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub genesis: Option<ReadyMadeGenesis>,
 }
 
 /// A sample of the final hashes of a chain, each with its height, in ascending order.
@@ -41,22 +48,41 @@ pub struct DataDirectory {
     pub from: PathBuf,
     /// The destination, relative to the home; empty for the home itself.
     pub to: String,
+    /// The ID of the peer-to-peer key in the directory; `None` if the node gets a generated key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_id: Option<String>,
+    /// The public consensus key in the directory, in base64; `None` if the node gets a generated key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consensus_key: Option<String>,
+}
+
+/// A genesis file that another tool has made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadyMadeGenesis {
+    /// The file on the host.
+    pub path: PathBuf,
+    /// The SHA-256 checksum of the file, in hex.
+    pub digest: String,
+    /// The ID of the chain.
+    pub chain_id: String,
+    /// The voting power of each validator, by its public key in base64.
+    pub powers: BTreeMap<String, u64>,
 }
 
 impl DataDirectory {
-    /// Lists the files to copy.
+    /// Lists the files to copy from the directory `from`.
     ///
     /// # Errors
     /// If the directory cannot be read, or has a link that leads outside it.
-    pub fn select_files(&self) -> io::Result<Selection> {
-        Selection::new(ConfinedDir::open(&self.from)?, &[String::new()])
+    pub fn select_files(from: &Path) -> io::Result<Selection> {
+        Selection::new(ConfinedDir::open(from)?, &[String::new()])
     }
 }
 
 impl Data {
-    /// Returns whether the node with this name and group starts with data.
+    /// Returns whether the node with this name starts with data.
     #[must_use]
-    pub fn has_data_for(&self, node: &str, group: &str) -> bool {
-        self.heights.contains_key(node) || self.groups.contains_key(group)
+    pub fn has_data_for(&self, node: &str) -> bool {
+        self.heights.contains_key(node) || self.directories.contains_key(node)
     }
 }

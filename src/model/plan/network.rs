@@ -89,12 +89,26 @@ pub struct Network {
     /// The data that the nodes start with, and where it is saved at the end.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub data: crate::plan::data::Data,
+    /// The ports of nodes and services that the host also reaches at a fixed address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
     /// The source of the private keys.
     #[serde(default)]
     pub keys: Keys,
     /// The existing pods to use as nodes, if any. Their peers are unknown, so `links` then lists all pairs of nodes.
     #[serde(default)]
     pub attach: Option<Attach>,
+}
+
+/// A port on the host's loopback interface whose connections trialnet forwards to a node or a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublishedPort {
+    /// The address to listen on.
+    pub address: std::net::SocketAddr,
+    /// The node or service that gets the connections.
+    pub node: NodeName,
+    /// The name of its port.
+    pub port: String,
 }
 
 /// Data that a node may expose over RPC, besides its height.
@@ -146,8 +160,19 @@ impl Network {
     /// port that depends on a key must exist if this is `true`.
     #[must_use]
     pub fn ever_configures(&self, key: &str) -> bool {
-        let mut configs = self.nodes.iter().map(|node| &node.config).chain([&self.config]);
-        self.upgrade_config_keys.contains(key) || configs.any(|config| config.contains_key(key))
+        self.upgrade_config_keys.contains(key) || self.config_values(key).next().is_some()
+    }
+
+    /// Returns the initial values that the nodes and the network have for a configuration key.
+    pub fn config_values(&self, key: &str) -> impl Iterator<Item = &serde_json::Value> {
+        let configs = self.nodes.iter().map(|node| &node.config).chain([&self.config]);
+        configs.filter_map(move |config| config.get(key))
+    }
+
+    /// Returns whether the chain makes blocks only for transactions.
+    #[must_use]
+    pub fn blocks_need_txs(&self) -> bool {
+        self.stored_definition().is_some_and(|chain| chain.blocks_need_txs)
     }
 
     /// Returns whether nodes expose this data over RPC.

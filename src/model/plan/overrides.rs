@@ -74,5 +74,5 @@ pub struct ProcessSettings {
     /// Arguments to append to the command line.
     pub args: CommandLine,
     /// File contents by path, relative to the node's home. A file replaces a generated file of the same path.
-    pub files: BTreeMap<String, String>,
+    pub files: BTreeMap<String, crate::definition::FileSource>,
 }

@@ -19,8 +19,8 @@ pub struct Service {
     pub name: NodeName,
     /// The service's process, which has the name [`Self::COMPONENT`].
     pub component: Component,
-    /// Templates of the files that are written into the service's home at each start, by relative path.
-    pub files: BTreeMap<String, String>,
+    /// The files that are written into the service's home at each start, by relative path.
+    pub files: BTreeMap<String, crate::definition::FileSource>,
     /// The readiness check; `None` if the service is ready as soon as its process runs.
     pub ready: Option<Readiness>,
     /// When the service is started.

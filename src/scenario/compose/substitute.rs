@@ -104,6 +104,11 @@ impl Substitution<'_> {
         self.keys.last().is_some_and(|key| COMMAND_KEYS.contains(&key.as_str()))
     }
 
+    fn is_in_template(&self) -> bool {
+        // A network's own `data` is not a template.
+        self.is_below(&TEMPLATE_KEYS) || self.is_below(&["groups"]) && self.is_below(&["data"])
+    }
+
     fn is_below(&self, keys: &[&str]) -> bool {
         self.keys.iter().any(|key| keys.contains(&key.as_str()))
     }
@@ -156,7 +161,7 @@ impl Substitution<'_> {
         if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text()) {
             return Some(secrets::reference(variable).into());
         }
-        let is_template = self.is_below(&TEMPLATE_KEYS) || self.is_below(&TEXT_KEYS);
+        let is_template = self.is_in_template() || self.is_below(&TEXT_KEYS);
         let error = match self.variables.render_json(&expression.into()) {
             _ if is_template && !inner.contains("params") => return None,
             Ok(value) => return Some(value),

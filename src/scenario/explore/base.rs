@@ -38,6 +38,8 @@ impl Base {
         for key in REPLACED_KEYS {
             document.remove(&[key]);
         }
+        // Candidates run concurrently.
+        document.remove(&["network", "publish"]);
         if plan.network.data.save.is_some() {
             return Err("every candidate would overwrite the archive of `data.save`".to_owned());
         }

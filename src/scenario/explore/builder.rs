@@ -3,7 +3,7 @@
 use serde_json::Value;
 use trialnet_model::plan::explore::{Candidate, CandidateStep, Setting};
 use trialnet_model::plan::service::ServiceStart;
-use trialnet_model::{Ms, NodeName, Plan, Start};
+use trialnet_model::{Ms, Node, NodeName, Plan, Role, Start};
 
 use super::base::Base;
 use crate::random::SeededRng;
@@ -133,6 +133,16 @@ impl<'a> Builder<'a> {
     pub(super) fn nodes(&self) -> Vec<NodeName> {
         let nodes = self.plan.network.nodes.iter().filter(|node| !node.is_twin());
         nodes.map(|node| node.name.clone()).collect()
+    }
+
+    /// Returns by how many validators the network can shrink.
+    pub(super) fn count_spare_validators(&self) -> u64 {
+        let network = &self.plan.network;
+        let least = network
+            .stored_definition()
+            .map_or(1, |chain| chain.min_validators.max(1));
+        let is_initial_validator = |node: &&Node| node.role == Role::Validator && node.start == Start::Auto;
+        (network.nodes.iter().filter(is_initial_validator).count() as u64).saturating_sub(least)
     }
 
     /// Returns the timeout of an expectation, as a TOML value.

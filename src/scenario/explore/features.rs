@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::Fault;
+use trialnet_model::definition::Definition;
 use trialnet_model::plan::explore::{Feature, FeatureKind};
+use trialnet_model::{Disruption, Fault};
 
 use super::base::{Base, path_of};
 use super::builder::Builder;
@@ -92,6 +93,19 @@ impl Features {
                 Err(error) => reason = reason.or(Some(error)),
             }
         }
+        // Validation accepts a node that may serve HTTP.
+        let skews_clock = |fault: &Fault| {
+            fault
+                .disruptions()
+                .iter()
+                .any(|one| matches!(one, Disruption::Clock(_)))
+        };
+        if valid.iter().any(|(_, fault)| skews_clock(fault))
+            && (builder.plan.network.queries()).is_some_and(|queries| !queries.reads_rpc_port())
+        {
+            valid.clear();
+            reason = Some("its probe needs HTTP on the port `rpc`, which no query uses".to_owned());
+        }
         self.add(FeatureKind::Fault, kind.keyword, reason.filter(|_| valid.is_empty()));
         self.faults.insert(kind.keyword, valid);
     }
@@ -145,8 +159,14 @@ impl Features {
 
     fn add_settings(&mut self, builder: &Builder<'_>) -> Result<(), String> {
         let base = builder.base;
-        let has_equal_votes = base.plan.network.consensus.has_equal_votes();
-        self.add(FeatureKind::Setting, SIZE, None);
+        let network = &base.plan.network;
+        let has_equal_votes = network.has_equal_votes();
+        let is_smallest = builder.count_spare_validators() == 0;
+        self.add(
+            FeatureKind::Setting,
+            SIZE,
+            is_smallest.then(|| "the network has the least number of validators".to_owned()),
+        );
         self.add(
             FeatureKind::Setting,
             POWER,
@@ -156,7 +176,16 @@ impl Features {
             let reason = (base.space.gossip != Some(true)).then(|| "`explore.gossip` is not set".to_owned());
             self.add(FeatureKind::Setting, name, reason);
         }
-        self.add(FeatureKind::Setting, LATE_JOIN, None);
+        // A setup between the members would wait for a validator that has not started.
+        let involves_all = |chain: &Definition| {
+            !chain.queries.init.is_empty() && ![".start", "'start'"].iter().any(|name| chain.mentions(name))
+        };
+        let cannot_join = base.space.gossip != Some(true) && network.definition.as_ref().is_some_and(involves_all);
+        self.add(
+            FeatureKind::Setting,
+            LATE_JOIN,
+            cannot_join.then(|| "the definition has `init`, but no template tests a node's `start`".to_owned()),
+        );
         for (key, values) in &base.space.vary {
             let try_value = |value: &serde_json::Value| {
                 builder

@@ -57,7 +57,8 @@ fn vary_validators(builder: &mut Builder<'_>, features: &Features, group: &str) 
         .filter(|node| node.group == group)
         .count() as u64;
     if count > 1 && features.has(SIZE) && builder.rng.one_in(2) {
-        count = builder.rng.between(1, count - 1);
+        let least = count.saturating_sub(builder.count_spare_validators()).max(1);
+        count = builder.rng.between(least, count - 1);
         try_set(builder, SIZE, &count_key, count.into());
     }
     if count > 2 && is_drawn(builder, features, TOPOLOGY) {

@@ -31,6 +31,11 @@ impl FaultTable for Skew {
             let (message, help) = ("`clock_skew` requires `offset` or `drift`", "write `offset = \"1m\"`");
             return out.reject(code::MISSING_KEY, step.span(), message, "no skew", help);
         }
+        if step.net.serves_rpc_over_tls() {
+            let message = "`clock_skew` cannot be verified on this chain: its port `rpc` uses TLS";
+            let help = "the probe reads a node's clock over plain HTTP; name such a port `rpc`, or remove this step";
+            return out.reject_on_chain(step.span(), message, help);
+        }
         let (mut skew, mut parts) = (ClockSkew::default(), Vec::new());
         if let Some(offset) = &self.offset {
             skew.offset_ms = parse_offset(offset).or_else(|| {

@@ -36,8 +36,9 @@ tables! {
         components: Named<Component>,
         /// Setup jobs, which run in order before the nodes start.
         jobs: Vec<At<Job>>,
-        /// Jobs whose `outputs` are copied into each node's home: "JOB", or "JOB/DIRECTORY" for the contents of one
-        /// directory. Templates.
+        /// Templates for what is copied into each node's home, unrendered: a job's `outputs` as "JOB", the contents of
+        /// one of their directories as "JOB/DIRECTORY", or a file or the contents of a directory on the host, such as
+        /// "./net/node{{ node.index }}".
         inputs: Vec<At<String>>,
         /// Templates of files by their path in the node's home. Written at every start.
         files: Named<FileContent>,
@@ -56,6 +57,8 @@ tables! {
         /// Whether every validator has one vote, so that scenarios cannot set a `power`. Default: false for "bft" and
         /// "gasper"; the other consensus models never have weights.
         equal_votes: bool,
+        /// The least number of validators with which the network can start. Default: 1.
+        min_validators: u64,
         /// Default of the scenario's `block_time`. Default: "1s".
         block_time: Ms,
         /// Consensus model for quorum analysis. Default: "none", which does not predict whether the chain makes
@@ -67,7 +70,9 @@ tables! {
         /// Number of confirmations after which a block counts as final. Only with `consensus = "longest-chain"`.
         depth: u64,
         /// Files and directories in the node's home that record what a validator has signed, such as a slashing
-        /// protection database. `wipe` and `restore` keep them, unless the step sets `unsafe_double_sign`.
+        /// protection database. `wipe` and `restore` keep them, unless the step sets `unsafe_double_sign`. Write `[]`
+        /// if a validator may lose all its data, which is the default with `consensus = "longest-chain"`. Otherwise a
+        /// validator without this key cannot be wiped.
         signing_state: Vec<At<String>>,
         /// Files and directories in the node's home that hold a validator's consensus key. `twin` requires them.
         key_files: Vec<At<String>>,
@@ -91,8 +96,8 @@ tables! {
         /// Prometheus metrics that are scraped in every run, for the report and for comparisons: names, or tables with
         /// `name`, `labels`, `port` and `path`.
         metrics: Vec<At<Metric>>,
-        /// Whether the chain makes blocks without transactions. If false, trialnet sends one transaction per block time
-        /// throughout a run. Default: true.
+        /// Whether the chain makes blocks without transactions. If false, an idle chain is not stalled, and trialnet
+        /// sends one transaction per block time while a step or a fault needs blocks. Default: true.
         empty_blocks: bool,
         /// Whether only steps make blocks, as in a regtest. A node has then recovered when it has the same tip as the
         /// others. Only with `consensus = "longest-chain"`. Default: false.
@@ -169,7 +174,8 @@ tables! {
         /// Whether the job's directory gets the definition's `genesis`, with the scenario's changes. That file must be
         /// one of the definition's `files`. Default: false.
         genesis: bool,
-        /// Earlier jobs whose `outputs` are copied into the job's directory: "JOB" or "JOB/DIRECTORY". Templates.
+        /// Earlier jobs whose `outputs` are copied into the job's directory ("JOB" or "JOB/DIRECTORY"), and paths on
+        /// the host ("./PATH"). Templates.
         inputs: Vec<At<String>>,
         /// Glob patterns for the files that the job passes on, relative to its directory.
         outputs: Vec<At<String>>,
@@ -185,9 +191,10 @@ tables! {
         ..metric: MetricKeys,
     }
 
-    /// A template in a file of its own.
+    /// A template in a file of its own, or a file to copy.
     FileReference "a file" {
-        /// Path of the template, relative to the file that has this key.
+        /// Path of the template, relative to the file that has this key. In `files`, a file that is not UTF-8, or whose
+        /// path has a `{{ … }}`, is copied without being rendered.
         from: String = required,
     }
 }

@@ -1,13 +1,17 @@
 //! The keys of `[network]` and `[versions]`.
 
+use serde_json::{Value, json};
+use toml::de::DeValue;
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
 use super::definition::{Chain, Executable};
 use super::objects::Deploy;
 use super::overrides::{Genesis, ProcessSettings};
-use super::table::{keywords, tables};
+use super::read::{Input, Read};
+use super::table::{Definitions, keywords, tables};
 use super::value::{Config, LinkLatency, Named, Power, Selectors};
+use crate::diag::Problem;
 
 tables! {
     /// The initial network.
@@ -48,6 +52,10 @@ tables! {
         app: App,
         /// The saved state to start from, and where to save the state at the end.
         data: NetworkData,
+        /// Fixed ports on `localhost` that lead to a node or a service on every backend, by `NODE.PORT`, such as
+        /// { "validator-1.rpc" = 26657 }. A `PORT` alone is one of the first node. A value may also be another loopback
+        /// address, such as "127.0.0.2:26657".
+        publish: Config,
         /// How private keys are generated. Default: "random".
         keys: Keys,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
@@ -64,9 +72,10 @@ tables! {
         save: String,
     }
 
-    /// A data directory that another tool has made.
-    GroupData "a group's `data`" {
-        /// Path of the directory.
+    /// A directory that another tool has made. On CometBFT and the Cosmos SDK, a node uses the keys, the genesis and the
+    /// configuration in it, with trialnet's addresses.
+    GroupDataTable "a group's `data`" {
+        /// Path of the directory. A template that can use `node.index` and `node.name`.
         from: String = required,
         /// Its path in the node's home, such as "data". Default: the home itself.
         to: String,
@@ -116,7 +125,8 @@ tables! {
         config: Config,
         /// Whether the nodes start with the network or in a `start` step. Default: "auto".
         start: Start,
-        /// A data directory that each of the nodes gets a copy of before its first start.
+        /// A directory that each of the nodes gets a copy of before its first start, such as
+        /// "./net/node{{ node.index }}".
         data: GroupData,
         /// How nodes that start late catch up. Default: "blocks".
         sync: SyncMode,
@@ -161,6 +171,25 @@ tables! {
         components: Named<Executable>,
         ..executable: Executable,
         ..process: ProcessSettings,
+    }
+}
+
+/// A group's `data`: a table, or a string that stands for its `from`.
+pub(crate) struct GroupData(pub(crate) GroupDataTable);
+
+impl Read for GroupData {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return GroupDataTable::read(from, out).map(Self);
+        }
+        Some(Self(GroupDataTable {
+            from: Some(from.read(out)?),
+            ..GroupDataTable::default()
+        }))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [String::schema(definitions), GroupDataTable::schema(definitions)] })
     }
 }
 

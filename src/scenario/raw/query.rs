@@ -63,7 +63,8 @@ tables! {
         /// JSON pointer to the value, such as "/sync/height". For a JSON-RPC method, it is relative to `result`. It may
         /// also follow a `#` in `request` or `grpc`. Default: the whole response.
         pointer: String,
-        /// Requests that are sent first. The response of each is a template variable with its name.
+        /// Requests that are sent first, in file order. The response of each is a template variable with its name,
+        /// which the later ones can use too.
         with: Named<RequestKeys>,
         /// Template of a text or JSON document that replaces the response before any pointer applies. It reads the
         /// original as `response`.
@@ -105,10 +106,19 @@ tables! {
         /// Request that makes a node mine one block, for `mine` steps. Unless the chain is `on_demand`, trialnet also
         /// sends it once per `block_time`, to the validators in a random order.
         mine: Query,
-        /// Requests that set a running node up, for example by creating a wallet. The nodes that start with the network
-        /// get them in turn, each when it has the blocks of the previous one. `{{ last }}` is true for the last node.
-        init: Vec<At<Query>>,
+        /// Requests that set the running nodes up, for example by creating a wallet or a channel.
+        init: Vec<At<Init>>,
         ..defaults: TransportKeys,
+    }
+
+    /// A request that sets a running node up. When the port `rpc` of every node that starts with the network accepts
+    /// connections, these nodes get their requests in turn, each when it has the blocks of the previous one. `height`
+    /// may fail until then, and a request that fails on a node without a height is repeated.
+    InitRequest "a request of `init`" {
+        /// Template that renders as `true` for the nodes that get this request, such as "{{ first }}", "{{ last }}" or
+        /// "{{ node.role == 'full' }}". Default: all.
+        only_if: String,
+        ..query: QueryKeys,
     }
 
     /// Query for a block. A `null` or error response means that the node does not have the block. The other pointers
@@ -181,6 +191,25 @@ impl Read for Query {
 
     fn schema(definitions: &mut Definitions) -> Value {
         json!({ "anyOf": [{ "type": "string" }, QueryKeys::schema(definitions)] })
+    }
+}
+
+/// An element of `init`: a table, or a string that stands for its `request`.
+pub(crate) struct Init(pub(crate) InitRequest);
+
+impl Read for Init {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return InitRequest::read(from, out).map(Self);
+        }
+        Some(Self(InitRequest {
+            query: Query::read(from, out)?.0,
+            ..InitRequest::default()
+        }))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [{ "type": "string" }, InitRequest::schema(definitions)] })
     }
 }
 

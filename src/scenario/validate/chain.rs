@@ -19,8 +19,8 @@ use trialnet_model::{App, Capability, FORMAT, Ms, Network, RpcData, Version};
 use self::extends::{include_builtin, read_definition};
 use self::query::{RequestScope, validate_metric, validate_queries, validate_query};
 use super::component::{
-    check_component, check_env, check_files, check_home_path, file_templates, include_file, require_executable,
-    validate_component, validate_executable,
+    check_component, check_env, check_files, check_home_path, check_host_path, copies_files, file_sources,
+    include_file, require_executable, to_absolute_template, validate_component, validate_executable,
 };
 use super::format::report_other_format;
 use super::needs::{most_restricted_kind, require_query};
@@ -196,8 +196,8 @@ fn validate_definition(
         name: keys.name.value().unwrap_or_else(|| Definition::CHAIN.to_owned()),
         components,
         jobs,
-        inputs: raw::values(keys.inputs.as_ref()),
-        files: file_templates(keys.files.as_ref(), out),
+        inputs: resolve_inputs(keys.inputs.as_ref(), out),
+        files: file_sources(keys.files.as_ref(), out),
         genesis: keys.genesis.value(),
         blocks_need_txs: keys.empty_blocks.value() == Some(false),
         on_demand: keys.on_demand.value().unwrap_or_default(),
@@ -206,7 +206,9 @@ fn validate_definition(
         vars: Named::to_map(keys.vars.as_ref()),
         validator_id: keys.validator_id.value(),
         equal_votes: keys.equal_votes.value().unwrap_or_default(),
-        signing_state: raw::values(keys.signing_state.as_ref()),
+        min_validators: (out.number_in_range(&keys.min_validators, "min_validators", 1, 1000)).unwrap_or_default(),
+        signing_state: (keys.signing_state.is_some() || keys.consensus.value() == Some(Consensus::LongestChain))
+            .then(|| raw::values(keys.signing_state.as_ref())),
         key_files: raw::values(keys.key_files.as_ref()),
         data_files: raw::values(keys.data_files.as_ref()),
         genesis_delay: delay.unwrap_or_default(),
@@ -349,9 +351,9 @@ fn validate_job(
         component: component.unwrap_or(0),
         executable,
         env: Named::to_map(job.env.as_ref()),
-        files: file_templates(job.files.as_ref(), out),
+        files: file_sources(job.files.as_ref(), out),
         genesis: job.genesis.value().unwrap_or_default(),
-        inputs: raw::values(job.inputs.as_ref()),
+        inputs: resolve_inputs(job.inputs.as_ref(), out),
         outputs: raw::values(job.outputs.as_ref()),
         timeout: timeout.unwrap_or(Ms::secs(120)),
     }
@@ -541,9 +543,12 @@ fn check_setup(
     let network = &plan.network;
     let jobs = keys.jobs.iter().flat_map(|jobs| &jobs.value);
     let components = || keys.components.iter().flat_map(|components| &components.value.0);
-    // The nodes of a group differ only in their values.
+    // The nodes of a group differ only in their values, and in their files on the host.
     let mut nodes: Vec<usize> = (0..network.nodes.len()).collect();
-    nodes.dedup_by_key(|index| network.nodes[*index].group.clone());
+    let mut inputs = (definition.jobs.iter().flat_map(|job| &job.inputs)).chain(&definition.inputs);
+    if !inputs.any(|input| is_host_path(input)) && !copies_files(keys.files.as_ref(), out) {
+        nodes.dedup_by_key(|index| network.nodes[*index].group.clone());
+    }
     let addresses = placeholder_addresses(chain, plan);
     let mut outputs = BTreeMap::new();
     // A chain that is written in Rust may run a job only in some networks.
@@ -624,16 +629,41 @@ fn check_setup(
     outputs
 }
 
-/// Checks that each of `inputs` names one of the `earlier` jobs that has outputs.
+/// Returns whether an element of `inputs` is a path on the host rather than the name of a job.
+fn is_host_path(input: &str) -> bool {
+    input.starts_with('/') || crate::paths::is_explicitly_relative(input)
+}
+
+/// Returns the templates of `inputs`, with absolute paths.
+fn resolve_inputs(inputs: Option<&At<Vec<At<String>>>>, out: &Reporter<'_>) -> Vec<String> {
+    let resolve = |input: &At<String>| match is_host_path(input) {
+        true => to_absolute_template(input, out).value,
+        false => input.value.clone(),
+    };
+    inputs
+        .into_iter()
+        .flat_map(|inputs| &inputs.value)
+        .map(resolve)
+        .collect()
+}
+
+/// Checks that each of `inputs` is a path on the host, or names one of the `earlier` jobs that has outputs.
 fn check_inputs(inputs: Option<&At<Vec<At<String>>>>, earlier: &[Job], variables: &Variables, out: &mut Reporter<'_>) {
     let known = earlier.iter().filter(|job| !job.outputs.is_empty());
     let known: Vec<&str> = known.map(|job| job.name.as_str()).collect();
     for input in inputs.into_iter().flat_map(|inputs| &inputs.value) {
+        if is_host_path(input) {
+            check_host_path(&to_absolute_template(input, out), variables, out);
+            continue;
+        }
         let rendered = check_template(&input.at, variables.render(input), out);
         let name = rendered.as_deref().and_then(|text| text.split('/').next());
         if let Some(name) = name.filter(|name| !known.contains(name)) {
             let message = format!("`{name}` is not an earlier job with `outputs`");
-            let help = did_you_mean(name, known.iter().copied());
+            let help = match known.is_empty() {
+                true => "start a path on the host with `./`, or give a job `outputs`".to_owned(),
+                false => did_you_mean(name, known.iter().copied()),
+            };
             out.report(code::DEFINITION, &input.at, message, "unknown job", help);
         }
     }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use trialnet_chain::template::Variables;
+use trialnet_chain::definition::host_files::list_files;
+use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{P2P, RPC};
 use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::{Component, Executable, Handshake, Port};
+use trialnet_model::definition::{Component, Executable, FileSource, Handshake, Port};
 use trialnet_model::plan::binary::Download;
 
 use super::reporter::Reporter;
@@ -18,8 +19,11 @@ use crate::source::Source;
 
 /// The help for a program that has an image but no binary, on a backend that runs no images.
 pub(super) const IMAGE_ONLY_HELP: &str = "to run the image with Docker and kind, add \
-    `--backend kubernetes --create --cluster trialnet` to `trialnet run`; \
+    `--backend kubernetes --create --cluster trialnet` to `trialnet run` or `chain check`; \
      later runs reuse that cluster. To run it as a local process, set `binary`";
+
+/// The help for a directory in the place of a file.
+const DIRECTORY_HELP: &str = "name a file; `inputs` in a chain definition and `data` in a group copy a directory";
 
 /// Resolves a path from the directory of the file that contains it, which may be a chain definition.
 pub(super) fn resolve_path(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
@@ -33,7 +37,10 @@ pub(super) fn include_file<'a>(path: &At<String>, out: &mut Reporter<'a>) -> Opt
     source.include(&resolved).map_or_else(
         |error| {
             let message = format!("cannot read {}: {error}", resolved.display());
-            let help = "a relative path starts at the directory of the file that contains it";
+            let help = match resolved.is_dir() {
+                true => DIRECTORY_HELP,
+                false => "a relative path starts at the directory of the file that contains it",
+            };
             out.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
         },
         Some,
@@ -52,17 +59,52 @@ pub(super) fn file_template(content: &At<FileContent>, out: &mut Reporter<'_>) -
     }
 }
 
-/// Validates the paths of a `files` table, and returns the templates by path. See `check_files`.
-pub(super) fn file_templates(
+/// Returns the template of the absolute path of a file that is copied rather than rendered: one that is not text, or
+/// whose path is itself a template.
+fn find_copied_file(content: &FileContent, out: &Reporter<'_>) -> Option<At<String>> {
+    let FileContent::From(path) = content else { return None };
+    let is_binary = || std::fs::read(resolve_path(path, out)).is_ok_and(|bytes| str::from_utf8(&bytes).is_err());
+    (path.contains("{{") || is_binary()).then(|| to_absolute_template(path, out))
+}
+
+/// Resolves the template of a path on the host.
+pub(super) fn to_absolute_template(path: &At<String>, out: &Reporter<'_>) -> At<String> {
+    let absolute = std::path::absolute(resolve_path(path, out)).unwrap_or_default();
+    path.with(absolute.display().to_string())
+}
+
+/// Returns whether a `files` table copies a file, which may be another one for each node.
+pub(super) fn copies_files(files: Option<&At<Named<FileContent>>>, out: &Reporter<'_>) -> bool {
+    let mut contents = files.into_iter().flat_map(|files| &files.value.0);
+    contents.any(|(_, content)| find_copied_file(content, out).is_some())
+}
+
+/// Validates the paths of a `files` table, and returns the sources by path. See `check_files`.
+pub(super) fn file_sources(
     files: Option<&At<Named<FileContent>>>,
     out: &mut Reporter<'_>,
-) -> BTreeMap<String, String> {
-    let mut templates = BTreeMap::new();
+) -> BTreeMap<String, FileSource> {
+    let mut sources = BTreeMap::new();
     for (path, content) in files.into_iter().flat_map(|files| &files.value.0) {
         check_home_path(path, out);
-        templates.extend(file_template(content, out).map(|text| (path.value.clone(), text.value)));
+        let source = match find_copied_file(content, out) {
+            Some(from) => Some(FileSource::Copy { from: from.value }),
+            None => file_template(content, out).map(|text| FileSource::Template(text.value)),
+        };
+        sources.extend(source.map(|source| (path.value.clone(), source)));
     }
-    templates
+    sources
+}
+
+/// Renders the template of an absolute path on the host, and returns the path if its files can be copied.
+pub(super) fn check_host_path(path: &At<String>, variables: &Variables, out: &mut Reporter<'_>) -> Option<PathBuf> {
+    let rendered = check_template(&path.at, variables.render(path), out)?;
+    let rendered = PathBuf::from(Some(rendered).filter(|text| !text.contains(PLACEHOLDER))?);
+    let Err(error) = list_files(&rendered) else {
+        return Some(rendered);
+    };
+    let help = "a relative path starts at the directory of the file that contains it";
+    out.reject(code::UNREADABLE, &path.at, error.to_string(), "cannot be copied", help)
 }
 
 /// Reports a path that leads out of the home directory.
@@ -77,7 +119,12 @@ pub(super) fn check_home_path(path: &At<String>, out: &mut Reporter<'_>) {
 /// Reports the templates of a `files` table that cannot be rendered with `variables`.
 pub(super) fn check_files(files: Option<&At<Named<FileContent>>>, variables: &Variables, out: &mut Reporter<'_>) {
     for (_, content) in files.into_iter().flat_map(|files| &files.value.0) {
-        if let Some(template) = file_template(content, out) {
+        if let Some(from) = find_copied_file(content, out) {
+            if let Some(directory) = check_host_path(&from, variables, out).filter(|path| path.is_dir()) {
+                let message = format!("{} is a directory", directory.display());
+                out.report(code::UNREADABLE, &from.at, message, "not a file", DIRECTORY_HELP);
+            }
+        } else if let Some(template) = file_template(content, out) {
             check_template(&template.at, variables.render(&template), out);
         }
     }

@@ -7,6 +7,8 @@ pub(crate) mod initial_data;
 pub(crate) mod kubernetes;
 mod overrides;
 mod patches;
+mod publish;
+mod ready_made;
 pub(crate) mod services;
 pub(crate) mod shared_keys;
 pub(crate) mod step_prerequisites;
@@ -14,10 +16,11 @@ mod topology;
 pub(crate) mod twins;
 pub(crate) mod versions;
 
+use trialnet_chain::Chain;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{App, BackendKind, Capability, FORMAT, Keys, Node, Plan, Role, Start, SyncMode};
+use trialnet_model::{App, BackendKind, Capability, FORMAT, Keys, Network, Node, Plan, Role, Start, SyncMode};
 
 use self::deploy::add_deployed_groups;
 use self::kubernetes::{
@@ -85,6 +88,16 @@ pub(super) fn validate_network(
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;
     if let Some(network) = &raw.network {
         apply_process_overrides(&mut net, network, versions, out);
+    }
+    if let Some(table) = raw.network.as_ref().and_then(|network| network.publish.as_ref()) {
+        net.plan.network.published = self::publish::validate_publish(&net, table, out);
+    }
+    let disables_empty_blocks = |chain: &dyn Chain| chain.configuration().disables_empty_blocks(&net.plan.network);
+    if net.chain.is_some_and(disables_empty_blocks)
+        && !self::ready_made::lacks_funded_accounts(&net)
+        && let Some(definition) = &mut net.plan.network.adapter_definition
+    {
+        definition.blocks_need_txs = true;
     }
     net.plan.network.commits_evidence = reads_evidence(&net);
     net
@@ -320,6 +333,21 @@ fn add_groups(
         let label = "every group has `start = \"manual\"`";
         let help = "remove `start` from the groups that form the initial network";
         out.report(code::NO_NODES, at, "no node starts with the network", label, help);
+    } else if net.nodes_known && net.plan.network_has(Capability::StartedByRun) {
+        check_min_validators(&net.plan.network, at, out);
+    }
+}
+
+/// Reports a network that starts with fewer validators than its chain's definition requires.
+fn check_min_validators(network: &Network, span: &Span, out: &mut Reporter<'_>) {
+    let least = network.stored_definition().map_or(0, |chain| chain.min_validators);
+    let is_initial_validator = |node: &&Node| node.role == Role::Validator && node.start == Start::Auto;
+    let count = network.nodes.iter().filter(is_initial_validator).count() as u64;
+    if count < least {
+        let name = network.chain_name();
+        let message = format!("`{name}` must start with at least {least} validators, found {count}");
+        let help = format!("write `validators = {least}`; the chain's definition has `min_validators = {least}`");
+        out.report(code::NO_NODES, span, message, "too few validators", help);
     }
 }
 

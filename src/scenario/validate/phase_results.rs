@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use trialnet_chain::Chain;
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
+use trialnet_chain::{Chain, Queries, RPC};
 use trialnet_model::capability::NodeKind;
 use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
 
@@ -92,9 +92,19 @@ impl CheckedNetwork {
         list(&self.names(nodes), 6)
     }
 
-    /// Returns the paths that record what a validator has signed; `None` if the chain is unknown.
+    /// Returns the paths that record what a validator has signed; `None` if they are unknown.
     pub(crate) fn signing_state(&self) -> Option<Vec<String>> {
-        Some(self.chain?.definition(&self.plan.network).signing_state)
+        self.chain?.definition(&self.plan.network).signing_state
+    }
+
+    /// Returns whether the chain's definition connects to the port `rpc` with TLS.
+    pub(crate) fn serves_rpc_over_tls(&self) -> bool {
+        let queries = self.definition_keys.as_ref().and_then(|keys| keys.queries.as_ref());
+        let by_default = queries.map(|queries| &queries.defaults).is_some_and(|keys| {
+            keys.tls.as_ref().is_some_and(|tls| tls.0.is_some()) && keys.port.iter().all(|port| port.value == RPC)
+        });
+        let mut polled = self.plan.network.queries().into_iter().flat_map(Queries::polled);
+        by_default || polled.any(|(_, query)| query.request.port == RPC && query.request.tls.is_some())
     }
 
     /// Returns placeholders for the variables of the network, and of the node with the index `node`. `None` if the
@@ -110,6 +120,12 @@ impl CheckedNetwork {
 
     /// Returns the template variables, with placeholders, of one node per group among those that `applies` selects.
     pub(crate) fn node_variables(&self, applies: impl Fn(&Node) -> bool) -> Vec<Variables> {
+        let mut groups = BTreeSet::new();
+        self.variables_where(|node| applies(node) && groups.insert(node.group.clone()))
+    }
+
+    /// Returns the template variables, with placeholders, of each node that `applies` selects.
+    pub(crate) fn variables_where(&self, mut applies: impl FnMut(&Node) -> bool) -> Vec<Variables> {
         let (Some(chain), plan) = (self.chain.filter(|_| self.nodes_known), &self.plan) else {
             return Vec::new();
         };
@@ -118,7 +134,6 @@ impl CheckedNetwork {
         let variables = NetworkVariables::new(chain, plan, &addresses, &outputs);
         let mut nodes: Vec<_> = plan.network.nodes.iter().enumerate().collect();
         nodes.retain(|(_, node)| applies(node));
-        nodes.dedup_by_key(|(_, node)| node.group.clone());
         nodes.into_iter().map(|(index, _)| variables.of_node(index)).collect()
     }
 }

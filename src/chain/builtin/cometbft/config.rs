@@ -7,7 +7,7 @@ use trialnet_model::Ms;
 use super::Family::{self, V0_37, V0_38, V1};
 use crate::ConfigProblem;
 use crate::adapter::config::ValueKind::{self, AtLeast, Flag, Managed, Matching, OneOf, Text, TextList, True};
-use crate::adapter::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT};
+use crate::adapter::config::{FILES, LISTENS, NODE_NAME, PEERS, PORT};
 
 const SEEDS: &str = "a node is a seed node if a group lists it in `seeds`";
 
@@ -139,12 +139,8 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
     ("consensus.timeout_commit", DURATION, ALL),
     ("consensus.double_sign_check_height", INTEGER, ALL),
     ("consensus.skip_timeout_commit", Flag, ALL),
-    (
-        "consensus.create_empty_blocks",
-        True("a chain without empty blocks cannot be distinguished from a stalled one"),
-        ALL,
-    ),
-    ("consensus.create_empty_blocks_interval", Managed(BLOCK_TIME), ALL),
+    (super::EMPTY_BLOCKS, Flag, ALL),
+    (super::EMPTY_BLOCKS_INTERVAL, DURATION, ALL),
     ("consensus.peer_gossip_sleep_duration", DURATION, ALL),
     ("consensus.peer_gossip_intraloop_sleep_duration", DURATION, &[V1]),
     ("consensus.peer_query_maj23_sleep_duration", DURATION, ALL),
@@ -199,6 +195,19 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
 /// Returns whether any release of CometBFT has this key.
 pub(crate) fn is_known(key: &str) -> bool {
     KEYS.iter().any(|(known, ..)| *known == key)
+}
+
+/// Returns whether trialnet sets this key itself.
+pub(super) fn is_managed(key: &str) -> bool {
+    KEYS.iter().any(|(known, kind, _)| *known == key && !kind.is_settable())
+}
+
+/// Returns whether a value in a configuration file is a URL or has the form `HOST:PORT`.
+pub(crate) fn is_address(text: &str) -> bool {
+    text.contains("://")
+        || text
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 /// Validates the key that turns pprof on or off. The default address, written as a template, means `true`.
@@ -284,7 +293,7 @@ mod tests {
             ("log_level", json!(1)),
             ("proxy_app", json!("tcp://127.0.0.1:1")),
             ("rpc.cors_allowed_origins", json!([1])),
-            ("consensus.create_empty_blocks", json!(false)),
+            ("priv_validator_laddr", json!(false)),
         ];
         for (key, value) in bad {
             let problem = check(Some(V0_38), key, &value).unwrap_err();

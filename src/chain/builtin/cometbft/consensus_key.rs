@@ -66,7 +66,10 @@ fn derive_secp256k1(plan: &Plan, owner: &str) -> Option<secp256k1::Key> {
 
 /// Returns the public key that the node `owner` starts with.
 pub(crate) fn public_key(plan: &Plan, owner: &str) -> ValidatorKey {
-    let Some(point) = derive_secp256k1(plan, owner).map(|key| key.compressed_point()) else {
+    let directory = plan.network.data.directories.get(owner);
+    let ready_made = directory.and_then(|directory| BASE64.decode(directory.consensus_key.as_ref()?).ok());
+    let derived = || Some(derive_secp256k1(plan, owner)?.compressed_point().to_vec());
+    let Some(point) = ready_made.or_else(derived) else {
         return ed25519(plan.key_seed(), owner);
     };
     ValidatorKey {

@@ -3,10 +3,16 @@
 use toml::{Table, Value};
 use trialnet_model::definition::spec::JobOutput;
 
+use crate::builtin::cometbft::config::is_address;
+
 /// Returns the TOML of `file`, such as `config.toml`, without its network addresses; empty if the job has not run.
 pub(super) fn read(job: &JobOutput, file: &str) -> String {
     let bytes = job.files.get(&format!("genesis/config/{file}"));
-    let mut table: Table = bytes.and_then(|bytes| toml::from_slice(bytes).ok()).unwrap_or_default();
+    without_addresses(bytes.and_then(|bytes| toml::from_slice(bytes).ok()).unwrap_or_default())
+}
+
+/// Returns the TOML of a configuration file without its network addresses.
+pub(super) fn without_addresses(mut table: Table) -> String {
     remove_addresses(&mut table);
     table.to_string()
 }
@@ -30,13 +36,6 @@ fn remove_addresses(table: &mut Table) {
         }
         true
     });
-}
-
-fn is_address(text: &str) -> bool {
-    text.contains("://")
-        || text
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]

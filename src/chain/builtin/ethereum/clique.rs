@@ -153,6 +153,10 @@ impl Configuration for Clique {
         forks::check(&network.config, own)
     }
 
+    fn disables_empty_blocks(&self, network: &Network) -> bool {
+        network.config.contains_key(config::PERIOD)
+    }
+
     fn is_shared(&self, key: &str) -> bool {
         key.starts_with("Eth.Genesis.") && !forks::is_scheduled(key)
     }

@@ -11,6 +11,8 @@ use super::Outcome;
 /// How long a node may give only invalid responses to the status queries. A node that is starting may give some.
 const INVALID_LIMIT: Ms = Ms::secs(8);
 
+const NO_VALUE: &str = "no node returned a value: the response was `null`, or the request failed";
+
 /// Collects the responses to each query, and decides when it is pointless to continue the run.
 pub(super) struct QueryWatcher<'a> {
     plan: &'a Plan,
@@ -25,14 +27,16 @@ pub(super) struct QueryWatcher<'a> {
     lowest: u64,
     /// The sample with the greatest height.
     highest: Option<Sample>,
+    /// Whether a node has gained a block, and has reported that it is not catching up.
+    has_synced: bool,
     /// The block hashes by height.
     hashes: BTreeMap<u64, String>,
     /// The latest result of each query. Once a query has worked, its failures are ignored.
     results: BTreeMap<Query, Outcome>,
     /// The last version that a node reported.
     version: Option<String>,
-    /// The last failure of the `version` and `syncing` queries, by name.
-    secondary_errors: BTreeMap<String, String>,
+    /// The last failure of the `version` and `syncing` queries, by name and node.
+    secondary_errors: BTreeMap<String, BTreeMap<String, String>>,
     /// Whether the run got far enough for a missing response to mean that its query does not work.
     is_conclusive: bool,
 }
@@ -47,6 +51,7 @@ impl<'a> QueryWatcher<'a> {
             status_error: None,
             lowest: u64::MAX,
             highest: None,
+            has_synced: false,
             hashes: BTreeMap::new(),
             results: BTreeMap::new(),
             version: None,
@@ -59,12 +64,17 @@ impl<'a> QueryWatcher<'a> {
     pub(super) fn should_stop_after(&mut self, TimedRecord { at, record }: &TimedRecord) -> bool {
         self.collect(*at, record);
         let exceeds = |since: Option<Ms>, limit| since.is_some_and(|since| at.since(since) > limit);
-        let is_invalid = self.highest.is_none() && exceeds(self.invalid_since, INVALID_LIMIT.min(self.limit));
-        let delay = self.plan.network.definition.as_ref().map(|chain| chain.genesis_delay);
-        let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit + delay.unwrap_or_default());
+        let definition = self.plan.network.definition.as_ref();
+        // The height may fail for as long as `init` runs.
+        let has_init = definition.is_some_and(|chain| !chain.queries.init.is_empty());
+        let setup = if has_init { self.plan.timeouts.start } else { Ms(0) };
+        let is_invalid = self.highest.is_none() && exceeds(self.invalid_since, setup + INVALID_LIMIT.min(self.limit));
+        let delay = setup + definition.map_or(Ms(0), |chain| chain.genesis_delay);
+        let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit + delay);
         let has_ended = *record == Record::Phase(Phase::Settling);
         self.is_conclusive |= is_invalid || is_stuck || has_ended;
-        let fails = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Fails(_));
+        // A query without any result may still get one, once the blocks are final and the audit reads them.
+        let fails = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Fails(text) if text != NO_VALUE);
         is_invalid || is_stuck || (has_ended && self.rows().iter().any(fails))
     }
 
@@ -83,6 +93,7 @@ impl<'a> QueryWatcher<'a> {
                 if !sample.version.is_empty() {
                     self.version = Some(sample.version.clone());
                 }
+                self.has_synced |= !sample.catching_up && sample.height > self.lowest;
                 self.lowest = self.lowest.min(sample.height);
                 if self.highest.as_ref().is_none_or(|old| old.height <= sample.height) {
                     self.highest = Some(sample.clone());
@@ -100,7 +111,7 @@ impl<'a> QueryWatcher<'a> {
                 }
             }
             Record::SecondaryQueryFailed { node, query, detail } if !self.is_conclusive => {
-                self.secondary_errors.insert(query.clone(), format!("{node}: {detail}"));
+                (self.secondary_errors.entry(query.clone()).or_default()).insert(node.clone(), detail.clone());
             }
             Record::InvalidResponse { node, query, detail } => {
                 (self.results.entry(*query)).or_insert_with(|| Outcome::Fails(format!("{node}: {detail}")));
@@ -125,15 +136,11 @@ impl<'a> QueryWatcher<'a> {
         }
         let Some(sample) = &self.highest else {
             let error = self.status_error.as_deref().unwrap_or("no node responded");
-            let note = "The status consists of `height` and `finalized`.";
-            return vec![("status", Outcome::Fails(format!("{error}\n{note}")))];
+            return vec![("status", Outcome::Fails(error.to_owned()))];
         };
         if !self.has_grown() {
             let (height, limit) = (sample.height, self.limit);
-            let text = format!(
-                "the height stayed at {height} for {limit}. Check that the pointer selects the height, that the nodes \
-                 connect to each other, and whether the chain needs `empty_blocks = false` or a longer --within"
-            );
+            let text = format!("the height stayed at {height} for {limit}; --within waits longer");
             return vec![("height", Outcome::Fails(text))];
         }
         let Queries { finalized, syncing, .. } = self.plan.network.queries().cloned().unwrap_or_default();
@@ -141,11 +148,16 @@ impl<'a> QueryWatcher<'a> {
             Some(height @ 1..) => Outcome::Works(height.to_string()),
             _ => Outcome::Skipped(format!("no block was final at height {}", sample.height)),
         });
-        let syncing = syncing.is_some().then(|| match sample.catching_up {
-            true => Outcome::Fails("the node with the greatest height reports that it is catching up".into()),
-            false => Outcome::Works("false".into()),
+        let syncing = syncing.is_some().then(|| match self.has_synced {
+            false => Outcome::Fails("every node reports all the time that it is catching up".into()),
+            true => Outcome::Works("false".into()),
         });
-        let failure = |query: &str| self.secondary_errors.get(query).cloned().map(Outcome::Fails);
+        // A wrong query fails on every node.
+        let failure = |query: &str| {
+            let errors = (self.secondary_errors.get(query)).filter(|all| all.len() >= self.plan.network.nodes.len())?;
+            let (node, detail) = errors.first_key_value()?;
+            Some(Outcome::Fails(format!("{node}: {detail}")))
+        };
         let syncing = failure("syncing").or(syncing);
         let version = self.version.clone().map(Outcome::Works).or_else(|| failure("version"));
         let rows = [
@@ -176,8 +188,7 @@ impl<'a> QueryWatcher<'a> {
                         `{{ height }}`, and `hash` must point to the block's hash";
             return Some(Outcome::Fails(text.into()));
         }
-        let silent =
-            || Outcome::Fails("no node returned a value: the response was `null`, or the request failed".into());
+        let silent = || Outcome::Fails(NO_VALUE.into());
         (self.plan.network.exposes(data)).then(|| self.results.get(&query).cloned().unwrap_or_else(silent))
     }
 }

@@ -1,6 +1,5 @@
 //! Validates requests to nodes, and the queries of a chain definition.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -11,7 +10,8 @@ use trialnet_chain::{BEACON, NodeLayout, RPC};
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::{
-    BlockQuery, BuiltinClient, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery, ValidatorsQuery,
+    BlockQuery, BuiltinClient, InitRequest, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery,
+    ValidatorsQuery,
 };
 use trialnet_model::record::reading::MetricSelector;
 
@@ -192,13 +192,25 @@ fn validate_init(
     raw: &raw::Queries,
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
-) -> Vec<Query> {
-    let variables = &scope.variables.clone().with("last", &true.into());
+) -> Vec<InitRequest> {
+    let variables = &(scope.variables.clone().with("first", &true.into())).with("last", &true.into());
     let scope = RequestScope { variables, ..scope };
-    let requests = raw.init.iter().flat_map(|requests| &requests.value);
+    let mut requests = Vec::new();
+    for init in raw.init.iter().flat_map(|requests| &requests.value) {
+        let raw::InitRequest { only_if, query, .. } = &init.0;
+        if let Some(template) = only_if
+            && let Some(text) = check_template(&template.at, variables.render(template), out)
+            && !["true", "false", PLACEHOLDER].contains(&text.trim())
+        {
+            let message = format!("`only_if` must render as `true` or `false`, but is \"{text}\"");
+            let help = "write a condition in braces, such as \"{{ first }}\" or \"{{ node.index == 1 }}\"";
+            out.report(code::QUERY, &template.at, message, "not a condition", help);
+        }
+        let only_if = only_if.value();
+        let query = validate_query(net, query, &init.at, scope, out);
+        requests.extend(query.map(|Query { request, .. }| InitRequest { request, only_if }));
+    }
     requests
-        .filter_map(|request| validate_query(net, &request.0, &request.at, scope, out))
-        .collect()
 }
 
 /// Validates a request that submits a transaction; see `validate_lookup`.
@@ -222,16 +234,16 @@ pub(crate) fn describe_query_needing_host(net: &CheckedNetwork) -> Option<String
     let variables = Variables::default().with("height", &1.into());
     let mut polled = net.plan.network.queries().into_iter().flat_map(Queries::polled);
     polled.find_map(|(name, Query { request, .. })| {
-        let variables = with_responses(&variables, request.with.keys().map(String::as_str).chain([RESPONSE]));
+        let variables = with_responses(&variables, request.response_names().chain([RESPONSE]));
         let transformed = variables.render(request.transform.as_deref().unwrap_or_default());
-        let reason = request.with.values().chain([request]).find_map(|request| {
-            match RenderedRequest::new(request, &variables) {
+        let reason = request
+            .sequence()
+            .find_map(|request| match RenderedRequest::new(request, &variables) {
                 _ if request.is_command() => Some("is a command"),
                 _ if request.tls.is_some() => Some("uses TLS"),
                 Ok(_) if transformed.is_ok() => None,
                 _ => Some("uses another template variable than `height`"),
-            }
-        })?;
+            })?;
         Some(format!(
             "the in-cluster observer cannot send the `{name}` query, which {reason}"
         ))
@@ -252,9 +264,8 @@ fn validate_lookup(
     let variables = &one;
     let query = validate_query(net, keys, span, RequestScope { variables, ..scope }, out)?;
     let render = |variables: &Variables| {
-        let variables = with_responses(variables, query.request.with.keys().map(String::as_str));
-        let requests = query.request.with.values().chain([&query.request]);
-        requests
+        let variables = with_responses(variables, query.request.response_names());
+        (query.request.sequence())
             .map(|request| RenderedRequest::new(request, &variables))
             .collect::<Vec<_>>()
     };
@@ -285,19 +296,24 @@ pub(crate) fn validate_query(
         out.report(code::QUERY, &pointer.key, message, "second pointer", help);
     }
     let pointer = validate_pointer(short.as_ref().or(keys.pointer.as_ref()), out);
-    let mut with = BTreeMap::new();
+    let (mut with, mut variables) = (Vec::new(), scope.variables.clone());
     for (name, earlier) in keys.with.iter().flat_map(|with| &with.value.0) {
         if let Some(text) = (earlier.request.iter().chain(&earlier.grpc)).find(|text| text.contains('#')) {
             let help = format!("select the value in the template, as in `{{{{ {name}.height }}}}`");
             let message = "a request in `with` cannot have a pointer";
             return out.reject(code::QUERY, &text.at, message, "no effect", help);
         }
-        with.insert(
+        let scope = RequestScope {
+            variables: &variables,
+            ..scope
+        };
+        with.push((
             name.value.clone(),
             validate_request(net, earlier, &earlier.at, scope, out)?,
-        );
+        ));
+        variables = with_responses(&variables, [name.as_str()]);
     }
-    let variables = &with_responses(scope.variables, with.keys().map(String::as_str));
+    let variables = &variables;
     if let Some(template) = &keys.transform {
         check_template(
             &template.at,

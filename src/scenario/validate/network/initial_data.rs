@@ -7,12 +7,14 @@ use std::path::PathBuf;
 use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::plan::data::{DataDirectory, SavedHashes};
-use trialnet_model::{Capability, Node, NodeName, Persistence, Plan};
+use trialnet_model::definition::Job;
+use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
 
+use super::ready_made;
 use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
-use crate::validate::component::{check_home_path, resolve_path};
+use crate::validate::component::resolve_path;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 
@@ -28,12 +30,7 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
         return;
     };
     let plan = &mut net.plan;
-    for (name, group) in network.groups.iter().flat_map(|groups| &groups.0) {
-        if let Some(directory) = group.data.as_ref().and_then(|data| validate_directory(plan, data, out)) {
-            plan.network.data.groups.insert(name.value.clone(), directory);
-            plan.network.initial_height = None;
-        }
-    }
+    ready_made::apply_directories(plan, chain, network, out);
     let Some(data) = network
         .data
         .as_ref()
@@ -60,19 +57,26 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
             "first run only the file that has this path as its `data.save`, or keep a run with `--keep always`; for \
              the data of another tool, use a group's `data`",
         ),
-        Ok(manifest) => match find_difference(plan, &manifest.plan, chain) {
-            Some(difference) => (
-                difference,
-                "use the settings of the run that saved the state, or save it again",
-            ),
-            None => {
-                inherit(plan, manifest, path, chain);
-                let Err(error) = visit_saved_files(plan, chain, |_, _| Ok(())) else {
-                    return;
-                };
-                (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+        Ok(manifest) => {
+            match find_difference(plan, &manifest.plan, chain).or_else(|| find_downgrade(plan, &manifest)) {
+                Some(difference) => (
+                    difference,
+                    "use the settings of the run that saved the state, or save it again",
+                ),
+                None => {
+                    // A session may be changing these files. The engine checks them if it copies them.
+                    let is_state_dir = manifest.plan.network.data.state_dir.is_some();
+                    inherit(plan, manifest, path, chain);
+                    if is_state_dir {
+                        return;
+                    }
+                    let Err(error) = visit_saved_files(plan, chain, |_, _| Ok(())) else {
+                        return;
+                    };
+                    (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
+                }
             }
-        },
+        }
     };
     out.report(code::DATA, &from.at, message, "this state", help);
 }
@@ -81,7 +85,8 @@ fn to_absolute(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
     std::path::absolute(resolve_path(path, out)).unwrap_or_default()
 }
 
-fn has_own_volumes(plan: &Plan, span: &Span, out: &mut Reporter<'_>) -> bool {
+/// Returns whether trialnet can reach the files of all nodes, and otherwise reports the `data` at `span`.
+pub(super) fn has_own_volumes(plan: &Plan, span: &Span, out: &mut Reporter<'_>) -> bool {
     let (message, help) = if plan
         .target_names()
         .any(|name| !plan.node_has(name, Capability::Supervisor))
@@ -102,30 +107,6 @@ fn has_own_volumes(plan: &Plan, span: &Span, out: &mut Reporter<'_>) -> bool {
     false
 }
 
-fn validate_directory(plan: &Plan, data: &At<raw::GroupData>, out: &mut Reporter<'_>) -> Option<DataDirectory> {
-    let written = data.from.as_ref().filter(|_| has_own_volumes(plan, &data.key, out))?;
-    let from = to_absolute(written, out);
-    data.to.iter().for_each(|to| check_home_path(to, out));
-    if !from.is_dir() {
-        let help = "name a directory; unpack an archive first";
-        return out.reject(
-            code::DATA,
-            &written.at,
-            format!("{} is not a directory", from.display()),
-            "not found",
-            help,
-        );
-    }
-    let to = data.to.value().unwrap_or_default();
-    let directory = DataDirectory { from, to };
-    if let Err(error) = directory.select_files() {
-        let help = "the directory must be readable, and its links must stay inside it; `cp -rL` copies their targets";
-        let message = format!("cannot copy the directory: {error}");
-        return out.reject(code::DATA, &written.at, message, "this directory", help);
-    }
-    Some(directory)
-}
-
 /// Formats the validators after the steps of `plan`, such as `validator-0=10, validator-1=10`.
 fn describe_validators(plan: &Plan) -> String {
     let mut powers: BTreeMap<&NodeName, u64> = plan.network.nodes.iter().map(|node| (&node.name, node.power)).collect();
@@ -135,6 +116,31 @@ fn describe_validators(plan: &Plan) -> String {
         .map(|(node, power)| format!("{node}={power}"))
         .collect::<Vec<_>>()
         .join(", ")
+}
+
+/// Describes a node that `plan` would start with the version that it had before an upgrade in the saved run.
+fn find_downgrade(plan: &Plan, saved: &Manifest) -> Option<String> {
+    plan.network.nodes.iter().find_map(|Node { name, version, .. }| {
+        let initial = &saved.plan.network.nodes[saved.plan.node_index(name)?].version;
+        let last = saved
+            .versions
+            .get(name)
+            .filter(|last| version == initial && version != *last)?;
+        Some(format!(
+            "{name} was upgraded to {last}, but would start with {version}; write `version = \"{last}\"`"
+        ))
+    })
+}
+
+/// Names a part of a chain definition that shapes the nodes' data, and that differs from that of the `old` network.
+fn find_changed_setup(own: &Network, old: &Network) -> Option<String> {
+    let (own, old) = own.definition.as_ref().zip(old.definition.as_ref())?;
+    let has_changed = |job: &&Job| old.jobs.iter().all(|old| old.name != job.name || old.run != job.run);
+    if let Some(job) = own.jobs.iter().find(has_changed) {
+        return Some(format!("the job `{}`", job.name));
+    }
+    let genesis = own.genesis.as_ref()?;
+    (own.files.get(genesis) != old.files.get(genesis)).then(|| format!("the file `{genesis}`"))
 }
 
 /// Describes the first setting of `plan`, which has no steps yet, that contradicts the state that `saved` has left.
@@ -153,6 +159,15 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
     }
     if own.overrides.genesis_file.is_some() && own.overrides.genesis_file != old.overrides.genesis_file {
         return Some("the saved state was not made from this genesis file".to_owned());
+    }
+    let digest = |network: &Network| network.data.genesis.as_ref().map(|genesis| genesis.digest.clone());
+    if digest(own) != digest(old) {
+        return Some("the genesis in the groups' `data` is not that of the saved state".to_owned());
+    }
+    if let Some(part) = find_changed_setup(own, old) {
+        return Some(format!(
+            "{part} of the chain's definition has changed since the network was set up"
+        ));
     }
     // Only the scenario may name a file of this host.
     if old.overrides.genesis_source.is_some() && own.overrides.genesis_source.is_none() {
@@ -199,7 +214,7 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             old.overrides.accounts.get(name).cloned(),
         ));
     }
-    let genesis_values = |network: &trialnet_model::Network| {
+    let genesis_values = |network: &Network| {
         let mut values = network.config.clone();
         values.retain(|key, _| chain.configuration().is_in_genesis(key));
         values.extend(network.overrides.config_templates.clone());
@@ -228,11 +243,11 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         hashes,
         ..
     } = manifest;
-    let has_directory = |name: &str| {
-        plan.node_index(name)
-            .is_some_and(|index| plan.network.data.groups.contains_key(&plan.network.nodes[index].group))
+    // A directory that the saved run did not start from replaces the node's saved data.
+    let has_new_directory = |name: &str| {
+        plan.network.data.directories.contains_key(name) && !saved.network.data.directories.contains_key(name)
     };
-    heights.retain(|name, _| plan.target_names().any(|known| known == name) && !has_directory(name));
+    heights.retain(|name, _| plan.target_names().any(|known| known == name) && !has_new_directory(name));
     let network = &mut plan.network;
     let old = saved.network.clone();
     network.config.extend(
@@ -269,9 +284,16 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
     plan.saved_from = Some(Box::new(saved));
 }
 
-/// Checks that the genesis of a saved state has the accounts that the steps need.
+/// Checks that a ready-made genesis, or that of a saved state, has the accounts that the steps need.
 pub(crate) fn check_steps(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
     let plan = &net.plan;
+    let groups = raw.network.iter().flat_map(|network| &network.groups);
+    if let Some(at) = groups
+        .flat_map(|groups| &groups.0)
+        .find_map(|(_, group)| group.data.key_span())
+    {
+        ready_made::check_steps(net, at, out);
+    }
     let at = raw.network.as_ref().and_then(|network| network.data.key_span());
     let (Some(chain), Some(at), Some(_)) = (net.chain, at, plan.saved_plan()) else {
         return;

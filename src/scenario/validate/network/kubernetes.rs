@@ -168,8 +168,7 @@ pub(crate) fn validate_api_outage(
     } else if ctx
         .plan
         .network
-        .definition
-        .as_ref()
+        .stored_definition()
         .is_some_and(|chain| chain.needs_block_requests())
     {
         let message = "this chain makes blocks only for trialnet's requests, which need the API server";

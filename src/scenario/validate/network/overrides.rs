@@ -9,7 +9,7 @@ use trialnet_model::{Capability, Node};
 
 use super::versions::{check_combined_config, check_config};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
-use crate::validate::component::{check_env, check_files, file_templates, resolve_path};
+use crate::validate::component::{check_env, check_files, copies_files, file_sources, resolve_path};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
@@ -210,7 +210,11 @@ fn validate_process_settings(
             out.report(code::BAD_NAME, &name.at, message, "invalid name", "remove the `=`");
         }
     }
-    for variables in net.node_variables(applies) {
+    let checked = match copies_files(keys.files.as_ref(), out) {
+        true => net.variables_where(applies),
+        false => net.node_variables(applies),
+    };
+    for variables in checked {
         check_env(keys.env.as_ref(), &variables, out);
         check_files(keys.files.as_ref(), &variables, out);
         if let Some(args) = &keys.args {
@@ -220,6 +224,6 @@ fn validate_process_settings(
     ProcessSettings {
         env: Named::to_map(keys.env.as_ref()),
         args: keys.args.value().unwrap_or_default(),
-        files: file_templates(keys.files.as_ref(), out),
+        files: file_sources(keys.files.as_ref(), out),
     }
 }

@@ -13,7 +13,7 @@ use super::kubernetes::validate_resources;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::validate::chain::query::{RequestScope, find_port, validate_request};
 use crate::validate::component::{
-    check_component, file_template, file_templates, require_executable, validate_component,
+    check_component, file_sources, file_template, require_executable, validate_component,
 };
 use crate::validate::needs::require_of_network;
 use crate::validate::phase_results::CheckedNetwork;
@@ -48,7 +48,7 @@ pub(super) fn validate_services(services: &Services, out: &mut Reporter<'_>) -> 
         let service = Service {
             name: name.value.clone(),
             component,
-            files: file_templates(raw.files.as_ref(), out),
+            files: file_sources(raw.files.as_ref(), out),
             start: raw.start.value().unwrap_or_default(),
             resources: validate_resources(raw.resources.as_ref(), out),
             setup: raw.setup.value(),

@@ -83,10 +83,11 @@ pub(super) fn validate_restore(
     }
     let voting: Nodes = nodes.into_iter().filter(|node| timeline.powers[*node] > 0).collect();
     let allowed = restore.unsafe_double_sign.as_ref().is_some_and(|allowed| allowed.value);
-    if ctx.net.signing_state()?.is_empty() && !voting.is_empty() && !allowed {
+    if ctx.net.signing_state().is_none() && !voting.is_empty() && !allowed {
         let names = ctx.net.list(&voting);
         let message = format!("restoring a validator resets its signing state, so it may double-sign: {names}");
-        let help = "snapshot only non-validators, or add `unsafe_double_sign = true` to test this deliberately";
+        let help = "snapshot only non-validators, set `signing_state` in the chain's definition (`[]` if there is \
+                    none), or add `unsafe_double_sign = true` to test this deliberately";
         return out.reject(code::WIPE, &of.at, message, "risks double-signing", help);
     }
     Some(Action::Snapshot(Snapshot {

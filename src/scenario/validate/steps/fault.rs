@@ -348,7 +348,9 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
     let kubelet_restarts = !removed && fault.duration == FaultDuration::UntilKubeletRestart;
     let ephemeral = network.persistence.is_lost(removed);
     let can_keep = wipe.is_some() && !allowed && !ephemeral;
-    let keep = step.net.signing_state().filter(|_| can_keep).unwrap_or_default();
+    let signing_state = step.net.signing_state();
+    let is_safe = signing_state.as_ref().is_some_and(|paths| can_keep || paths.is_empty());
+    let keep = signing_state.filter(|_| can_keep).unwrap_or_default();
     let (message, help) = match wipe {
         _ if kubelet_restarts && (ephemeral || wipe.is_some()) => (
             "cannot wipe data with `restart = \"kubelet\"`: trialnet does not control the restart".to_owned(),
@@ -375,9 +377,15 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
             format!("`wipe` would delete the only copy of a validator key: {voting}"),
             "exclude validators, or use `keys = \"random\"`",
         ),
-        Some(_) if !validators.is_empty() && !allowed && keep.is_empty() => (
+        Some(_) if !validators.is_empty() && !allowed && !is_safe => (
             format!("a wiped validator loses its signing state and may double-sign: {voting}"),
-            "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately",
+            match network.definition.is_some() && !ephemeral {
+                true => {
+                    "list the files to keep as `signing_state` in the chain's definition, or write `signing_state = \
+                     []` there if a validator may lose all its data"
+                }
+                false => "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately",
+            },
         ),
         None if allowed => (
             "`unsafe_double_sign` has no effect without `wipe`".to_owned(),

@@ -28,8 +28,19 @@ pub(super) fn validate_scale(
         Selectable::NODES,
         out,
     )?;
-    let desired = out.number_in_range(Some(to), "to", 0, members.len() as u64)?;
-    let desired = usize::try_from(desired).ok()?;
+    let Some(desired) = usize::try_from(to.value).ok().filter(|to| *to <= members.len()) else {
+        let nodes = trialnet_model::count(members.len(), "node");
+        let message = format!("cannot scale to {to}: the group `{group}` has only {nodes}");
+        let help = "every node needs its address and links from the start; declare spare nodes in a group with a \
+                    larger `count` and `start = \"manual\"`, and scale that group";
+        return out.reject(
+            code::OUT_OF_RANGE,
+            &to.at,
+            message,
+            "more than the group's `count`",
+            help,
+        );
+    };
     let running = timeline.running_nodes(ctx.plan);
     let (up, down): (Vec<usize>, Vec<usize>) = members.into_iter().partition(|node| running.contains(node));
     if desired == up.len() {

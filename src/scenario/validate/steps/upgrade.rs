@@ -450,7 +450,7 @@ fn halt_and_failure_policy(
         }
         Some(policy) if policy.value == OnFailure::Restore => {
             require_single_component(ctx.net, &policy.at, out)?;
-            if ctx.net.signing_state()?.is_empty() && upgraded.iter().any(|node| timeline.powers[*node] > 0) {
+            if ctx.net.signing_state().is_none() && upgraded.iter().any(|node| timeline.powers[*node] > 0) {
                 let message = "restoring a validator on this chain resets its signing state, so it may double-sign";
                 let help = "use `on_failure = \"rollback\"`, which keeps the current data";
                 return out.reject(code::UPGRADE, &policy.at, message, "risks double-signing", help);

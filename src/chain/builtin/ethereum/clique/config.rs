@@ -10,6 +10,9 @@ use crate::adapter::config::{BLOCK_TIME, FILES, LISTENS, NODE_NAME, PEERS, PORT}
 /// The configuration key for geth's log level, from 0 to 5. It becomes a command line flag, not a `config.toml` entry.
 pub(super) const VERBOSITY: &str = "verbosity";
 
+/// The configuration key for the seconds between blocks. With 0, a sealer makes a block only for a transaction.
+pub(super) const PERIOD: &str = "Eth.Genesis.Config.Clique.Period";
+
 const GENESIS: &str = "the value is part of the genesis, which trialnet generates";
 const NO_PRUNING: &str = "with pruning, a killed node would restart many blocks behind";
 
@@ -37,7 +40,7 @@ const KEYS: &[(&str, ValueKind)] = &[
         "Eth.Genesis.Config.ChainID",
         Managed("the value is the network's `chain_id`"),
     ),
-    ("Eth.Genesis.Config.Clique.Period", Managed(BLOCK_TIME)),
+    (PERIOD, Managed(BLOCK_TIME)),
     ("Eth.Genesis.Config.Clique.Epoch", AtLeast(1)),
     ("Eth.Genesis.Config.BerlinBlock", Height),
     ("Eth.Genesis.Config.LondonBlock", Height),
@@ -78,6 +81,9 @@ const KEYS: &[(&str, ValueKind)] = &[
 pub(super) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
     if key.starts_with(super::genesis::ALLOC) {
         return super::genesis::check_alloc(key, value);
+    }
+    if key == PERIOD && *value == 0 {
+        return Ok(0.into());
     }
     if let Some((_, kind)) = KEYS.iter().find(|(known, _)| *known == key) {
         return kind.check(key, value);

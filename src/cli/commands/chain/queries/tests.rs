@@ -92,3 +92,11 @@ fn a_failing_secondary_query_shows_its_error() {
         assert_eq!(watch(records, name).1, Some(Outcome::Fails("node-0: no value".into())));
     }
 }
+
+#[test]
+fn a_block_query_may_first_respond_in_the_audit() {
+    let mut records = vec![(1, sample(1)), (2, sample(2)), (3, Record::Phase(Phase::Settling))];
+    assert!(!watch(records.clone(), "block").0);
+    records.push((15, headers(["A", "B"])));
+    assert_eq!(watch(records, "block").1, Some(Outcome::Works("B at height 2".into())));
+}

@@ -1,0 +1,246 @@
+//! The directory of `trialnet up --state`, in which a network outlasts its sessions.
+//!
+//! ```text
+//! homes/NAME/home/   the files of a node or service
+//! homes/state.json   the manifest with which a session starts; it does not change during the session
+//! checkpoint.json    the current manifest of a session whose nodes run in `homes`
+//! homes.new/         the download from a backend whose nodes run elsewhere; complete once it has a manifest
+//! session.json       the session that is running, or that has ended without saving
+//! incomplete         exists until a new network has become ready and has a manifest
+//! ```
+//!
+//! Each change is atomic, so [`StateDir::recover`] finds a usable state after a crash at any point.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use trialnet_model::files::confined::ConfinedDir;
+
+use super::{MANIFEST, Manifest};
+use crate::HOME;
+
+const HOMES: &str = "homes";
+const DOWNLOAD: &str = "homes.new";
+const CHECKPOINT: &str = "checkpoint.json";
+const SESSION: &str = "session.json";
+const INCOMPLETE: &str = "incomplete";
+const GITIGNORE: &str = ".gitignore";
+
+/// A run that uses a [`StateDir`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// The ID of the run.
+    pub run: String,
+    /// Whether the nodes run in the directory. Otherwise their data is saved only at the end of the run.
+    pub is_in_place: bool,
+}
+
+/// Exclusive access to a state directory, until this is dropped or the process exits.
+#[derive(Debug)]
+pub struct StateDir {
+    dir: ConfinedDir,
+    _lock: File,
+}
+
+impl StateDir {
+    /// Returns the parent of the nodes' home directories in the state directory at `path`.
+    #[must_use]
+    pub fn homes(path: &Path) -> PathBuf {
+        path.join(HOMES)
+    }
+
+    /// Returns the session that uses the directory at `path`, or that has ended without saving.
+    #[must_use]
+    pub fn read_session(path: &Path) -> Option<Session> {
+        serde_json::from_slice(&std::fs::read(path.join(SESSION)).ok()?).ok()
+    }
+
+    /// Creates the directory if it is missing, and locks it.
+    ///
+    /// # Errors
+    /// `ResourceBusy` if a session uses the directory; otherwise the OS error.
+    pub fn lock(path: &Path) -> io::Result<Self> {
+        // It holds private keys.
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+        let lock = File::open(path)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => io::Error::new(io::ErrorKind::ResourceBusy, "another session uses it"),
+            TryLockError::Error(error) => error,
+        })?;
+        Ok(Self {
+            dir: ConfinedDir::open(path)?,
+            _lock: lock,
+        })
+    }
+
+    /// Completes or discards what an interrupted session has left. Returns whether there is a network to continue.
+    ///
+    /// # Errors
+    /// `DirectoryNotEmpty` if the directory has other files and no state; otherwise the OS error.
+    pub fn recover(&self) -> io::Result<bool> {
+        let manifest = Path::new(HOMES).join(MANIFEST);
+        if self.dir.exists(Path::new(DOWNLOAD).join(MANIFEST))? {
+            self.commit_download()?;
+        } else if self.dir.exists(CHECKPOINT)? {
+            self.dir.rename(Path::new(CHECKPOINT), &manifest)?;
+        }
+        let has_state = self.dir.exists(&manifest)?;
+        if !has_state && !self.dir.exists(INCOMPLETE)? {
+            let is_empty = self.dir.list("")?.iter().all(|(name, _)| name == Path::new(GITIGNORE));
+            let foreign = io::Error::new(io::ErrorKind::DirectoryNotEmpty, "it has other files, but no network");
+            return if is_empty { Ok(false) } else { Err(foreign) };
+        }
+        self.dir.remove_all(DOWNLOAD)?;
+        self.dir.remove_all(if has_state { INCOMPLETE } else { HOMES })?;
+        Ok(has_state)
+    }
+
+    /// Records that `session` uses the directory.
+    ///
+    /// # Errors
+    /// The OS error.
+    pub fn begin(&self, session: &Session) -> io::Result<()> {
+        if !self.dir.exists(Path::new(HOMES).join(MANIFEST))? {
+            self.dir.write(INCOMPLETE, "", 0o600)?;
+        }
+        if !self.dir.exists(GITIGNORE)? {
+            self.dir.write(GITIGNORE, "*\n", 0o644)?;
+        }
+        self.dir.create_dir_all(HOMES)?;
+        self.write_durably(Path::new(SESSION), session)
+    }
+
+    /// Stores the manifest with which the homes can be continued at any time from now on.
+    ///
+    /// # Errors
+    /// The OS error.
+    pub fn write_checkpoint(&self, manifest: &Manifest) -> io::Result<()> {
+        self.write_durably(Path::new(CHECKPOINT), manifest)?;
+        self.dir.remove_all(INCOMPLETE)
+    }
+
+    /// Returns the empty directory into which the home of the node or service `name` is downloaded.
+    ///
+    /// # Errors
+    /// The OS error.
+    pub fn create_download(&self, name: &str) -> io::Result<ConfinedDir> {
+        let home = Path::new(DOWNLOAD).join(name).join(HOME);
+        self.dir.remove_all(&home)?;
+        self.dir.create_dir_all(&home)?;
+        self.dir.open_dir(home)
+    }
+
+    /// Makes `manifest` the one with which the next session starts, together with any downloaded homes.
+    ///
+    /// # Errors
+    /// The OS error.
+    pub fn save(&self, manifest: &Manifest) -> io::Result<()> {
+        match self.dir.exists(DOWNLOAD)? {
+            true => self.write_durably(&Path::new(DOWNLOAD).join(MANIFEST), manifest)?,
+            false => self.write_checkpoint(manifest)?,
+        }
+        self.recover().map(drop)
+    }
+
+    /// Records that the session has left nothing unsaved.
+    ///
+    /// # Errors
+    /// The OS error.
+    pub fn end(&self) -> io::Result<()> {
+        self.dir.remove_all(SESSION)
+    }
+
+    /// Moves each downloaded home into place, and then the manifest. It can be repeated after an interruption.
+    fn commit_download(&self) -> io::Result<()> {
+        let mut names: Vec<_> = self.dir.list(DOWNLOAD)?.into_iter().map(|(name, _)| name).collect();
+        names.sort_by_key(|name| name == Path::new(MANIFEST));
+        for name in names {
+            let to = Path::new(HOMES).join(&name);
+            self.dir.remove_all(&to)?;
+            self.dir.rename(&Path::new(DOWNLOAD).join(name), &to)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces a file, which must survive a power loss of the host.
+    fn write_durably(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
+        let json = serde_json::to_vec(value)?;
+        let write = |file: &mut File| file.write_all(&json).and_then(|()| file.sync_all());
+        self.dir.replace_file(path, 0o600, write).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn manifest(time: u64) -> Manifest {
+        Manifest {
+            plan: crate::sample::plan("devnode", 1, 0),
+            heights: BTreeMap::new(),
+            hashes: trialnet_model::plan::data::SavedHashes::default(),
+            versions: BTreeMap::new(),
+            key_secret: [0; 32],
+            time,
+            outputs: BTreeMap::new(),
+        }
+    }
+
+    fn begin(path: &Path) -> StateDir {
+        let state = StateDir::lock(path).unwrap();
+        state.recover().unwrap();
+        let (run, is_in_place) = ("run".to_owned(), true);
+        state.begin(&Session { run, is_in_place }).unwrap();
+        state
+    }
+
+    #[test]
+    fn a_directory_has_one_session_and_no_other_files() {
+        let temp = tempfile::tempdir().unwrap();
+        let state = StateDir::lock(temp.path()).unwrap();
+        assert_eq!(
+            StateDir::lock(temp.path()).unwrap_err().kind(),
+            io::ErrorKind::ResourceBusy
+        );
+        std::fs::create_dir_all(temp.path().join("homes/mine")).unwrap();
+        assert_eq!(state.recover().unwrap_err().kind(), io::ErrorKind::DirectoryNotEmpty);
+        assert!(temp.path().join("homes/mine").exists());
+    }
+
+    #[test]
+    fn a_crash_keeps_the_homes_only_of_a_network_that_was_ready() {
+        for was_ready in [false, true] {
+            let temp = tempfile::tempdir().unwrap();
+            let (state, block) = (begin(temp.path()), temp.path().join("homes/block"));
+            std::fs::write(&block, "").unwrap();
+            if was_ready {
+                state.write_checkpoint(&manifest(1)).unwrap();
+            }
+            assert_eq!((state.recover().unwrap(), block.exists()), (was_ready, was_ready));
+        }
+    }
+
+    #[test]
+    fn only_a_complete_download_replaces_the_homes() {
+        let temp = tempfile::tempdir().unwrap();
+        let state = begin(temp.path());
+        let download = |text: &str| state.create_download("a").unwrap().write("db", text, 0o600).unwrap();
+        let read = || {
+            let text = std::fs::read_to_string(temp.path().join("homes/a/home/db")).unwrap();
+            (text, Manifest::read(temp.path()).unwrap().time)
+        };
+        download("first");
+        state.save(&manifest(1)).unwrap();
+        download("interrupted");
+        assert!(state.recover().unwrap());
+        assert_eq!(read(), ("first".to_owned(), 1));
+        download("second");
+        state.save(&manifest(2)).unwrap();
+        assert_eq!(read(), ("second".to_owned(), 2));
+    }
+}

@@ -1,0 +1,96 @@
+//! Names the keys of a chain definition that may fix a failed check.
+
+use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::verdict::Finding;
+
+use super::{QUERIES, TX};
+
+/// The advice for a chain that has started, but makes no blocks.
+pub(super) const NO_BLOCKS: &str = "if the chain makes blocks only for transactions, set `empty_blocks = false` and \
+    `queries.send_tx`; if it mines on request, `queries.mine`; if it needs a setup first, `queries.init`; if it is \
+    slow, `block_time`";
+
+const PEER_ADDRESSES: &str = "in `args` and `files`, give a node only `peer.dial.PORT` or `advertised.PORT` of its \
+    peers, turn peer discovery off, and set `peer = true` on each of those `ports`";
+const START: &str = "check `args` and `files` with `trialnet render`; a node must listen on `node.ip` unless it has \
+    `wildcard_bind = true`, and a network that needs more nodes must state `min_validators`";
+
+/// Returns the advice for the row of a query, by the row's name.
+pub(super) fn for_query(row: &str) -> String {
+    match row {
+        "status" => "`queries.height` and `queries.finalized`, or `ports.rpc`; a chain that has no height before a \
+                     setup needs `queries.init`"
+            .to_owned(),
+        "height" => {
+            format!("the pointer of `queries.height`, and the peer addresses in `args` or `files`; {NO_BLOCKS}")
+        }
+        "state" => "`state` in `queries.block`".to_owned(),
+        query => format!("`queries.{query}`"),
+    }
+}
+
+/// Returns the advice for the most severe `finding` of a check; `None` if no key of the definition can cause it.
+pub(super) fn for_finding(check: &str, finding: &Finding) -> Option<&'static str> {
+    use FindingCode as Code;
+    Some(match finding.code {
+        Code::SafetyHeightRegression | Code::SafetyTxLost => {
+            "if a node may lose recent blocks in a crash, set `may_lose_blocks = true`; `queries.height` must fail, \
+             and not report a lower height, while a node starts or stops"
+        }
+        Code::SafetyFork | Code::SafetyHashChange => {
+            "`hash` in `queries.block` must be the same on all nodes; if recent blocks can be replaced, set \
+             `queries.finalized`, or `consensus = \"longest-chain\"` and `depth`"
+        }
+        Code::SafetyParentLink => "`parent` in `queries.block` must equal the `hash` of the block before",
+        Code::SafetyAppState | Code::EvidenceAppState => {
+            "`state` in `queries.block` must be the state after that block, and the same on all nodes"
+        }
+        Code::EvidenceCoverage => "`queries.block` must return every block up to `queries.height`",
+        Code::SafetyMinorityGrowth | Code::SafetyGrewWithoutQuorum => {
+            "`consensus` and `quorum` must describe the chain, and `queries.height` must count only committed blocks"
+        }
+        Code::LivenessFinality | Code::EvidenceNoProgress => "`queries.finalized` or `depth`, and `block_time`",
+        Code::LivenessShutdown => "if that exit code is normal after SIGTERM, add it to `clean_exit_codes`",
+        Code::LivenessFatalError => "if that line is harmless, make `fatal_log_patterns` more specific",
+        Code::LivenessParticipation => "`queries.signers` and `validator_id`",
+        Code::LivenessExit | Code::LivenessRestart => {
+            "the program in `binary` and `args` must stay in the foreground, and must start again on its own data; \
+             commands for the first start belong in `jobs`"
+        }
+        Code::LivenessUnreachable | Code::LivenessInvalidResponse | Code::LivenessHang | Code::EvidenceUnreachable => {
+            "`queries.height` must work on every running node; set `consensus` if it needs a quorum"
+        }
+        Code::ExpectTx => "`queries.tx` and its `not_found`, or `commits = true` in `queries.send_tx`",
+        Code::ExpectTxRefused | Code::Infra(InfraCode::InvalidTx) => "`queries.send_tx`, and its `pointer` and `code`",
+        Code::LivenessStall | Code::ExpectProgress | Code::LivenessLag if [QUERIES, TX].contains(&check) => NO_BLOCKS,
+        Code::LivenessStall | Code::ExpectProgress => {
+            "`consensus` and `quorum` say how many validators the chain needs, and `block_time` scales the time limits"
+        }
+        Code::LivenessLag | Code::LivenessNotRecovered | Code::ExpectRecovery => {
+            "`args` or `files` must make a node reconnect to its peers; a slow recovery needs a longer `block_time` or \
+             --within"
+        }
+        Code::Infra(code) => return for_infra_error(code, &finding.observed),
+        _ => return None,
+    })
+}
+
+fn for_infra_error(code: InfraCode, observed: &str) -> Option<&'static str> {
+    Some(match code {
+        _ if observed.contains("`init`") => "`queries.init`, and its `only_if`",
+        _ if observed.contains("handshake") || observed.contains("sends no data") => {
+            "set the `handshake` of that port in `ports`, to data that makes a node respond"
+        }
+        InfraCode::FaultNoEffect | InfraCode::FaultExceededScope | InfraCode::RevertFailed => PEER_ADDRESSES,
+        InfraCode::BinaryNotFound | InfraCode::StartFailed | InfraCode::ImageBinary => {
+            "`binary`, or `image` and `program`"
+        }
+        InfraCode::Image | InfraCode::ImageName | InfraCode::Container => "`image`, `program` and `user`",
+        InfraCode::Download | InfraCode::Checksum => "`url` and `sha256`",
+        InfraCode::JobFailed | InfraCode::JobTimeout => "`run`, `inputs`, `outputs` and `timeout` of that job",
+        InfraCode::Render => "that template in `args`, `files`, `inputs` or `jobs`",
+        InfraCode::ExitAtStart | InfraCode::CrashLoop | InfraCode::StartTimeout | InfraCode::Address => START,
+        InfraCode::Rpc => "`queries.send_tx` or `queries.mine`",
+        _ => return None,
+    })
+}

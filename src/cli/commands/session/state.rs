@@ -1,0 +1,145 @@
+//! `trialnet up --state`: decides whether a session starts a new network or continues the last one.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use trialnet_agent::registry::{self, RunLiveness};
+use trialnet_chain::saved_state::{Manifest, StateDir};
+use trialnet_model::Plan;
+use trialnet_model::codes::scenario as code;
+use trialnet_report::run_dir::relative_path;
+use trialnet_report::ui::{Ui, paint};
+use trialnet_scenario::document::{Document, network_path};
+use trialnet_scenario::{Diagnostics, LoadedScenario, load_all_text};
+
+use crate::commands::scenarios::reject_scenario;
+use crate::error::{CommandError, Result};
+use crate::{exit, run};
+
+/// How long the nodes of a killed session may take to exit.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+const CLEANUP_POLL: Duration = Duration::from_millis(50);
+
+/// Returns the state directory of one network. `root` is the value of `--state`.
+pub(super) fn locate(root: &Path, plan: &Plan) -> Result<PathBuf> {
+    let path = plan
+        .network_name()
+        .map_or_else(|| root.to_owned(), |name| root.join(name));
+    // One directory has one path, so that `--restart` finds its session.
+    let absolute = path.canonicalize().or_else(|_| std::path::absolute(&path));
+    absolute.map_err(|error| CommandError::wrap(exit::USAGE, &error))
+}
+
+/// Returns `session` with its networks in the state directory `root`, continuing those that it already has.
+pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Result<LoadedScenario> {
+    let mut document: Document = session.text.parse().expect("the scenario is valid");
+    let mut seed = session.plan.seed();
+    for plan in session.plan.networks() {
+        let path = locate(root, plan)?;
+        // This makes validation reject nodes whose data trialnet cannot keep.
+        document.set_default(&network_path(plan, &["data"]), toml::Table::new());
+        if let Some(manifest) = recover(&path, ui).await? {
+            document.set(&network_path(plan, &["data", "from"]), path.display().to_string());
+            seed = manifest.plan.seed;
+        }
+    }
+    document.set_seed(seed);
+    let options = run::options(session.plan.backend(), Some(seed));
+    let runs = load_all_text("the session", &document.to_string(), &options);
+    let mut loaded = runs
+        .map_err(|errors| reject_mismatch(&errors, root, ui))?
+        .swap_remove(0);
+    for plan in loaded.plan.networks_mut() {
+        let path = locate(root, plan)?;
+        let verb = if plan.network.data.from.as_ref() == Some(&path) {
+            "continuing the"
+        } else {
+            "starting a new"
+        };
+        ui.err(&format!("{verb} network in {}", relative_path(&path).display()));
+        plan.network.data.state_dir = Some(path);
+    }
+    Ok(loaded)
+}
+
+/// Prepares the directory for a session, and returns the manifest of its network, if it has one.
+async fn recover(path: &Path, ui: &Ui) -> Result<Option<Manifest>> {
+    let (shown, session) = (relative_path(path), StateDir::read_session(path));
+    let shown = shown.display();
+    let reject = |error: std::io::Error| {
+        let (exit_code, help) = match error.kind() {
+            ErrorKind::ResourceBusy => (
+                exit::USAGE,
+                "add --restart to restart its nodes, or end it with `trialnet down`",
+            ),
+            ErrorKind::DirectoryNotEmpty => (exit::USAGE, "name a new or empty directory"),
+            _ => (
+                exit::INFRASTRUCTURE,
+                "repair the directory, or delete it to start a new network",
+            ),
+        };
+        CommandError::new(exit_code, format!("cannot use the state directory {shown}: {error}")).with_help(help)
+    };
+    let directory = StateDir::lock(path).map_err(reject)?;
+    if let Some(session) = session.as_ref().filter(|session| session.is_in_place) {
+        wait_for_cleanup(&session.run).await;
+    }
+    let has_network = directory.recover().map_err(reject)?;
+    if let Some(session) = session.filter(|session| !session.is_in_place) {
+        let (label, run) = (paint::warn("warning:"), session.run);
+        ui.err(&format!(
+            "{label} run {run} ended before it could save its data, so its blocks are lost"
+        ));
+    }
+    has_network.then(|| Manifest::read(path)).transpose().map_err(reject)
+}
+
+/// Waits until the supervisor of a killed run has stopped its nodes.
+async fn wait_for_cleanup(run: &str) {
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
+    let is_cleaning_up = || {
+        let mut runs = registry::list_runs().into_iter();
+        runs.any(|entry| entry.run == run && entry.liveness() != RunLiveness::LeftOver)
+    };
+    while is_cleaning_up() && Instant::now() < deadline {
+        tokio::time::sleep(CLEANUP_POLL).await;
+    }
+}
+
+/// Converts the errors about the `data` that [`apply`] has added, which is not in the user's file.
+fn reject_mismatch(errors: &Diagnostics, root: &Path, ui: &Ui) -> CommandError {
+    let Some(problem) = errors.problems().iter().find(|problem| problem.code == code::DATA) else {
+        return reject_scenario(errors, ui);
+    };
+    let (root, reason) = (root.display(), &problem.message);
+    let message = format!(
+        "{}: the scenario does not fit the state directory {root}: {reason}",
+        code::DATA
+    );
+    let help = format!("the data is unchanged; adapt the scenario, or delete {root} to start a new network");
+    CommandError::new(exit::SCENARIO_INVALID, message).with_help(help)
+}
+
+/// Tells the user where the data of a run that has ended is.
+///
+/// # Errors
+/// If the run `run_dir` has not saved it in one of its state directories, `paths`.
+pub(super) fn report_saved(paths: &[PathBuf], run_dir: &Path, ui: &Ui) -> Result<()> {
+    for path in paths {
+        let shown = relative_path(path);
+        if StateDir::read_session(path).is_some_and(|session| !session.is_in_place) {
+            let message = format!(
+                "the data was not saved; {} has that of the previous session",
+                shown.display()
+            );
+            let help = format!(
+                "{} has the cause",
+                relative_path(&run_dir.join(crate::detached::LOG)).display()
+            );
+            return Err(CommandError::new(exit::INFRASTRUCTURE, message).with_help(help));
+        }
+        ui.err(&format!("the data is kept in {}", shown.display()));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Sends the `init` requests of a chain definition, which set the running nodes up.
+
+use futures::future::join_all;
+use tokio::time::sleep;
+use trialnet_chain::rpc::Rpc;
+use trialnet_chain::template::Variables;
+use trialnet_model::definition::query::{InitRequest, Request};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::record::RpcFailure;
+use trialnet_model::{Ms, Node, Start};
+
+use crate::network::Network;
+
+/// The interval for polling a node that is not ready for a request, and for repeating the request.
+const RETRY_INTERVAL: Ms = Ms(250);
+
+/// Sends the requests to each node that starts with the network and has no saved data, and returns the height that the
+/// last one has afterwards. The caller sets the timeout, and then finds in `last_failure` why a request was repeated.
+pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Option<String>) -> Result<u64, InfraError> {
+    let planned = &network.plan.network;
+    let Some(requests) = planned
+        .queries()
+        .map(|queries| &queries.init)
+        .filter(|init| !init.is_empty())
+    else {
+        return Ok(0);
+    };
+    let is_new = |node: &&Node| node.start == Start::Auto && !planned.data.has_data_for(&node.name);
+    let nodes: Vec<&Node> = planned.nodes.iter().filter(is_new).collect();
+    // A request to one node may involve the others, as a key generation does.
+    join_all(nodes.iter().map(|node| wait_until_listening(&network.rpc[&node.name]))).await;
+    let mut height = 0;
+    for (position, Node { name, .. }) in nodes.iter().enumerate() {
+        let rpc = &network.rpc[name];
+        while rpc.status().await.is_ok_and(|status| status.height < height) {
+            sleep(RETRY_INTERVAL.duration()).await;
+        }
+        let variables = (rpc.connection().node_variables())
+            .with("first", &(position == 0).into())
+            .with("last", &(position + 1 == nodes.len()).into());
+        for InitRequest { request, only_if } in requests {
+            let condition = variables.render(only_if.as_deref().unwrap_or("true"));
+            let failure = format!("cannot render `only_if` of the `init` request `{request}` for {name}");
+            if condition.context(InfraCode::Render, failure)?.trim() == "true" {
+                Box::pin(send_until_accepted(network, name, request, &variables, last_failure)).await?;
+            }
+        }
+        height = rpc.status().await.map_or(height, |status| status.height);
+    }
+    Ok(height)
+}
+
+/// Resolves when the node's RPC port accepts connections, even if the node has no height yet.
+async fn wait_until_listening(rpc: &Rpc) {
+    let is_unreachable = |cause: RpcFailure| cause == RpcFailure::Refused || cause.is_infrastructure();
+    while rpc
+        .status()
+        .await
+        .is_err_and(|error| is_unreachable(error.to_failure().0))
+    {
+        sleep(RETRY_INTERVAL.duration()).await;
+    }
+}
+
+/// Sends `request` to `node`, and repeats it while the node has no height, because the node may still be starting.
+async fn send_until_accepted(
+    network: &Network,
+    node: &str,
+    request: &Request,
+    variables: &Variables,
+    last_failure: &mut Option<String>,
+) -> Result<(), InfraError> {
+    let rpc = &network.rpc[node];
+    let connection = rpc.with_fresh_connections(network.plan.timeouts.start).connection();
+    let failure = format!("the `init` request `{request}` to {node} failed");
+    loop {
+        let had_height = rpc.status().await.is_ok();
+        match Box::pin(connection.send(request, variables)).await {
+            Err(error) if !had_height => *last_failure = Some(format!("{failure}: {error}")),
+            sent => {
+                *last_failure = None;
+                return sent.map(drop).context(InfraCode::Rpc, failure);
+            }
+        }
+        sleep(RETRY_INTERVAL.duration()).await;
+    }
+}

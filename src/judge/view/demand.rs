@@ -1,0 +1,89 @@
+//! Decides when a chain that makes no empty blocks must make one. At all other times it is idle, and cannot stall.
+
+use std::collections::BTreeMap;
+
+use trialnet_model::record::{Record, TxEvent};
+use trialnet_model::{Action, Condition, Ms, StartCondition, Step, Window};
+
+use crate::view::View;
+use crate::view::steps::StepTrack;
+
+/// The reasons why a chain without empty blocks must grow.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Demand {
+    /// The `tx` steps whose transaction a node has accepted, and that no block has followed, each with the quorum
+    /// height at its acceptance.
+    pending_txs: BTreeMap<String, u64>,
+    /// Since when the chain has had a reason to grow without interruption; `None` while it is idle.
+    since: Option<Ms>,
+}
+
+impl View {
+    /// Returns since when the chain must make blocks if it has a quorum; `None` while it is idle.
+    pub(crate) fn blocks_demanded_since(&self) -> Option<Ms> {
+        match self.run.plan().network.blocks_need_txs() {
+            true => self.demand.since,
+            false => Some(Ms(0)),
+        }
+    }
+
+    /// Returns whether the engine must send transactions of its own to a chain without empty blocks, because the run
+    /// waits for blocks. `has_first_block` says whether the chain makes its first block by itself.
+    #[must_use]
+    pub fn needs_block_requests(&self, has_first_block: bool) -> bool {
+        if self.run.ready().is_none() {
+            return !has_first_block;
+        }
+        let plan = self.run.plan();
+        // Without a lookup, an earlier block may already hold a pending transaction.
+        let has_untracked_tx =
+            !self.demand.pending_txs.is_empty() && plan.network.queries().is_some_and(|queries| !queries.can_find_tx());
+        let mut steps = plan.steps.iter().zip(self.steps.iter());
+        self.run.settling().is_some()
+            || has_untracked_tx
+            || self.faults.iter().any(|fault| fault.may_be_in_effect(self.run.now()))
+            || steps.any(|(step, track)| self.waits_for_blocks(step, track))
+    }
+
+    /// Returns whether a step is running, and may need blocks that it does not cause itself.
+    fn waits_for_blocks(&self, step: &Step, track: &StepTrack) -> bool {
+        if track.waiting().is_some() && track.began().is_none() && track.ended().is_none() {
+            return !matches!(step.when, Some(StartCondition::After(_)));
+        }
+        track.is_running()
+            && match &step.action {
+                Action::Wait(_) | Action::Run(_) | Action::Resource(_) | Action::Tx(_) | Action::Join { .. } => false,
+                Action::Expect(expect) if expect.window == Window::Never => false,
+                Action::Expect(expect) => match &expect.condition {
+                    Condition::Height(bounds) => bounds.at_most.is_none(),
+                    Condition::Tx { .. } => {
+                        self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized()
+                    }
+                    Condition::Response(..) | Condition::Version { .. } | Condition::Restarts(_) => false,
+                    _ => true,
+                },
+                _ => true,
+            }
+    }
+
+    /// Updates the demand after the other parts have processed `record`.
+    pub(super) fn update_demand(&mut self, record: &Record) {
+        let network = &self.run.plan().network;
+        if !network.blocks_need_txs() {
+            return;
+        }
+        let (height, pending) = (self.chain.quorum_height(), &mut self.demand.pending_txs);
+        if let Record::Tx { id, event } = record {
+            match event {
+                TxEvent::Accepted { .. } if !network.queries().is_some_and(|queries| queries.commits_on_send()) => {
+                    pending.insert(id.clone(), height);
+                }
+                TxEvent::Committed { .. } | TxEvent::Failed { .. } => _ = pending.remove(id),
+                _ => {}
+            }
+        }
+        pending.retain(|_, accepted_at| *accepted_at == height);
+        let is_demanded = !pending.is_empty() || self.needs_block_requests(false);
+        self.demand.since = is_demanded.then(|| self.demand.since.unwrap_or(self.run.now()));
+    }
+}

@@ -1,0 +1,273 @@
+//! Validates a group's `data`, and makes the plan describe the keys and the genesis in those directories.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use trialnet_chain::template::Variables;
+use trialnet_chain::{Chain, ReadyMadeHome};
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
+use trialnet_model::{Action, Condition, Expect, Keys, Network, Node, Plan, Role, Step, count};
+
+use super::initial_data::has_own_volumes;
+use crate::diag::Span;
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::component::{check_home_path, to_absolute_template};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+
+/// Adds the directories of all groups to the plan.
+pub(super) fn apply_directories(plan: &mut Plan, chain: &dyn Chain, keys: &raw::Network, out: &mut Reporter<'_>) {
+    let known_errors = out.error_count();
+    let own_config = plan.network.config.clone();
+    let mut genesis_span = None;
+    for (name, group) in keys.groups.iter().flat_map(|groups| &groups.0) {
+        let Some(data) = group.data.as_ref().filter(|data| has_own_volumes(plan, &data.key, out)) else {
+            continue;
+        };
+        let Some(from) = &data.0.from else { continue };
+        data.0.to.iter().for_each(|to| check_home_path(to, out));
+        let network = &mut plan.network;
+        network.initial_height = None;
+        for (path, nodes) in render_paths(network, name, from, out) {
+            let to = data.0.to.value().unwrap_or_default();
+            let Some(mut home) = read_directory(chain, &path, &to, &from.at, out) else {
+                break;
+            };
+            // Nodes cannot share an identity.
+            if nodes.len() > 1 || network.keys == Keys::InPlace {
+                (home.peer_id, home.consensus_key) = (None, None);
+            }
+            if let Some((time, timeouts)) = home.timing.take().filter(|_| keys.block_time.is_none()) {
+                network.block_time = time;
+                home.config.extend(timeouts);
+            }
+            home.config.retain(|key, _| !own_config.contains_key(key));
+            if let Some(genesis) = home.genesis.take().filter(|_| network.overrides.genesis_file.is_none()) {
+                add_genesis(network, genesis, &from.at, out);
+                genesis_span.get_or_insert(&from.at);
+            }
+            add_home(network, &nodes, (path, to), home);
+        }
+    }
+    if let Some(span) = genesis_span.filter(|_| out.error_count() == known_errors) {
+        reject_genesis_keys(&plan.network, chain, keys, out);
+        adopt_validators(&mut plan.network, keys, span, out);
+    }
+}
+
+/// Returns the directories of a group, each with the indices of the nodes that get it.
+fn render_paths(
+    network: &Network,
+    group: &str,
+    from: &At<String>,
+    out: &mut Reporter<'_>,
+) -> BTreeMap<PathBuf, Vec<usize>> {
+    let template = to_absolute_template(from, out);
+    let mut paths: BTreeMap<PathBuf, Vec<usize>> = BTreeMap::new();
+    for (index, node) in network.nodes.iter().enumerate().filter(|(_, node)| node.group == group) {
+        let variables = Variables::default().with("node", &json!({ "index": index, "name": node.name }));
+        let Some(path) = check_template(&from.at, variables.render(&template), out) else {
+            break;
+        };
+        paths.entry(path.into()).or_default().push(index);
+    }
+    paths
+}
+
+/// Checks that the directory at `path` can be copied to `to`, and reads it if it becomes a node's home.
+fn read_directory(
+    chain: &dyn Chain,
+    path: &Path,
+    to: &str,
+    span: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<ReadyMadeHome> {
+    if !path.is_dir() {
+        let message = format!("{} is not a directory", path.display());
+        let help = "each node needs its directory, and `node.index` counts all nodes from 0; unpack an archive first";
+        return out.reject(code::DATA, span, message, "not found", help);
+    }
+    if let Err(error) = DataDirectory::select_files(path) {
+        let help = "the directory must be readable, and its links must stay inside it; `cp -rL` copies their targets";
+        let message = format!("cannot copy the directory: {error}");
+        return out.reject(code::DATA, span, message, "this directory", help);
+    }
+    if !to.is_empty() {
+        return Some(ReadyMadeHome::default());
+    }
+    let help = "repair the file, or delete it to let trialnet generate it";
+    match chain.configuration().read_home(path) {
+        Ok(home)
+            if home.genesis.is_none()
+                && let Some(inner) = find_nested_home(chain, path) =>
+        {
+            let message = format!("the node's home is {}, one level below this directory", inner.display());
+            out.reject(
+                code::DATA,
+                span,
+                message,
+                "no genesis",
+                "add that directory's name to the path",
+            )
+        }
+        Ok(home) => Some(home),
+        Err(message) => out.reject(code::DATA, span, message, "this directory", help),
+    }
+}
+
+/// Returns a subdirectory of `path` that has a genesis, as the Cosmos SDK's `node0/simd`.
+fn find_nested_home(chain: &dyn Chain, path: &Path) -> Option<PathBuf> {
+    let mut entries = std::fs::read_dir(path).ok()?.flatten().map(|entry| entry.path());
+    entries.find(|entry| {
+        chain
+            .configuration()
+            .read_home(entry)
+            .is_ok_and(|home| home.genesis.is_some())
+    })
+}
+
+fn add_home(network: &mut Network, nodes: &[usize], (from, to): (PathBuf, String), home: ReadyMadeHome) {
+    let directory = DataDirectory {
+        from,
+        to,
+        peer_id: home.peer_id,
+        consensus_key: home.consensus_key,
+    };
+    for index in nodes {
+        let node = &mut network.nodes[*index];
+        network.data.directories.insert(node.name.clone(), directory.clone());
+        for (key, value) in &home.config {
+            node.config.entry(key.clone()).or_insert_with(|| value.clone());
+            network.config.entry(key.clone()).or_insert_with(|| value.clone());
+        }
+    }
+}
+
+fn add_genesis(network: &mut Network, genesis: ReadyMadeGenesis, span: &Span, out: &mut Reporter<'_>) {
+    let first = network.data.genesis.get_or_insert_with(|| genesis.clone());
+    if first.digest != genesis.digest {
+        let message = format!("{} differs from {}", genesis.path.display(), first.path.display());
+        out.report(
+            code::DATA,
+            span,
+            message,
+            "another genesis",
+            "give all nodes the same genesis",
+        );
+    }
+    network.overrides.chain_id.get_or_insert(genesis.chain_id);
+}
+
+/// Reports the keys that would change the ready-made genesis.
+fn reject_genesis_keys(network: &Network, chain: &dyn Chain, keys: &raw::Network, out: &mut Reporter<'_>) {
+    let genesis = network.data.genesis.as_ref();
+    let other_id = (keys.chain_id.as_ref()).filter(|id| genesis.is_some_and(|genesis| genesis.chain_id != id.value));
+    let config = keys
+        .config
+        .iter()
+        .flat_map(|config| &config.value.0)
+        .map(|(key, _)| key);
+    let in_genesis = config.filter(|key| chain.configuration().is_in_genesis(key));
+    let spans = [
+        keys.accounts.key_span(),
+        keys.genesis.key_span(),
+        other_id.map(|id| &id.key),
+    ];
+    for span in spans.into_iter().flatten().chain(in_genesis.map(|key| &key.at)) {
+        let message = "the nodes use the genesis in their `data` unchanged";
+        out.report(
+            code::NO_EFFECT,
+            span,
+            message,
+            "no effect",
+            "change that file, and remove this key",
+        );
+    }
+}
+
+/// Gives each validator the voting power that the ready-made genesis has for its key.
+fn adopt_validators(network: &mut Network, keys: &raw::Network, span: &Span, out: &mut Reporter<'_>) {
+    let mut unused = network
+        .data
+        .genesis
+        .as_ref()
+        .map(|genesis| genesis.powers.clone())
+        .unwrap_or_default();
+    // The application may choose the validators when the chain starts.
+    if unused.is_empty() {
+        return;
+    }
+    let total = unused.len();
+    let sets_power = |node: &Node| {
+        let mut groups = keys.groups.iter().flat_map(|groups| &groups.0);
+        groups.any(|(name, group)| name.value == node.group && group.power.is_some())
+    };
+    for node in &mut network.nodes {
+        let key = network
+            .data
+            .directories
+            .get(&node.name)
+            .and_then(|home| home.consensus_key.as_ref());
+        let (message, help) = match (node.role, key.and_then(|key| unused.remove(key))) {
+            (Role::Validator, Some(power)) if sets_power(node) && node.power != power => (
+                format!(
+                    "{} has the power {} here, but {power} in the genesis",
+                    node.name, node.power
+                ),
+                "remove `power`",
+            ),
+            (Role::Validator, Some(power)) => {
+                node.power = power;
+                continue;
+            }
+            (Role::Validator, None) => (
+                format!("the genesis in `data` has no validator with the key of {}", node.name),
+                "give each validator its own directory, as in \"./net/node{{ node.index }}\", and any other node \
+                 `role = \"full\"`",
+            ),
+            (_, Some(_)) => (
+                format!("{} has the key of a validator in the genesis", node.name),
+                "give its group `role = \"validator\"`",
+            ),
+            (_, None) => continue,
+        };
+        out.report(code::DATA, span, message, "these directories", help);
+        return;
+    }
+    if !unused.is_empty() {
+        let (listed, known) = (count(total, "validator"), total - unused.len());
+        let message = format!("the genesis in `data` has {listed}, but the scenario has {known}");
+        let help = format!("write `validators = {total}`; a validator that should not run needs `start = \"manual\"`");
+        out.report(code::DATA, span, message, "these directories", help);
+    }
+}
+
+/// Returns whether the chain's transactions need accounts, which a ready-made genesis does not fund.
+pub(super) fn lacks_funded_accounts(net: &CheckedNetwork) -> bool {
+    net.plan.network.data.genesis.is_some() && net.chain.is_some_and(|chain| chain.capabilities().accounts.is_some())
+}
+
+/// Reports the first step for which trialnet would need an account of its own in a ready-made genesis.
+pub(super) fn check_steps(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) {
+    let needs_account = |step: &&Step| match &step.action {
+        Action::Tx(_) | Action::Load(_) | Action::Membership(_) => true,
+        Action::Expect(Expect { condition, .. }) => matches!(condition, Condition::Evidence { .. }),
+        _ => net
+            .plan
+            .proposals()
+            .any(|(proposing, ..)| proposing.index == step.index),
+    };
+    let subject = match net.plan.steps.iter().find(needs_account) {
+        _ if !lacks_funded_accounts(net) => return,
+        Some(step) => format!("step {}", step.index + 1),
+        None if net.plan.network.overrides.accounts.is_empty() => return,
+        None => "`accounts` or a service".to_owned(),
+    };
+    let message = format!("{subject} needs one of trialnet's accounts, which the genesis in `data` does not fund");
+    let help = "send transactions with `run` and the keyring in a node's home, or let trialnet add its accounts and \
+                validators to that genesis with `genesis.from` instead of `data`";
+    out.report(code::DATA, span, message, "has its own genesis", help);
+}
