@@ -9,7 +9,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Ms, Node, Start};
 
-use crate::network::Network;
+use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval for polling a node that is not ready for a request, and for repeating the request.
 const RETRY_INTERVAL: Ms = Ms(250);
@@ -28,10 +28,15 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
     let is_new = |node: &&Node| node.start == Start::Auto && !planned.data.has_data_for(&node.name);
     let nodes: Vec<&Node> = planned.nodes.iter().filter(is_new).collect();
     // A request to one node may involve the others, as a key generation does.
-    join_all(nodes.iter().map(|node| wait_until_listening(&network.rpc[&node.name]))).await;
+    join_all(
+        nodes
+            .iter()
+            .map(|node| wait_until_listening(status_client(network, &node.name))),
+    )
+    .await;
     let mut height = 0;
     for (position, Node { name, .. }) in nodes.iter().enumerate() {
-        let rpc = &network.rpc[name];
+        let rpc = status_client(network, name);
         while rpc.status().await.is_ok_and(|status| status.height < height) {
             sleep(RETRY_INTERVAL.duration()).await;
         }
@@ -50,8 +55,13 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
     Ok(height)
 }
 
+/// Returns a client that leaves no idle connection open, which would delay the shutdown of a node such as Litecoin's.
+fn status_client(network: &Network, node: &str) -> Rpc {
+    network.rpc[node].with_fresh_connections(RPC_TIMEOUT)
+}
+
 /// Resolves when the node's RPC port accepts connections, even if the node has no height yet.
-async fn wait_until_listening(rpc: &Rpc) {
+async fn wait_until_listening(rpc: Rpc) {
     let is_unreachable = |cause: RpcFailure| cause == RpcFailure::Refused || cause.is_infrastructure();
     while rpc
         .status()
@@ -70,7 +80,7 @@ async fn send_until_accepted(
     variables: &Variables,
     last_failure: &mut Option<String>,
 ) -> Result<(), InfraError> {
-    let rpc = &network.rpc[node];
+    let rpc = status_client(network, node);
     let connection = rpc.with_fresh_connections(network.plan.timeouts.start).connection();
     let failure = format!("the `init` request `{request}` to {node} failed");
     loop {

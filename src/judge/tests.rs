@@ -23,6 +23,7 @@ mod fault_lifecycle;
 mod fault_scope;
 mod finality;
 mod harmless_faults;
+mod idle_chain;
 mod initial_height;
 mod invariants;
 mod late_restarts;

@@ -335,8 +335,15 @@ mod tests {
         // The directory has the files that the examples name.
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
-        for name in ["scripts", "snapshot"] {
-            std::fs::create_dir(dir.path().join(name)).unwrap();
+        for name in [
+            "scripts",
+            "snapshot",
+            "net/node0",
+            "net/node1",
+            "net/node2",
+            "net/node3",
+        ] {
+            std::fs::create_dir_all(dir.path().join(name)).unwrap();
         }
         write("app.toml", "pruning = 'nothing'");
         write("staging.toml", "storage = '2Gi'");

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::support;
@@ -490,4 +492,65 @@ fn a_session_expires_after_its_duration() {
     fs::write(&file, scenario("short")).unwrap();
     sandbox.run_ok(&["up", file.to_str().unwrap(), "--for", "2s"]);
     sandbox.wait_for_cleanup();
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_network_outlasts_its_sessions_at_a_fixed_address() {
+    let sandbox = Sandbox::new();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let write_scenario = |validators: u64| {
+        let text = format!(
+            "[network]\nchain = 'devnode'\nvalidators = {validators}\nblock_time = '100ms'\npublish.rpc = '{address}'\n"
+        );
+        fs::write(sandbox.path().join("dev.toml"), support::with_hang_guards(&text)).unwrap();
+    };
+    let paths = ["dev.toml", "devnet"].map(|name| sandbox.path().join(name).display().to_string());
+    let up = ["up", &paths[0], "--state", &paths[1]];
+    // Waits until the published port serves a block above `height`, and returns that block's height.
+    let wait_for_block_above = |height: u64| {
+        let read_height = |status: &Value| node(status, "validator-0")["height"].as_u64();
+        let status = sandbox.wait_for_status("dev", |status| read_height(status) > Some(height));
+        assert_eq!(node(&status, "validator-0")["rpc"], format!("http://{address}"));
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        std::io::Write::write_all(
+            &mut stream,
+            b"GET /status HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
+        )
+        .unwrap();
+        assert!(std::io::read_to_string(stream).unwrap().contains("latest_block_height"));
+        read_height(&status).unwrap()
+    };
+    let current_height = || node(&sandbox.status("dev"), "validator-0")["height"].as_u64().unwrap();
+
+    write_scenario(2);
+    let (code, text) = sandbox.trialnet(&up);
+    assert!(code == Some(96) && text.contains(&address.to_string()), "{text}");
+    drop(taken);
+
+    assert!(sandbox.run_ok(&up).contains("starting a new network"));
+    let mut height = wait_for_block_above(20);
+    assert!(sandbox.trialnet(&up).1.contains("another session uses it"));
+    for signal in [Signal::SIGKILL, Signal::SIGTERM] {
+        let pid = sandbox.status("dev")["pid"].as_i64().unwrap();
+        kill(Pid::from_raw(pid as i32), signal).unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        while !processes(sandbox.path()).is_empty() {
+            assert!(Instant::now() < deadline, "the session outlives {signal}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert!(sandbox.run_ok(&up).contains("continuing the network"));
+        assert!(current_height() >= height, "after {signal}");
+        height = wait_for_block_above(height);
+    }
+    assert_eq!(sandbox.trialnet(&["inject", "run.command = '/bin/false'"]).0, Some(100));
+    sandbox.run_ok(&[&up[..], &["--restart"]].concat());
+    assert!(current_height() >= height, "after a failed step");
+    assert!(sandbox.run_ok(&["down"]).contains("the data is kept"));
+
+    write_scenario(3);
+    let (code, text) = sandbox.trialnet(&up);
+    assert!(code == Some(94) && text.contains("the validator set is"), "{text}");
+    assert_eq!(sandbox.leftovers(), [format!("{}/homes", paths[1])]);
 }

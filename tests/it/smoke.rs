@@ -83,6 +83,31 @@ fn a_custom_chain_halts_while_it_is_paused() {
 }
 
 #[test]
+#[ignore = "needs Python"]
+fn a_custom_chain_is_set_up_between_its_running_nodes() {
+    assert_passes(include_str!("../../scenarios/own-chain/setup.toml"));
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn the_output_of_cometbft_testnet_runs_without_empty_blocks() {
+    let net = tempfile::tempdir().unwrap();
+    let mut generate = std::process::Command::new(require_binary("cometbft-0.38.17"));
+    let output = generate
+        .args(["testnet", "--v", "2", "--o"])
+        .arg(net.path())
+        .env("CMTHOME", net.path());
+    assert!(output.output().unwrap().status.success());
+    assert_passes(&format!(
+        "format = 2\n[network]\nchain = 'cometbft'\nvalidators = 2\nblock_time = '200ms'\n\
+         config.consensus.create_empty_blocks = false\ngroups.validator.data = '{}/node{{{{ node.index }}}}'\n\
+         [[steps]]\nexpect.height = {{ at_most = 1, for = '1s' }}\n\
+         [[steps]]\nid = 't'\ntx.value = 'a=b'\n[[steps]]\nexpect.tx = {{ of = 't', within = '60s' }}\n",
+        net.path().display()
+    ));
+}
+
+#[test]
 #[ignore = "needs chain binaries"]
 fn one_twin_does_not_fork_cometbft_and_leaves_evidence() {
     require_binary("cometbft-0.38.17");

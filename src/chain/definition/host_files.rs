@@ -21,7 +21,8 @@ pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     let (mut files, mut size) = (BTreeMap::new(), 0);
     let mut pending = vec![(path.to_owned(), 0)];
     while let Some((next, depth)) = pending.pop() {
-        let metadata = fs_err::metadata(&next)?;
+        let unreadable = |error| io::Error::other(format!("cannot read {}: {error}", next.display()));
+        let metadata = std::fs::metadata(&next).map_err(unreadable)?;
         if metadata.is_file() {
             size += metadata.len();
             let name = next.iter().skip(next.iter().count() - depth.max(1));

@@ -122,3 +122,38 @@ fn a_setting_of_the_base_is_not_varied() {
     assert!(!varies("config.mempool.recheck = true"));
     assert!(!varies("config.'mempool.recheck' = true"));
 }
+
+#[test]
+fn only_features_that_a_definition_can_run_are_available() {
+    let create = |validators: u64, keys: &str| {
+        let text = format!(
+            "[network]\nvalidators = {validators}\n[network.chain]\nconsensus = 'bft'\nqueries.height = '/height'\n\
+             components.node = {{ binary = 'sh', ports = {{ rpc = 80, p2p = 81 }} }}\n{keys}"
+        );
+        let runs = load_all_text("base", &text, &crate::validate::tests::options()).unwrap();
+        Generator::new(&runs[0], true).unwrap()
+    };
+    let plain = create(3, "");
+    for (keys, feature, is_available) in [
+        ("min_validators = 3", "size", false),
+        ("equal_votes = true", "power", false),
+        ("queries.tls = true", "clock_skew", false),
+        ("queries.init = '/create'", "late_join", false),
+        ("signing_state = []", "wipe", true),
+        ("signing_state = []", "restore", true),
+    ] {
+        assert_eq!(create(3, keys).features.has(feature), is_available, "{keys}");
+        assert_eq!(plain.features.has(feature), !is_available, "{feature}");
+    }
+    let generator = create(4, "min_validators = 3");
+    let count_nodes = |seed| {
+        generator
+            .base()
+            .check(&generator.generate(seed))
+            .unwrap()
+            .network
+            .nodes
+            .len()
+    };
+    assert_eq!((0..8).map(count_nodes).min(), Some(3));
+}

@@ -220,3 +220,23 @@ fn the_examples_in_other_languages_get_a_verdict() {
     let dir = tempfile::tempdir().unwrap();
     crate::session::run_examples(&trialnet(dir.path()), "kubernetes");
 }
+
+#[test]
+#[ignore = "needs a cluster"]
+fn a_state_directory_gets_the_data_of_the_pods_and_gives_it_back() {
+    let session = Session::up("state");
+    session.run_ok(&["down", &session.name]);
+    let up = ["up", "session.toml", "--backend", "kubernetes", "--state", "devnet"];
+    let height = || session.status()["nodes"][0]["height"].as_u64().unwrap();
+    session.run_ok(&up);
+    session.run_ok(&[
+        "inject",
+        &session.name,
+        "expect.height = { at_least = 15, within = '2m' }",
+    ]);
+    let before = height();
+    let (_, text) = session.trialnet(&["down", "--now", &session.name]);
+    assert!(text.contains("the data is kept"), "{text}");
+    session.run_ok(&up);
+    assert!(height() >= before);
+}

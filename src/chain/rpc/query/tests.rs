@@ -260,7 +260,8 @@ async fn errors_quote_the_response_and_name_the_party_at_fault() {
 async fn a_request_can_use_earlier_responses_and_transform_its_own() {
     let with_transform = |template: &str| {
         let mut height = get("/block/{{ tip.final }}", "/sum");
-        height.request.with = [("tip".into(), get("/tip", "").request)].into();
+        let earlier = [("tip", "/tip"), ("again", "/block/{{ tip.final }}")];
+        height.request.with = earlier.map(|(name, path)| (name.into(), get(path, "").request)).into();
         height.request.transform = Some(template.into());
         with_height(height)
     };

@@ -50,6 +50,9 @@ pub(super) fn for_finding(check: &str, finding: &Finding) -> Option<&'static str
             "`consensus` and `quorum` must describe the chain, and `queries.height` must count only committed blocks"
         }
         Code::LivenessFinality | Code::EvidenceNoProgress => "`queries.finalized` or `depth`, and `block_time`",
+        Code::LivenessShutdown if finding.observed.contains("kept running") => {
+            "`binary` and `args` must run a program that exits on SIGTERM; in a shell script, start it with `exec`"
+        }
         Code::LivenessShutdown => "if that exit code is normal after SIGTERM, add it to `clean_exit_codes`",
         Code::LivenessFatalError => "if that line is harmless, make `fatal_log_patterns` more specific",
         Code::LivenessParticipation => "`queries.signers` and `validator_id`",

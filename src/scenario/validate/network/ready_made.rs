@@ -271,3 +271,6 @@ pub(super) fn check_steps(net: &CheckedNetwork, span: &Span, out: &mut Reporter<
                 validators to that genesis with `genesis.from` instead of `data`";
     out.report(code::DATA, span, message, "has its own genesis", help);
 }
+
+#[cfg(test)]
+mod tests;
