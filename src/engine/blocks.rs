@@ -14,7 +14,7 @@ use trialnet_judge::Judge;
 use trialnet_model::Ms;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::RpcFailure;
+use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Load, NodeName, Plan, Start};
 
 use crate::network::Network;
@@ -137,6 +137,7 @@ async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watc
     let mut miners = choose_miners(&network.plan);
     // The number of transactions that the nodes have rejected, for as long as they have accepted none.
     let mut rejections = Some(0);
+    let mut warn_at = Some(Instant::now() + NOT_SENT_TIMEOUT.duration());
     for number in 0.. {
         tick.tick().await;
         if needs_txs {
@@ -159,6 +160,12 @@ async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watc
                 first.send_modify(|first| first.clone_from(&sent));
             }
             let has_started = first.borrow().is_ok();
+            if let (false, Err(error)) = (has_started, &sent)
+                && warn_at.take_if(|at| *at < Instant::now()).is_some()
+            {
+                let text = format!("no node has accepted trialnet's request for a block yet: {error}");
+                network.engine.record(Record::Warning(text));
+            }
             rejections = match &sent {
                 Ok(()) => None,
                 Err(RpcError::Refused { .. }) if has_started => rejections.map(|count| count + 1),

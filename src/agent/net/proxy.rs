@@ -51,8 +51,11 @@ const CHUNK_OVERHEAD: usize = 64;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A proxy's connect timeout until it first reaches the dialed node, whose address may still be unassigned.
 const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between a proxy's connection attempts until it first reaches the dialed node.
-const FIRST_DIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between a proxy's attempts to connect one client to the dialed node.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a proxy waits for the dialed node to listen. It has already accepted the client, so it can only reset the
+/// connection. A client that would retry after a refusal, such as the follower of a new leader, may give up on a reset.
+const LISTEN_GRACE: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// The read buffer for all connections of a thread. It holds data only between a read and the following write.
@@ -366,7 +369,7 @@ struct Route {
     target: (String, u16),
     source: Option<IpAddr>,
     throughput_probe: Option<ThroughputProbe>,
-    /// Whether the dialed node is known to be reachable. While this is `false`, the proxy retries failed connections.
+    /// Whether the dialed node is known to be reachable. While this is `false`, the proxy retries without a time limit.
     reached: AtomicBool,
 }
 
@@ -413,7 +416,7 @@ async fn proxy_connection(
     // Nagle's algorithm would add delays that a direct link does not have.
     drop(client.set_nodelay(true));
     let mut early = Vec::new();
-    let mut next = None;
+    let (mut next, mut first_failure) = (None, None);
     let mut target = loop {
         if wait_for_link(&client, &mut shape, &mut early, next).await.is_none() {
             return;
@@ -422,12 +425,13 @@ async fn proxy_connection(
             route.reached.store(true, Ordering::Relaxed);
             break target;
         }
-        if route.reached.load(Ordering::Relaxed) {
+        let failed_for = first_failure.get_or_insert_with(Instant::now).elapsed();
+        if route.reached.load(Ordering::Relaxed) && failed_for >= LISTEN_GRACE {
             // Reset the connection, as if the port had refused it.
             drop(client.set_zero_linger());
             return;
         }
-        next = Some(Instant::now() + FIRST_DIAL_INTERVAL);
+        next = Some(Instant::now() + REDIAL_INTERVAL);
     };
     let broken = {
         let (from_client, to_client) = client.split();

@@ -12,7 +12,7 @@ use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::record::Event;
+use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, Network, Plan};
 use trialnet_report::describe::{count, wrap_indented};
@@ -52,7 +52,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
     backend: Backend,
 
-    /// Number of validators [default: 4, or 1 if the definition has no peer port, or its `min_validators`].
+    /// Number of validators [default: 4 or a larger `min_validators`; 1 if the definition has no peer port].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_NODES)))]
     nodes: Option<u8>,
 
@@ -122,8 +122,15 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         let cancel = options.cancel.clone();
         let mut watcher = QueryWatcher::new(&plan, args.within(&plan.network));
         let watch = |_: &Path, event: &Event| {
-            if name == QUERIES && matches!(event, Event::Record(record) if watcher.should_stop_after(record)) {
+            let Event::Record(timed) = event else { return };
+            if let Record::Warning(text) = &timed.record {
+                print_columns("", &paint::warn("warning"), text, ui);
+            }
+            if name == QUERIES && watcher.should_stop_after(timed) {
                 cancel.stop("a query does not work");
+            }
+            if let Some(error) = watcher.take_hint(timed.at) {
+                print_columns("height", &paint::dim("waiting"), &error, ui);
             }
         };
         let ran = Box::pin(run::run(loaded, options, watch)).await;
@@ -135,7 +142,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         for (query, outcome) in watcher.rows().into_iter().filter(|_| name == QUERIES) {
             print_row(query, &outcome, ui);
             if matches!(outcome, Outcome::Fails(_)) {
-                print_advice(&advice::for_query(query), ui);
+                print_advice(&advice::for_query(query, &plan.network), ui);
                 exit_code = exit::SCENARIO_FAILED;
             }
         }
@@ -147,14 +154,16 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
                 .report
                 .findings
                 .first()
-                .and_then(|first| advice::for_finding(name, first))
+                .and_then(|first| advice::for_finding(name, first, &plan.network))
             {
-                print_advice(advice, ui);
+                print_advice(&advice, ui);
             }
             exit_code = exit::worst([exit_code, exit::for_report(&ran.report)]);
         }
         if name == QUERIES && exit_code != exit::PASSED {
-            ui.out("\nThe transaction and the faults are checked once the rows above work.");
+            let logs = relative_path(&ran.run_dir.join("logs"));
+            ui.out(&format!("\nthe nodes' output is in {}", logs.display()));
+            ui.out("the transaction and the faults are checked once the rows above work");
             break;
         }
     }

@@ -139,6 +139,11 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
             (FindingCode::LivenessUnreachable, RPC_FAILURE_TIMEOUT)
         }
     };
+    // An election may take as long as the chain may go without a block.
+    let timeout = match view.exemptions().may_lack_leader(node_id) && view.exemptions().may_cause_election() {
+        true => timeout.max(view.quorum.stall_limit(&view.run)),
+        false => timeout,
+    };
     // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
     let began = match streak.cause {
         RpcFailure::Opening => streak.unanswered_since,

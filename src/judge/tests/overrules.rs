@@ -205,6 +205,34 @@ fn only_a_raft_member_that_another_fault_separates_from_the_quorum_may_wait_for_
 }
 
 #[test]
+fn a_raft_member_may_return_errors_while_it_has_no_leader() {
+    let is_reported = |consensus, isolated: Option<usize>, duration| {
+        let mut plan = plan(5);
+        plan.network.consensus = consensus;
+        plan.invariants.max_stall = Ms::secs(10);
+        let isolate = plan.with_fault("isolate", sample::ISOLATE, &[isolated.unwrap_or(0)], HELD);
+        let mut sim = Sim::up(&plan);
+        if let Some(node) = isolated {
+            sim.inject(isolate);
+            sim.mode[node] = Mode::Stalled;
+        }
+        sim.mode[0] = Mode::Unreachable(RpcFailure::InvalidResponse);
+        sim.run(duration);
+        sim.findings
+            .iter()
+            .any(|finding| finding.code == "liveness/unreachable")
+    };
+    assert!(!is_reported(ConsensusModel::Raft, Some(0), 30_000), "it is cut off");
+    assert!(!is_reported(ConsensusModel::Raft, Some(1), 8_000), "an election");
+    assert!(
+        is_reported(ConsensusModel::Raft, Some(1), 14_000),
+        "longer than an election"
+    );
+    assert!(is_reported(ConsensusModel::Raft, None, 8_000), "no fault");
+    assert!(is_reported(ConsensusModel::Bft, Some(0), 8_000));
+}
+
+#[test]
 fn allowed_progress_waives_nothing_while_a_quorum_remains() {
     let mut plan = plan(4);
     let kill = plan.with_fault("one", sample::KILL, &[0], HELD);

@@ -34,6 +34,9 @@ impl View {
         if self.run.ready().is_none() {
             return !has_first_block;
         }
+        if self.run.auditing().is_some() {
+            return false;
+        }
         let plan = self.run.plan();
         // Without a lookup, an earlier block may already hold a pending transaction.
         let has_untracked_tx =

@@ -2,6 +2,8 @@
 //!
 //! Every answer names its cause, which the [`Ledger`](crate::ledger::Ledger) adds up for the report.
 
+use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::RpcFailure;
 use trialnet_model::{Action, Capability, Invariant, Ms, Step};
 
 use crate::view::faults::track::FaultTrack;
@@ -93,9 +95,31 @@ impl Exemptions<'_> {
             tracked.impact().explains_rpc_failure && tracked.explains(node_id, self.run.now())
         })
         .or_else(|| self.of_eviction(node_id))
+        .or_else(|| {
+            self.of_missing_quorum(node_id)
+                .filter(|_| self.may_lack_leader(node_id))
+        })
         .or(is_starting.then_some(Exemption::LateStart))
         .or(node.process().crashed().then_some(Exemption::Crash))
         .or(node.has_infra_error().then_some(Exemption::InfraError))
+    }
+
+    /// Returns whether the requests to `node` fail in a way that a Raft member without a leader may show: it accepts
+    /// the connection, but returns an error or lets the request wait.
+    pub(crate) fn may_lack_leader(&self, node: NodeId) -> bool {
+        let is_refusal = |cause| {
+            matches!(
+                cause,
+                RpcFailure::InvalidResponse | RpcFailure::Broken | RpcFailure::Timeout
+            )
+        };
+        self.run.plan().network.consensus == ConsensusModel::Raft
+            && (self.nodes[node].polls().rpc_failure()).is_some_and(|streak| is_refusal(streak.cause))
+    }
+
+    /// Returns whether a fault that may be in effect can make the members of a Raft network elect another leader.
+    pub(crate) fn may_cause_election(&self) -> bool {
+        self.in_effect().any(|tracked| !tracked.impact().only_degrades())
     }
 
     /// Returns the exemption from a lag of any size on `node_id`. A delay causes only [a bounded

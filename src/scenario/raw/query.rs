@@ -67,7 +67,7 @@ tables! {
         /// which the later ones can use too.
         with: Named<RequestKeys>,
         /// Template of a text or JSON document that replaces the response before any pointer applies. It reads the
-        /// original as `response`.
+        /// original as `response`, and has the variables of the request, such as `height`.
         transform: String,
         ..request: RequestKeys,
     }

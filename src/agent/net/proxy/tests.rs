@@ -413,3 +413,14 @@ fn queued_bytes_are_counted() {
             .all(|chunk| chunk.due == now + Duration::from_secs(1))
     );
 }
+
+#[tokio::test]
+async fn a_client_reaches_a_target_that_begins_to_listen_just_after_it_has_connected() {
+    let (reserved, address) = reserve_port();
+    let (_links, listen) = link_to(address);
+    let _client = TcpStream::connect(listen).await.unwrap();
+    tokio::time::sleep(REDIAL_INTERVAL).await;
+    let target = super::listen(address).unwrap();
+    with_timeout("accept", target.accept()).await.unwrap();
+    drop(reserved);
+}

@@ -1,36 +1,66 @@
 //! Names the keys of a chain definition that may fix a failed check.
 
+use trialnet_model::Network;
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::verdict::Finding;
 
 use super::{QUERIES, TX};
 
-/// The advice for a chain that has started, but makes no blocks.
-pub(super) const NO_BLOCKS: &str = "if the chain makes blocks only for transactions, set `empty_blocks = false` and \
-    `queries.send_tx`; if it mines on request, `queries.mine`; if it needs a setup first, `queries.init`; if it is \
-    slow, `block_time`";
-
 const PEER_ADDRESSES: &str = "in `args` and `files`, give a node only `peer.dial.PORT` or `advertised.PORT` of its \
-    peers, turn peer discovery off, and set `peer = true` on each of those `ports`";
+    peers, turn peer discovery off, and set `peer = true` on each of those `ports`; a node that announces the address that it \
+    listens on must listen on 0.0.0.0, with `wildcard_bind = true`";
 const START: &str = "check `args` and `files` with `trialnet render`; a node must listen on `node.ip` unless it has \
     `wildcard_bind = true`, and a network that needs more nodes must state `min_validators`";
 
 /// Returns the advice for the row of a query, by the row's name.
-pub(super) fn for_query(row: &str) -> String {
+pub(super) fn for_query(row: &str, network: &Network) -> String {
     match row {
-        "status" => "`queries.height` and `queries.finalized`, or `ports.rpc`; a chain that has no height before a \
-                     setup needs `queries.init`"
-            .to_owned(),
-        "height" => {
-            format!("the pointer of `queries.height`, and the peer addresses in `args` or `files`; {NO_BLOCKS}")
-        }
+        "height" => format!(
+            "`queries.height` and `ports.rpc`, or the `args` and `files` with which the nodes find each other; {}",
+            for_missing_blocks(network)
+        ),
         "state" => "`state` in `queries.block`".to_owned(),
         query => format!("`queries.{query}`"),
     }
 }
 
+/// Returns the advice for a chain that makes no blocks. It omits the keys that the definition has already.
+fn for_missing_blocks(network: &Network) -> String {
+    let queries = network.queries().cloned().unwrap_or_default();
+    let trigger = match (network.blocks_need_txs(), queries.mine.is_some()) {
+        (true, _) => "`queries.send_tx` must cause a block",
+        (false, true) => "`queries.mine` must cause a block",
+        (false, false) => {
+            "a chain that makes blocks only for transactions needs `empty_blocks = false` and `queries.send_tx`, and one \
+             that mines on request `queries.mine`"
+        }
+    };
+    let setup = if queries.init.is_empty() {
+        "; a setup of the running nodes belongs in `queries.init`"
+    } else {
+        ""
+    };
+    format!("{trigger}{setup}; a slow chain needs a longer `block_time`")
+}
+
 /// Returns the advice for the most severe `finding` of a check; `None` if no key of the definition can cause it.
-pub(super) fn for_finding(check: &str, finding: &Finding) -> Option<&'static str> {
+pub(super) fn for_finding(check: &str, finding: &Finding, network: &Network) -> Option<String> {
+    use FindingCode as Code;
+    match finding.code {
+        Code::LivenessStall | Code::ExpectProgress | Code::LivenessLag if [QUERIES, TX].contains(&check) => {
+            Some(for_missing_blocks(network))
+        }
+        Code::LivenessUnreachable | Code::LivenessHang if network.consensus == ConsensusModel::Unknown => Some(
+            "`queries.height` must work on every running node; with `consensus = \"raft\"`, it may fail while a node has \
+             no leader"
+                .to_owned(),
+        ),
+        _ => for_code(finding).map(str::to_owned),
+    }
+}
+
+fn for_code(finding: &Finding) -> Option<&'static str> {
     use FindingCode as Code;
     Some(match finding.code {
         Code::SafetyHeightRegression | Code::SafetyTxLost => {
@@ -61,11 +91,10 @@ pub(super) fn for_finding(check: &str, finding: &Finding) -> Option<&'static str
              commands for the first start belong in `jobs`"
         }
         Code::LivenessUnreachable | Code::LivenessInvalidResponse | Code::LivenessHang | Code::EvidenceUnreachable => {
-            "`queries.height` must work on every running node; set `consensus` if it needs a quorum"
+            "`queries.height` must work on every running node; a longer `block_time` gives an election more time"
         }
         Code::ExpectTx => "`queries.tx` and its `not_found`, or `commits = true` in `queries.send_tx`",
         Code::ExpectTxRefused | Code::Infra(InfraCode::InvalidTx) => "`queries.send_tx`, and its `pointer` and `code`",
-        Code::LivenessStall | Code::ExpectProgress | Code::LivenessLag if [QUERIES, TX].contains(&check) => NO_BLOCKS,
         Code::LivenessStall | Code::ExpectProgress => {
             "`consensus` and `quorum` say how many validators the chain needs, and `block_time` scales the time limits"
         }

@@ -8,8 +8,8 @@ use trialnet_model::{Ms, Plan, RpcData, count};
 
 use super::Outcome;
 
-/// How long a node may give only invalid responses to the status queries. A node that is starting may give some.
-const INVALID_LIMIT: Ms = Ms::secs(8);
+/// How long the nodes may have no height before the check shows why. A node that is starting may take much longer.
+const HINT_DELAY: Ms = Ms::secs(8);
 
 const NO_VALUE: &str = "no node returned a value: the response was `null`, or the request failed";
 
@@ -19,8 +19,10 @@ pub(super) struct QueryWatcher<'a> {
     /// How long after the last process start, and any `genesis_delay`, the height must have grown.
     limit: Ms,
     last_start: Option<Ms>,
-    /// When the first invalid response to the status queries arrived.
-    invalid_since: Option<Ms>,
+    /// Whether a node has given an invalid response to the status queries.
+    has_invalid_status: bool,
+    /// Whether [`Self::take_hint`] has returned its text.
+    has_hinted: bool,
     /// The last failure of the status queries. An invalid response takes precedence over a connection error.
     status_error: Option<String>,
     /// The lowest height that a node has reported.
@@ -47,7 +49,8 @@ impl<'a> QueryWatcher<'a> {
             plan,
             limit,
             last_start: None,
-            invalid_since: None,
+            has_invalid_status: false,
+            has_hinted: false,
             status_error: None,
             lowest: u64::MAX,
             highest: None,
@@ -68,14 +71,21 @@ impl<'a> QueryWatcher<'a> {
         // The height may fail for as long as `init` runs.
         let has_init = definition.is_some_and(|chain| !chain.queries.init.is_empty());
         let setup = if has_init { self.plan.timeouts.start } else { Ms(0) };
-        let is_invalid = self.highest.is_none() && exceeds(self.invalid_since, setup + INVALID_LIMIT.min(self.limit));
         let delay = setup + definition.map_or(Ms(0), |chain| chain.genesis_delay);
         let is_stuck = !self.has_grown() && exceeds(self.last_start, self.limit + delay);
         let has_ended = *record == Record::Phase(Phase::Settling);
-        self.is_conclusive |= is_invalid || is_stuck || has_ended;
+        self.is_conclusive |= is_stuck || has_ended;
         // A query without any result may still get one, once the blocks are final and the audit reads them.
         let fails = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Fails(text) if text != NO_VALUE);
-        is_invalid || is_stuck || (has_ended && self.rows().iter().any(fails))
+        is_stuck || (has_ended && self.rows().iter().any(fails))
+    }
+
+    /// Returns, once, why no node has reported a height by the time `now`, so that the user need not wait for the end.
+    pub(super) fn take_hint(&mut self, now: Ms) -> Option<String> {
+        let is_due = self.highest.is_none() && self.last_start.is_some_and(|start| now.since(start) > HINT_DELAY);
+        let error = self.status_error.clone().filter(|_| is_due && !self.has_hinted)?;
+        self.has_hinted = true;
+        Some(error)
     }
 
     fn has_grown(&self) -> bool {
@@ -103,10 +113,8 @@ impl<'a> QueryWatcher<'a> {
                 node, cause, detail, ..
             } => {
                 let is_invalid = *cause == RpcFailure::InvalidResponse;
-                // A node may return errors such as "Loading wallet" for as long as it starts.
-                let is_malformed = is_invalid && !detail.starts_with("the node returned an error");
-                self.invalid_since = self.invalid_since.or(is_malformed.then_some(at));
-                if is_invalid || self.invalid_since.is_none() {
+                self.has_invalid_status |= is_invalid;
+                if is_invalid || !self.has_invalid_status {
                     self.status_error = Some(format!("{node}: {detail}"));
                 }
             }
@@ -136,7 +144,7 @@ impl<'a> QueryWatcher<'a> {
         }
         let Some(sample) = &self.highest else {
             let error = self.status_error.as_deref().unwrap_or("no node responded");
-            return vec![("status", Outcome::Fails(error.to_owned()))];
+            return vec![("height", Outcome::Fails(error.to_owned()))];
         };
         if !self.has_grown() {
             let (height, limit) = (sample.height, self.limit);

@@ -270,6 +270,11 @@ fn validate_lookup(
             .collect::<Vec<_>>()
     };
     let rendered = render(&one);
+    // A lookup may pick its value from a response that has all of them.
+    let is_submission = ["tx", "validator"].contains(&name);
+    if !is_submission && keys.transform.as_ref().is_some_and(|template| template.contains(name)) {
+        return Some(query);
+    }
     // A template that reads the output of a job or another response may render as a placeholder.
     if rendered == render(&other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
         let name = if name == "tx" { "tx.text" } else { name };

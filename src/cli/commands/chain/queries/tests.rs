@@ -41,16 +41,16 @@ fn watch(records: Vec<(u64, Record)>, name: &str) -> (bool, Option<Outcome>) {
 }
 
 #[test]
-fn an_invalid_status_stops_the_run_early_with_the_response() {
+fn an_invalid_status_fails_with_the_response_only_at_the_time_limit() {
     let invalid = || Record::RpcFailure {
         node: "node-0".into(),
         sent: Ms(0),
         cause: RpcFailure::InvalidResponse,
         detail: "no value at `/hieght` in {}".into(),
     };
-    assert_eq!(watch(vec![(1, invalid()), (5, invalid())], "status"), (false, None));
-    assert!(!watch(vec![(1, invalid()), (2, sample(1)), (20, sample(1))], "status").0);
-    let (stops, row) = watch(vec![(1, invalid()), (10, invalid())], "status");
+    assert_eq!(watch(vec![(1, invalid()), (25, invalid())], "height"), (false, None));
+    assert!(!watch(vec![(1, invalid()), (2, sample(1)), (20, sample(1))], "height").0);
+    let (stops, row) = watch(vec![(1, invalid()), (31, invalid())], "height");
     assert!(stops && matches!(row, Some(Outcome::Fails(text)) if text.contains("`/hieght` in {}")));
 }
 
