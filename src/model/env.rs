@@ -31,7 +31,7 @@ pub const NODE_IMAGE: &str = "TRIALNET_NODE_IMAGE";
 pub const CLUSTER_FILE: &str = "TRIALNET_CLUSTER_FILE";
 /// kind's variable for the container engine that runs its cluster nodes; detected if unset.
 pub const KIND_PROVIDER: &str = "KIND_EXPERIMENTAL_PROVIDER";
-/// The base of the state directory if [`STATE_DIR`] is unset.
+/// The base of the run registry if [`STATE_DIR`] is unset.
 pub const XDG_RUNTIME_DIR: &str = "XDG_RUNTIME_DIR";
 /// The base of the directory that holds downloaded binaries.
 pub const XDG_CACHE_HOME: &str = "XDG_CACHE_HOME";

@@ -3,8 +3,8 @@
 //!
 //! Trialnet generates the node files that a group's `data` lacks.
 //!
-//! By default, each node has a fixed list of peers. CometBFT retries a lost peer
-//! only every 5 to 8 seconds, so both nodes of a pair list each other, and a restarted node reconnects at once.
+//! By default, each node has a fixed list of peers. CometBFT retries a lost peer only every 5 to 8 seconds, so both
+//! nodes of a pair list each other, and a restarted node reconnects at once.
 //!
 //! All P2P traffic uses the addresses that the backend reserved for the plan's links. Peer exchange is off unless
 //! the scenario turns it on.

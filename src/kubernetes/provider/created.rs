@@ -1,7 +1,7 @@
 //! Creates and deletes the kind clusters of runs with `--create`.
 //!
 //! Such a cluster is named `trialnet-run-<time>-<random>`. kind clusters have no labels, so the name records the owner
-//! and the creation time. Its kubeconfig is a file in the state directory, never the user's own. See [`is_abandoned`]
+//! and the creation time. Its kubeconfig is a file in the run registry, never the user's own. See [`is_abandoned`]
 //! for the cleanup of a cluster whose trialnet process has died.
 
 use std::path::PathBuf;
@@ -191,6 +191,6 @@ pub(super) fn created_at(name: &str) -> Option<SystemTime> {
 }
 
 fn kubeconfig_of(name: &str) -> Result<PathBuf, InfraError> {
-    let state = crate::state_dir().context(InfraCode::ClusterCreate, "cannot create the state directory")?;
+    let state = crate::state_dir().context(InfraCode::ClusterCreate, "cannot create the run registry")?;
     Ok(state.join(format!("{name}.kubeconfig")))
 }

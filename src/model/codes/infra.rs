@@ -107,7 +107,7 @@ infra_codes! {
          externally. Results from the fault's window prove nothing.";
     Address = "infra/address", "no free addresses",
         "The addresses or ports that the nodes need are in use. `trialnet ps` lists active runs, and `trialnet gc` \
-         removes leftover ones.";
+         removes leftover ones. If another program has a port of `publish`, stop it or publish another port.";
     Io = "infra/io", "a file or directory could not be read or written",
         "The finding has the path and the operating system's error.";
     Command = "infra/command", "a command could not be run",
@@ -381,7 +381,7 @@ infra_codes! {
         "The request is malformed, or names a node, component or fault that the run does not have. It has changed \
          nothing. `trialnet status` lists the nodes and the active faults.";
     Control = "infra/control", "the control API of a run cannot be reached",
-        "Each run listens on a Unix socket in the state directory (TRIALNET_STATE_DIR), whose path must be shorter \
+        "Each run listens on a Unix socket in the run registry (TRIALNET_STATE_DIR), whose path must be shorter \
          than about 80 bytes. If the run's process was killed, its network is removed without a verdict. A detached \
          run writes its own errors to trialnet.log in the run directory.";
 }

@@ -80,7 +80,8 @@ codes! {
         "`data.from` names the archive that an earlier run has written to its `data.save`, or a run directory of \
          `--keep always`. The network continues that chain, so it must have the same chain and validators, and it \
          inherits the chain ID, the genesis and the accounts. A saved state and a group's data directory are only \
-         data: no entry or link in them may lead outside a node's home.";
+         data: no entry or link in them may lead outside a node's home. `trialnet up --state DIR` continues the \
+         network in DIR in the same way; delete DIR to start a new one.";
     EXTENDS = "scenario/extends", "a scenario or a service cannot extend its base",
         "A scenario's `extends` is the path of another scenario file. A service's `extends` is the name of a built-in \
          service, or the path of a file with the keys of a service. Tables are merged key by key, and any other value \

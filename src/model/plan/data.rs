@@ -21,7 +21,8 @@ pub struct Data {
     pub hashes: SavedHashes,
     /// The archive to which the state is saved if the run passes.
     pub save: Option<PathBuf>,
-    /// The directory in which the data outlasts the run, from `trialnet up --state`. It is also `from` if it has a state.
+    /// The directory in which the data outlasts the run, from `trialnet up --state`. It is also `from` if it has a
+    /// state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_dir: Option<PathBuf>,
     /// The directories that are copied into the homes of nodes, by node name.

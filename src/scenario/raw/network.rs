@@ -72,8 +72,8 @@ tables! {
         save: String,
     }
 
-    /// A directory that another tool has made. On CometBFT and the Cosmos SDK, a node uses the keys, the genesis and the
-    /// configuration in it, with trialnet's addresses.
+    /// A directory that another tool has made. On CometBFT and the Cosmos SDK, a node uses the keys, the genesis and
+    /// the configuration in it, with trialnet's addresses.
     GroupDataTable "a group's `data`" {
         /// Path of the directory. A template that can use `node.index` and `node.name`.
         from: String = required,

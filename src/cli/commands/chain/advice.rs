@@ -8,8 +8,8 @@ use trialnet_model::verdict::Finding;
 use super::{QUERIES, TX};
 
 const PEER_ADDRESSES: &str = "in `args` and `files`, give a node only `peer.dial.PORT` or `advertised.PORT` of its \
-    peers, turn peer discovery off, and set `peer = true` on each of those `ports`; a node that announces the address that it \
-    listens on must listen on 0.0.0.0, with `wildcard_bind = true`";
+    peers, turn peer discovery off, and set `peer = true` on each of those `ports`; a node that announces the address \
+    that it listens on must listen on 0.0.0.0, with `wildcard_bind = true`";
 const START: &str = "check `args` and `files` with `trialnet render`; a node must listen on `node.ip` unless it has \
     `wildcard_bind = true`, and a network that needs more nodes must state `min_validators`";
 
@@ -32,8 +32,8 @@ fn for_missing_blocks(network: &Network) -> String {
         (true, _) => "`queries.send_tx` must cause a block",
         (false, true) => "`queries.mine` must cause a block",
         (false, false) => {
-            "a chain that makes blocks only for transactions needs `empty_blocks = false` and `queries.send_tx`, and one \
-             that mines on request `queries.mine`"
+            "a chain that makes blocks only for transactions needs `empty_blocks = false` and `queries.send_tx`, and \
+             one that mines on request `queries.mine`"
         }
     };
     let setup = if queries.init.is_empty() {
@@ -52,8 +52,8 @@ pub(super) fn for_finding(check: &str, finding: &Finding, network: &Network) -> 
             Some(for_missing_blocks(network))
         }
         Code::LivenessUnreachable | Code::LivenessHang if network.consensus == ConsensusModel::Unknown => Some(
-            "`queries.height` must work on every running node; with `consensus = \"raft\"`, it may fail while a node has \
-             no leader"
+            "`queries.height` must work on every running node; with `consensus = \"raft\"`, it may fail while a node \
+             has no leader"
                 .to_owned(),
         ),
         _ => for_code(finding).map(str::to_owned),
