@@ -13,8 +13,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use trialnet_model::Plan;
-use trialnet_model::definition::spec::JobOutput;
+use trialnet_model::definition::FileSource;
+use trialnet_model::definition::spec::{Content, JobOutput, NodeSpec};
 use trialnet_model::files::archive::{self, Selection, reject};
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::data::SavedHashes;
@@ -44,6 +46,23 @@ pub struct Manifest {
     pub time: u64,
     /// The outputs of the setup jobs, which do not run again.
     pub outputs: BTreeMap<String, JobOutput>,
+    /// The result of [`hash_copied_genesis`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub genesis_digest: Option<String>,
+}
+
+/// Returns the SHA-256 checksum, in hex, of the genesis in `specs` if a custom chain copies it from a job or from the
+/// host. Such a file can change although the scenario does not.
+#[must_use]
+pub fn hash_copied_genesis(plan: &Plan, specs: &[NodeSpec]) -> Option<String> {
+    let definition = plan.network.definition.as_ref()?;
+    let is_copied = |path: &&String| !matches!(definition.files.get(*path), Some(FileSource::Template(_)));
+    let path = definition.genesis.as_ref().filter(is_copied)?;
+    let mut files = specs.first()?.components.iter().flat_map(|component| &component.files);
+    match &files.find(|file| file.path == *path)?.content {
+        Content::Bytes(bytes) => Some(hex::encode(Sha256::digest(bytes))),
+        Content::Path { .. } => None,
+    }
 }
 
 impl Manifest {

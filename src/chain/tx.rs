@@ -79,10 +79,7 @@ impl Transactions for Kvstore {
     }
 
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        let txs: Vec<_> = numbers
-            .iter()
-            .map(|n| load_tx(plan.seed, &load.id, *n, load.size))
-            .collect();
+        let txs: Vec<_> = numbers.iter().map(|n| load_tx(plan, &load.id, *n, load.size)).collect();
         Box::pin(async move { rpc.send_txs(&txs).await })
     }
 }
@@ -168,9 +165,11 @@ pub(crate) fn transaction_error(id: &str, reason: &str) -> ChainError {
 }
 
 /// Returns the `n`th transaction of the `load` step with the ID `load`, for a key-value application. It is a
-/// `key=value` text that is unique in the run, padded to at least `size` bytes.
+/// `key=value` text that is unique in the chain's history, padded to at least `size` bytes.
 #[must_use]
-pub fn load_tx(seed: u64, load: &str, n: u64, size: usize) -> Vec<u8> {
+pub fn load_tx(plan: &Plan, load: &str, n: u64, size: usize) -> Vec<u8> {
+    // A run that continues a chain may have the seed of an earlier one.
+    let seed = plan.seed ^ plan.network.data.earlier_runs.reverse_bits();
     // The load's ID may contain characters that the application interprets, so it is hashed.
     let tag = hex::encode(&Sha256::digest(load.as_bytes())[..4]);
     let mut text = format!("load-{seed:x}-{tag}-{n}=v").into_bytes();
@@ -256,13 +255,18 @@ mod tests {
 
     #[test]
     fn load_tx_is_unique_and_has_requested_size() {
-        let tx = load_tx(7, "step-3", 1, 100);
+        let mut first = plan("devnode", 1, 0);
+        first.seed = 7;
+        let mut second = first.clone();
+        second.network.data.earlier_runs = 1;
+        assert_ne!(load_tx(&first, "a", 1, 0), load_tx(&second, "a", 1, 0));
+        let tx = load_tx(&first, "step-3", 1, 100);
         assert_eq!(tx.len(), 100);
         assert_eq!(tx.iter().filter(|byte| **byte == b'=').count(), 1);
         assert!(!tx.contains(&b':'));
-        assert_ne!(tx, load_tx(7, "step-3", 2, 100));
-        assert_ne!(tx, load_tx(7, "step-4", 1, 100));
-        assert_ne!(load_tx(7, "a=:b", 1, 0), load_tx(7, "a=:b", 11, 0));
-        assert!(load_tx(7, "a=:b", 1, 0).ends_with(b"=v"));
+        assert_ne!(tx, load_tx(&first, "step-3", 2, 100));
+        assert_ne!(tx, load_tx(&first, "step-4", 1, 100));
+        assert_ne!(load_tx(&first, "a=:b", 1, 0), load_tx(&first, "a=:b", 11, 0));
+        assert!(load_tx(&first, "a=:b", 1, 0).ends_with(b"=v"));
     }
 }

@@ -14,7 +14,7 @@ use crate::network::{Network, RPC_TIMEOUT};
 /// The interval for polling a node that is not ready for a request, and for repeating the request.
 const RETRY_INTERVAL: Ms = Ms(250);
 
-/// Sends the requests to each node that starts with the network and has no saved data, and returns the height that the
+/// Sends the requests to each node that starts with the network and has no blocks yet, and returns the height that the
 /// last one has afterwards. The caller sets the timeout, and then finds in `last_failure` why a request was repeated.
 pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Option<String>) -> Result<u64, InfraError> {
     let planned = &network.plan.network;
@@ -25,24 +25,28 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
     else {
         return Ok(0);
     };
-    let is_new = |node: &&Node| node.start == Start::Auto && !planned.data.has_data_for(&node.name);
-    let nodes: Vec<&Node> = planned.nodes.iter().filter(is_new).collect();
+    let started = || planned.nodes.iter().filter(|node| node.start == Start::Auto);
+    if started().all(|node| planned.data.heights.contains_key(&node.name)) {
+        return Ok(0);
+    }
     // A request to one node may involve the others, as a key generation does.
-    join_all(
-        nodes
-            .iter()
-            .map(|node| wait_until_listening(status_client(network, &node.name))),
-    )
-    .await;
-    let mut height = 0;
-    for (position, Node { name, .. }) in nodes.iter().enumerate() {
+    join_all(started().map(|node| wait_until_listening(status_client(network, &node.name)))).await;
+    let (mut new_nodes, mut height) = (Vec::new(), 0);
+    for node in started() {
+        match read_initial_height(network, &node.name).await {
+            Some(initial) => height = initial.max(height),
+            None => new_nodes.push(node),
+        }
+    }
+    let is_new_network = new_nodes.len() == started().count();
+    for (position, Node { name, .. }) in new_nodes.iter().enumerate() {
         let rpc = status_client(network, name);
         while rpc.status().await.is_ok_and(|status| status.height < height) {
             sleep(RETRY_INTERVAL.duration()).await;
         }
         let variables = (rpc.connection().node_variables())
-            .with("first", &(position == 0).into())
-            .with("last", &(position + 1 == nodes.len()).into());
+            .with("first", &(is_new_network && position == 0).into())
+            .with("last", &(is_new_network && position + 1 == new_nodes.len()).into());
         for InitRequest { request, only_if } in requests {
             let condition = variables.render(only_if.as_deref().unwrap_or("true"));
             let failure = format!("cannot render `only_if` of the `init` request `{request}` for {name}");
@@ -53,6 +57,20 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
         height = rpc.status().await.map_or(height, |status| status.height);
     }
     Ok(height)
+}
+
+/// Returns the height of a node that has started with a chain's data, and `None` for one that needs the requests.
+async fn read_initial_height(network: &Network, node: &str) -> Option<u64> {
+    let data = &network.plan.network.data;
+    if !data.has_data_for(node) {
+        return None;
+    }
+    let height = status_client(network, node)
+        .status()
+        .await
+        .map_or(0, |status| status.height);
+    // A directory may hold only keys and configuration.
+    (height > 0 || data.heights.contains_key(node)).then_some(height)
 }
 
 /// Returns a client that leaves no idle connection open, which would delay the shutdown of a node such as Litecoin's.

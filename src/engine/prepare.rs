@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use trialnet_chain::definition::service::service_layout;
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
-use trialnet_chain::saved_state::Manifest;
+use trialnet_chain::saved_state::{Manifest, hash_copied_genesis};
 use trialnet_chain::template::NetworkVariables;
 use trialnet_chain::{
     Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_config_templates,
@@ -131,10 +131,10 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     }
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let mut outputs = BTreeMap::new();
+    let (mut outputs, mut saved_digest) = (BTreeMap::new(), None);
     if let Some(path) = &plan.network.data.from {
         let manifest = Manifest::read(path).context(InfraCode::SavedState, "cannot read the saved state")?;
-        (addresses.time, outputs) = (manifest.time, manifest.outputs);
+        (addresses.time, outputs, saved_digest) = (manifest.time, manifest.outputs, manifest.genesis_digest);
     }
     let outputs = run_jobs(plan, chain, deployer, &addresses, outputs).await?;
     let mut inputs = RenderInputs {
@@ -149,6 +149,13 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let plan = &inputs.complete_plan(plan);
     let render = |plan: &Plan| render_network(chain, plan, &addresses, &inputs.outputs);
     let rendered = run_blocking(|| render(plan)).context(InfraCode::Render, RENDER_FAILED)?;
+    if saved_digest.is_some() && saved_digest != hash_copied_genesis(plan, &rendered.nodes) {
+        let error = InfraError::new(
+            InfraCode::SavedState,
+            "the genesis file has changed since the network was set up",
+        );
+        return Err(error.with_help("restore the file, or start a new network"));
+    }
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
     // Detect missing binaries before anything runs. State sync nodes and services get new files when they start.

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
-use trialnet_chain::saved_state::{MANIFEST, Manifest, SavedFiles, saved_paths, visit_saved_files};
+use trialnet_chain::saved_state::{
+    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files,
+};
 use trialnet_chain::{Chain, HOME};
 use trialnet_judge::Judge;
 use trialnet_model::Plan;
@@ -42,6 +44,7 @@ pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool)
         key_secret: plan.key_secret?.0,
         time: inputs.addresses().time,
         outputs: inputs.outputs.clone(),
+        genesis_digest: hash_copied_genesis(&plan, &network.prepared.rendered.nodes),
         plan,
     })
 }

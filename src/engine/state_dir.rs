@@ -1,9 +1,9 @@
 //! Keeps a network in its state directory, so that the next session can continue it.
 //!
-//! If the backend runs the nodes in that directory, only the manifest must be kept current. Otherwise the nodes' files
-//! are downloaded at the end of the run.
+//! The manifest is kept current during the run. Unless the backend runs the nodes in that directory, their files are
+//! downloaded at the end of the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Seek as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +28,9 @@ const RETRY_PAUSE: Ms = Ms::secs(1);
 /// The version of each node; empty if the run has upgraded none.
 pub(crate) type Versions = BTreeMap<NodeName, String>;
 
+/// The parts of a manifest that change during a run: the number of steps, the versions and the started nodes.
+type Changes = (usize, Versions, BTreeSet<NodeName>);
+
 /// The state directory of a run.
 pub(crate) struct StateKeeper {
     dir: StateDir,
@@ -46,20 +49,23 @@ impl StateKeeper {
         })
     }
 
-    /// Makes a ready network that runs in the directory survive a crash of trialnet from now on.
+    /// Keeps the manifest of a ready network current. One that runs in the directory then survives a crash of trialnet.
     pub(crate) fn start_checkpoints(self: &Arc<Self>, network: &Arc<Network>) -> Result<(), InfraError> {
-        if self.is_in_place {
-            self.write_checkpoint(network, Versions::new())?;
-            network.spawn(Arc::clone(self).follow_changes(Arc::clone(network)));
-        }
+        let written = (
+            network.plan.steps.len(),
+            Versions::new(),
+            network.faults.started_nodes(),
+        );
+        self.write_checkpoint(network, Versions::new())?;
+        network.spawn(Arc::clone(self).follow_changes(Arc::clone(network), written));
         Ok(())
     }
 
-    async fn follow_changes(self: Arc<Self>, network: Arc<Network>) {
-        let mut written = (network.plan.steps.len(), Versions::new());
+    async fn follow_changes(self: Arc<Self>, network: Arc<Network>, mut written: Changes) {
         loop {
             sleep(CHECKPOINT_POLL.duration()).await;
-            let current = (network.faults.current_plan().steps.len(), read_versions(&network).await);
+            let steps = network.faults.current_plan().steps.len();
+            let current = (steps, read_versions(&network).await, network.faults.started_nodes());
             if current != written
                 && let Err(error) = self.write_checkpoint(&network, current.1.clone())
             {
@@ -82,13 +88,15 @@ impl StateKeeper {
             if has_passed && !network.plan.network.may_lose_blocks() {
                 add_history(network, &mut manifest).await;
             }
+            let mut started = network.faults.started_nodes();
+            started.retain(|name| manifest.heights.contains_key(name));
             // A node may need a service in order to shut down.
             let (services, nodes): (Vec<_>, Vec<_>) =
-                (manifest.heights.keys()).partition(|name| network.plan.service(name).is_some());
+                started.iter().partition(|name| network.plan.service(name).is_some());
             for names in [nodes, services] {
                 join_all(names.into_iter().map(|name| stop(network, name))).await;
             }
-            for name in manifest.heights.keys().filter(|_| !self.is_in_place) {
+            for name in started.iter().filter(|_| !self.is_in_place) {
                 self.download_with_retries(network, name).await?;
             }
             Ok::<_, BoxError>(run_blocking(|| self.dir.save(&manifest).and_then(|()| self.dir.end()))?)
@@ -136,7 +144,9 @@ pub(crate) async fn read_versions(network: &Network) -> Versions {
 }
 
 fn describe(network: &Network, versions: Versions) -> Result<Manifest, BoxError> {
-    let manifest = describe_setup(network, |_| true).ok_or("trialnet did not create these nodes")?;
+    let (started, earlier) = (network.faults.started_nodes(), &network.plan.network.data.heights);
+    let has_data = |name: &str| started.contains(name) || earlier.contains_key(name);
+    let manifest = describe_setup(network, has_data).ok_or("trialnet did not create these nodes")?;
     Ok(Manifest { versions, ..manifest })
 }
 

@@ -278,7 +278,9 @@ async fn a_single_validator_produces_blocks() {
         let bytes = net.power_tx("validator-0", 25);
         let hash = rpc.send_tx(&bytes).await.unwrap();
         assert_eq!(hash, hex::encode_upper(Sha256::digest(&bytes)));
-        rpc.send_tx(&trialnet_chain::load_tx(7, "load", 0, 200)).await.unwrap();
+        rpc.send_tx(&trialnet_chain::load_tx(&net.plan, "load", 0, 200))
+            .await
+            .unwrap();
         let at = net.rpc(0).status().await.unwrap().height;
         net.wait_for_status(0, "four more blocks", |status| status.height >= at + 4)
             .await;

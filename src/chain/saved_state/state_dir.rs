@@ -3,10 +3,10 @@
 //! ```text
 //! homes/NAME/home/   the files of a node or service
 //! homes/state.json   the manifest with which a session starts; it does not change during the session
-//! checkpoint.json    the current manifest of a session whose nodes run in `homes`
-//! homes.new/         the download from a backend whose nodes run elsewhere; complete once it has a manifest
+//! checkpoint.json    the current manifest of the session; it fits `homes` only if the nodes run there
+//! homes.new/         what the session saves, with the homes of nodes that run elsewhere; complete with a manifest
 //! session.json       the session that is running, or that has ended without saving
-//! incomplete         exists until a new network has become ready and has a manifest
+//! incomplete         exists until a new network has a manifest in `homes`
 //! ```
 //!
 //! Each change is atomic, so [`StateDir::recover`] finds a usable state after a crash at any point.
@@ -42,6 +42,7 @@ pub struct Session {
 #[derive(Debug)]
 pub struct StateDir {
     dir: ConfinedDir,
+    path: PathBuf,
     _lock: File,
 }
 
@@ -58,6 +59,28 @@ impl StateDir {
         serde_json::from_slice(&std::fs::read(path.join(SESSION)).ok()?).ok()
     }
 
+    /// Returns whether the directory at `path` has a network that a session can continue.
+    #[must_use]
+    pub fn has_network(path: &Path) -> bool {
+        let is_in_place = Self::read_session(path).is_some_and(|session| session.is_in_place);
+        Self::homes(path).join(MANIFEST).exists() || is_in_place && path.join(CHECKPOINT).exists()
+    }
+
+    /// Makes `to` a state directory without homes, with the current manifest of the session that runs in `path`.
+    ///
+    /// # Errors
+    /// `NotFound` if no session has become ready there; otherwise the OS error.
+    pub fn copy_checkpoint(path: &Path, to: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(Self::homes(to))?;
+        std::fs::copy(path.join(CHECKPOINT), Self::homes(to).join(MANIFEST)).map(drop)
+    }
+
+    /// Returns the error for a directory that another session uses.
+    #[must_use]
+    pub fn busy() -> io::Error {
+        io::Error::new(io::ErrorKind::ResourceBusy, "another session uses it")
+    }
+
     /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
@@ -67,11 +90,12 @@ impl StateDir {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         let lock = File::open(path)?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::new(io::ErrorKind::ResourceBusy, "another session uses it"),
+            TryLockError::WouldBlock => Self::busy(),
             TryLockError::Error(error) => error,
         })?;
         Ok(Self {
             dir: ConfinedDir::open(path)?,
+            path: path.to_owned(),
             _lock: lock,
         })
     }
@@ -83,9 +107,13 @@ impl StateDir {
     pub fn recover(&self) -> io::Result<bool> {
         let manifest = Path::new(HOMES).join(MANIFEST);
         if self.dir.exists(Path::new(DOWNLOAD).join(MANIFEST))? {
+            self.dir.remove_all(CHECKPOINT)?;
             self.commit_download()?;
-        } else if self.dir.exists(CHECKPOINT)? {
-            self.dir.rename(Path::new(CHECKPOINT), &manifest)?;
+        } else if let Some(session) = Self::read_session(&self.path) {
+            match session.is_in_place && self.dir.exists(CHECKPOINT)? {
+                true => self.dir.rename(Path::new(CHECKPOINT), &manifest)?,
+                false => self.dir.remove_all(CHECKPOINT)?,
+            }
         }
         let has_state = self.dir.exists(&manifest)?;
         if !has_state && !self.dir.exists(INCOMPLETE)? {
@@ -113,13 +141,12 @@ impl StateDir {
         self.write_durably(Path::new(SESSION), session)
     }
 
-    /// Stores the manifest with which the homes can be continued at any time from now on.
+    /// Stores the current manifest. Nodes that run in the directory can be continued with it at any time.
     ///
     /// # Errors
     /// The OS error.
     pub fn write_checkpoint(&self, manifest: &Manifest) -> io::Result<()> {
-        self.write_durably(Path::new(CHECKPOINT), manifest)?;
-        self.dir.remove_all(INCOMPLETE)
+        self.write_durably(Path::new(CHECKPOINT), manifest)
     }
 
     /// Returns the empty directory into which the home of the node or service `name` is downloaded.
@@ -138,10 +165,8 @@ impl StateDir {
     /// # Errors
     /// The OS error.
     pub fn save(&self, manifest: &Manifest) -> io::Result<()> {
-        match self.dir.exists(DOWNLOAD)? {
-            true => self.write_durably(&Path::new(DOWNLOAD).join(MANIFEST), manifest)?,
-            false => self.write_checkpoint(manifest)?,
-        }
+        self.dir.create_dir_all(DOWNLOAD)?;
+        self.write_durably(&Path::new(DOWNLOAD).join(MANIFEST), manifest)?;
         self.recover().map(drop)
     }
 
@@ -188,6 +213,7 @@ mod tests {
             key_secret: [0; 32],
             time,
             outputs: BTreeMap::new(),
+            genesis_digest: None,
         }
     }
 
@@ -208,7 +234,9 @@ mod tests {
             io::ErrorKind::ResourceBusy
         );
         std::fs::create_dir_all(temp.path().join("homes/mine")).unwrap();
+        std::fs::write(temp.path().join(CHECKPOINT), "mine").unwrap();
         assert_eq!(state.recover().unwrap_err().kind(), io::ErrorKind::DirectoryNotEmpty);
+        assert!(temp.path().join(CHECKPOINT).exists());
         assert!(temp.path().join("homes/mine").exists());
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 use futures::StreamExt as _;
 use trialnet_agent::process::process_table::ProcessId;
+use trialnet_chain::saved_state::StateDir;
 use trialnet_model::error::BoxError;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
@@ -174,8 +175,15 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let mut session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     if let Some(root) = &args.state {
-        if args.restart {
-            Box::pin(end_session_in(&state::locate(root, session.plan.first())?, context)).await?;
+        let path = state::locate(root, session.plan.first())?;
+        // The lock does not show a session whose directory was deleted.
+        let mut runs = RunHandle::list().await?.into_iter();
+        if let Some(run) = runs.find(|run| run.info().state_dirs.contains(&path)) {
+            if !args.restart {
+                return Err(state::reject_directory(&path, &StateDir::busy()));
+            }
+            state::check_fit(&session, root, ui)?;
+            Box::pin(end_for_restart(&run, context)).await?;
         }
         session = state::apply(&session, root, ui).await?;
     }
@@ -211,19 +219,14 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     }
 }
 
-/// Ends the session that uses the state directory `path`, if there is one. Its verdict does not matter.
-async fn end_session_in(path: &Path, context: Context<'_>) -> Result<()> {
-    for run in RunHandle::list().await? {
-        if run.info().state_dirs.iter().any(|used| used == path) {
-            let result = finish_run(&run, false, context).await?;
-            if result.exit_code != exit::PASSED {
-                context.ui.err(&result.summary);
-            }
-            print_leftovers(&result.leftovers, context.ui);
-            state::report_saved(&run.info().state_dirs, &run.info().run_dir, context.ui)?;
-        }
+/// Ends a session whose network the next one continues. Its verdict does not matter.
+async fn end_for_restart(run: &RunHandle, context: Context<'_>) -> Result<()> {
+    let result = finish_run(run, false, context).await?;
+    if result.exit_code != exit::PASSED {
+        context.ui.err(&result.summary);
     }
-    Ok(())
+    print_leftovers(&result.leftovers, context.ui);
+    state::report_saved(&run.info().state_dirs, &run.info().run_dir, context.ui)
 }
 
 /// Sends one step to a run, and returns the exit code of its result.

@@ -58,6 +58,10 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         let node = node.clone();
         record_tx(&network, &id, TxEvent::Lookup { node, error });
     };
+    // An earlier run of the chain may have committed the same bytes.
+    let is_continued = network.plan.saved_plan().is_some();
+    let ready_height = network.engine.query(|judge| judge.view().ready_height()).await;
+    let is_of_this_run = |tx: &Committed| !is_continued || tx.height > ready_height;
     let mut committed = None;
     // When the process that last found the transaction was started.
     let mut found_by = None;
@@ -83,7 +87,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
                 .await;
         }
         let process = read_process_start().await;
-        let found = rpc.tx(&hash).await;
+        let found = rpc.tx(&hash).await.map(|tx| tx.filter(is_of_this_run));
         if matches!(found, Ok(Some(_))) {
             found_by = process;
         }

@@ -215,7 +215,8 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[LivenessHang],
-        applies: |cell| !cell.own.explains_rpc_failure,
+        // A Raft member without a leader may let requests wait.
+        applies: |cell| !cell.own.explains_rpc_failure && (cell.is_connected || cell.consensus != ConsensusModel::Raft),
         provoke: |sim, i| sim.mode[i] = Mode::Unreachable(RpcFailure::Timeout),
     },
     Failure {

@@ -97,3 +97,22 @@ fn only_an_expectation_that_waits_for_blocks_needs_them() {
         assert_eq!(sim.judge.view().needs_block_requests(true), needs_blocks);
     }
 }
+
+#[test]
+fn a_stall_that_begins_during_a_fault_still_counts_after_it() {
+    for recovers in [true, false] {
+        let mut plan = plan(4);
+        let step = plan.with_delay("slow", 10);
+        let mut sim = idle(plan);
+        sim.inject(step);
+        sim.run(BLOCK);
+        sim.revert("slow");
+        sim.run(BLOCK);
+        assert!(sim.judge.view().needs_block_requests(true));
+        sim.live = recovers;
+        sim.run(2 * BLOCK);
+        sim.live = false;
+        sim.run(LONG);
+        assert_eq!(has_stalled(&sim), !recovers);
+    }
+}

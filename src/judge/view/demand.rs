@@ -14,6 +14,9 @@ pub(crate) struct Demand {
     /// The `tx` steps whose transaction a node has accepted, and that no block has followed, each with the quorum
     /// height at its acceptance.
     pending_txs: BTreeMap<String, u64>,
+    /// The quorum height when the run last waited for blocks, until a block follows. Otherwise a stall that has begun
+    /// during a step would go unnoticed after it.
+    awaited_at: Option<u64>,
     /// Since when the chain has had a reason to grow without interruption; `None` while it is idle.
     since: Option<Ms>,
 }
@@ -34,9 +37,10 @@ impl View {
         if self.run.ready().is_none() {
             return !has_first_block;
         }
-        if self.run.auditing().is_some() {
-            return false;
-        }
+        self.run.auditing().is_none() && (self.demand.awaited_at.is_some() || self.is_waiting_for_blocks())
+    }
+
+    fn is_waiting_for_blocks(&self) -> bool {
         let plan = self.run.plan();
         // Without a lookup, an earlier block may already hold a pending transaction.
         let has_untracked_tx =
@@ -45,11 +49,11 @@ impl View {
         self.run.settling().is_some()
             || has_untracked_tx
             || self.faults.iter().any(|fault| fault.may_be_in_effect(self.run.now()))
-            || steps.any(|(step, track)| self.waits_for_blocks(step, track))
+            || steps.any(|(step, track)| self.step_needs_blocks(step, track))
     }
 
     /// Returns whether a step is running, and may need blocks that it does not cause itself.
-    fn waits_for_blocks(&self, step: &Step, track: &StepTrack) -> bool {
+    fn step_needs_blocks(&self, step: &Step, track: &StepTrack) -> bool {
         if track.waiting().is_some() && track.began().is_none() && track.ended().is_none() {
             return !matches!(step.when, Some(StartCondition::After(_)));
         }
@@ -86,7 +90,11 @@ impl View {
             }
         }
         pending.retain(|_, accepted_at| *accepted_at == height);
-        let is_demanded = !pending.is_empty() || self.needs_block_requests(false);
+        self.demand.awaited_at = match self.run.ready().is_some() && self.is_waiting_for_blocks() {
+            true => Some(height),
+            false => self.demand.awaited_at.filter(|awaited_at| *awaited_at >= height),
+        };
+        let is_demanded = !self.demand.pending_txs.is_empty() || self.needs_block_requests(false);
         self.demand.since = is_demanded.then(|| self.demand.since.unwrap_or(self.run.now()));
     }
 }

@@ -202,6 +202,12 @@ impl View {
         self.chain.quorum_height()
     }
 
+    /// Returns the quorum height at which the network became ready; 0 before that.
+    #[must_use]
+    pub const fn ready_height(&self) -> u64 {
+        self.run.ready_height()
+    }
+
     /// Returns the current version of each node; empty if no node was upgraded.
     #[must_use]
     pub fn upgraded_versions(&self) -> BTreeMap<NodeName, String> {

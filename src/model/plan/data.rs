@@ -19,6 +19,9 @@ pub struct Data {
     /// The hashes of the saved state's history, which no node may contradict.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub hashes: SavedHashes,
+    /// How many runs the chain has had before this one.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub earlier_runs: u64,
     /// The archive to which the state is saved if the run passes.
     pub save: Option<PathBuf>,
     /// The directory in which the data outlasts the run, from `trialnet up --state`. It is also `from` if it has a

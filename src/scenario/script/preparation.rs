@@ -46,6 +46,10 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
             ));
         }
     }
+    if running.network.data.state_dir.is_some() && extended.upgrades().any(|(_, upgrade)| upgrade.keys.is_some()) {
+        let message = "the next session would give the moved key back to its first node".to_owned();
+        return Err(not_prepared(message, "use a session without --state"));
+    }
     check_genesis(running, &extended)?;
     check_order(&extended, planned_steps)
 }

@@ -31,15 +31,32 @@ pub(super) fn locate(root: &Path, plan: &Plan) -> Result<PathBuf> {
     absolute.map_err(|error| CommandError::wrap(exit::USAGE, &error))
 }
 
-/// Returns `session` with its networks in the state directory `root`, continuing those that it already has.
-pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Result<LoadedScenario> {
+/// Checks that `session` can continue the networks that are still running in the state directory `root`.
+pub(super) fn check_fit(session: &LoadedScenario, root: &Path, ui: &Ui) -> Result<()> {
+    let copies = tempfile::tempdir().map_err(|error| CommandError::wrap(exit::INFRASTRUCTURE, &error))?;
+    let mut saved = Vec::new();
+    for (index, plan) in session.plan.networks().iter().enumerate() {
+        let copy = copies.path().join(index.to_string());
+        let manifest = StateDir::copy_checkpoint(&locate(root, plan)?, &copy).and_then(|()| Manifest::read(&copy));
+        // `apply` checks a network that has no checkpoint.
+        saved.push(manifest.ok().map(|manifest| (copy, manifest)));
+    }
+    load_with_data(session, &saved, root, ui).map(drop)
+}
+
+/// Validates `session` again. Each network starts from its directory in `saved`, if it has one.
+fn load_with_data(
+    session: &LoadedScenario,
+    saved: &[Option<(PathBuf, Manifest)>],
+    root: &Path,
+    ui: &Ui,
+) -> Result<LoadedScenario> {
     let mut document: Document = session.text.parse().expect("the scenario is valid");
     let mut seed = session.plan.seed();
-    for plan in session.plan.networks() {
-        let path = locate(root, plan)?;
+    for (plan, saved) in session.plan.networks().iter().zip(saved) {
         // This makes validation reject nodes whose data trialnet cannot keep.
         document.set_default(&network_path(plan, &["data"]), toml::Table::new());
-        if let Some(manifest) = recover(&path, ui).await? {
+        if let Some((path, manifest)) = saved {
             document.set(&network_path(plan, &["data", "from"]), path.display().to_string());
             seed = manifest.plan.seed;
         }
@@ -47,9 +64,19 @@ pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Res
     document.set_seed(seed);
     let options = run::options(session.plan.backend(), Some(seed));
     let runs = load_all_text("the session", &document.to_string(), &options);
-    let mut loaded = runs
+    Ok(runs
         .map_err(|errors| reject_mismatch(&errors, root, ui))?
-        .swap_remove(0);
+        .swap_remove(0))
+}
+
+/// Returns `session` with its networks in the state directory `root`, continuing those that it already has.
+pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Result<LoadedScenario> {
+    let mut saved = Vec::new();
+    for plan in session.plan.networks() {
+        let path = locate(root, plan)?;
+        saved.push(recover(&path, ui).await?.map(|manifest| (path, manifest)));
+    }
+    let mut loaded = load_with_data(session, &saved, root, ui)?;
     for plan in loaded.plan.networks_mut() {
         let path = locate(root, plan)?;
         let verb = if plan.network.data.from.as_ref() == Some(&path) {
@@ -65,22 +92,8 @@ pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Res
 
 /// Prepares the directory for a session, and returns the manifest of its network, if it has one.
 async fn recover(path: &Path, ui: &Ui) -> Result<Option<Manifest>> {
-    let (shown, session) = (relative_path(path), StateDir::read_session(path));
-    let shown = shown.display();
-    let reject = |error: std::io::Error| {
-        let (exit_code, help) = match error.kind() {
-            ErrorKind::ResourceBusy => (
-                exit::USAGE,
-                "add --restart to restart its nodes, or end it with `trialnet down`",
-            ),
-            ErrorKind::DirectoryNotEmpty => (exit::USAGE, "name a new or empty directory"),
-            _ => (
-                exit::INFRASTRUCTURE,
-                "repair the directory, or delete it to start a new network",
-            ),
-        };
-        CommandError::new(exit_code, format!("cannot use the state directory {shown}: {error}")).with_help(help)
-    };
+    let session = StateDir::read_session(path);
+    let reject = |error| reject_directory(path, &error);
     let directory = StateDir::lock(path).map_err(reject)?;
     if let Some(session) = session.as_ref().filter(|session| session.is_in_place) {
         wait_for_cleanup(&session.run).await;
@@ -95,6 +108,26 @@ async fn recover(path: &Path, ui: &Ui) -> Result<Option<Manifest>> {
     has_network.then(|| Manifest::read(path)).transpose().map_err(reject)
 }
 
+/// Returns the error for a state directory that a new session cannot use.
+pub(super) fn reject_directory(path: &Path, error: &std::io::Error) -> CommandError {
+    let (exit_code, help) = match error.kind() {
+        ErrorKind::ResourceBusy => (
+            exit::USAGE,
+            "add --restart to restart its nodes, or end it with `trialnet down`",
+        ),
+        ErrorKind::DirectoryNotEmpty => (exit::USAGE, "name a new or empty directory"),
+        _ => (
+            exit::INFRASTRUCTURE,
+            "repair the directory, or delete it to start a new network",
+        ),
+    };
+    let message = format!(
+        "cannot use the state directory {}: {error}",
+        relative_path(path).display()
+    );
+    CommandError::new(exit_code, message).with_help(help)
+}
+
 /// Waits until the supervisor of a killed run has stopped its nodes.
 async fn wait_for_cleanup(run: &str) {
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
@@ -107,7 +140,7 @@ async fn wait_for_cleanup(run: &str) {
     }
 }
 
-/// Converts the errors about the `data` that [`apply`] has added, which is not in the user's file.
+/// Converts the errors about the `data` that [`load_with_data`] has added, which is not in the user's file.
 fn reject_mismatch(errors: &Diagnostics, root: &Path, ui: &Ui) -> CommandError {
     let Some(problem) = errors.problems().iter().find(|problem| problem.code == code::DATA) else {
         return reject_scenario(errors, ui);
@@ -128,11 +161,14 @@ fn reject_mismatch(errors: &Diagnostics, root: &Path, ui: &Ui) -> CommandError {
 pub(super) fn report_saved(paths: &[PathBuf], run_dir: &Path, ui: &Ui) -> Result<()> {
     for path in paths {
         let shown = relative_path(path);
-        if StateDir::read_session(path).is_some_and(|session| !session.is_in_place) {
-            let message = format!(
-                "the data was not saved; {} has that of the previous session",
-                shown.display()
-            );
+        let has_network = StateDir::has_network(path);
+        if !has_network || StateDir::read_session(path).is_some_and(|session| !session.is_in_place) {
+            let content = if has_network {
+                "that of the previous session"
+            } else {
+                "no network"
+            };
+            let message = format!("the data was not saved; {} has {content}", shown.display());
             let help = format!(
                 "{} has the cause",
                 relative_path(&run_dir.join(crate::detached::LOG)).display()

@@ -59,7 +59,7 @@ impl Shared {
     /// Returns the transaction of a write, as `KEY=VALUE`.
     pub(super) fn write_text(&self, write: Operation) -> String {
         let number = write.number * SENDERS + write.client;
-        String::from_utf8_lossy(&load_tx(self.network.plan.seed, &self.load.id, number, self.load.size)).into_owned()
+        String::from_utf8_lossy(&load_tx(&self.network.plan, &self.load.id, number, self.load.size)).into_owned()
     }
 }
 

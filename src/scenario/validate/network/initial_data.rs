@@ -169,6 +169,16 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             "{part} of the chain's definition has changed since the network was set up"
         ));
     }
+    let has_new_directory =
+        |name: &&String| saved.node_index(name).is_some() && !old.data.directories.contains_key(*name);
+    if let Some(name) = (own.data.directories.keys().find(has_new_directory)).filter(|_| old.data.state_dir.is_some()) {
+        return Some(format!(
+            "the `data` of its group would replace the data that {name} has"
+        ));
+    }
+    if own.blocks_need_txs() && !old.blocks_need_txs() && chain.capabilities().messages.is_some() {
+        return Some("the genesis has no accounts for the transactions that replace empty blocks".to_owned());
+    }
     // Only the scenario may name a file of this host.
     if old.overrides.genesis_source.is_some() && own.overrides.genesis_source.is_none() {
         return Some(
@@ -275,6 +285,7 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         .senders
         .saturating_sub(count_spare_senders(chain, &saved));
     network.data.from = Some(path);
+    network.data.earlier_runs = old.data.earlier_runs.saturating_add(1);
     if network.nodes.iter().any(|node| heights.contains_key(&node.name)) {
         network.data.hashes = hashes;
     }
@@ -326,6 +337,25 @@ mod tests {
     use trialnet_model::plan::overrides::GenesisSource;
 
     use super::*;
+
+    #[test]
+    fn a_directory_does_not_replace_the_data_in_a_state_directory() {
+        let mut saved = crate::sample::plan("devnode", 1, 0);
+        let (mut plan, chain) = (saved.clone(), trialnet_chain::chain_by_name("devnode"));
+        let directory = trialnet_model::plan::data::DataDirectory {
+            from: "/keys".into(),
+            to: String::new(),
+            peer_id: None,
+            consensus_key: None,
+        };
+        plan.network
+            .data
+            .directories
+            .insert("validator-0".to_owned(), directory);
+        assert_eq!(find_difference(&plan, &saved, chain), None);
+        saved.network.data.state_dir = Some("/state".into());
+        assert!(find_difference(&plan, &saved, chain).unwrap().contains("would replace"));
+    }
 
     #[test]
     fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
