@@ -91,6 +91,7 @@ impl Network {
             services: services.collect(),
             ops: ops.clone(),
             rpc: rpc.clone(),
+            reads_rpc_port: plan.network.queries().is_none_or(|queries| queries.reads_rpc_port()),
             handshakes: prepared.rendered.handshakes.clone(),
             rules: ActiveRules::default(),
             burst_lock: tokio::sync::RwLock::default(),

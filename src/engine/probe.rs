@@ -44,6 +44,8 @@ const CONCLUSIVE_ATTEMPTS: u32 = 3;
 pub(crate) struct Prober {
     pub(crate) ops: NodeOps,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
+    /// Whether a query uses the port `rpc`. A command may wait for a node that is down, instead of failing.
+    pub(crate) reads_rpc_port: bool,
     pub(crate) services: BTreeMap<NodeName, ServiceProbe>,
     /// The handshake bytes that a probe sends to each node's peer ports to get a response.
     pub(crate) handshakes: Handshakes,

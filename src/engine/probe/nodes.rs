@@ -45,6 +45,7 @@ impl Prober {
         }
         match self.require_rpc_failure(node, LONG_RPC_TIMEOUT).await? {
             (RpcFailure::Refused, _) => Ok(processes(node, &state, ExecutionState::Gone, Some(RpcState::Closed))),
+            (RpcFailure::Timeout, _) if !self.reads_rpc_port => Ok(processes(node, &state, ExecutionState::Gone, None)),
             // A busy host or a broken port-forward.
             (_, detail) => Err(ProbeFailure::inconclusive(format!(
                 "cannot tell whether the RPC port of {node} is closed: {detail}"

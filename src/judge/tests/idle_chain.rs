@@ -99,14 +99,16 @@ fn only_an_expectation_that_waits_for_blocks_needs_them() {
 }
 
 #[test]
-fn a_stall_that_begins_during_a_fault_still_counts_after_it() {
+fn a_stall_that_begins_during_a_step_still_counts_after_it() {
     for recovers in [true, false] {
         let mut plan = plan(4);
-        let step = plan.with_delay("slow", 10);
+        let step = plan.with_expect(Condition::Progress { blocks: 1 }, None, Window::Within(Ms(LONG)));
         let mut sim = idle(plan);
-        sim.inject(step);
-        sim.run(BLOCK);
-        sim.revert("slow");
+        sim.began(step);
+        sim.live = true;
+        sim.run(3 * BLOCK);
+        sim.live = false;
+        sim.ended(step);
         sim.run(BLOCK);
         assert!(sim.judge.view().needs_block_requests(true));
         sim.live = recovers;

@@ -9,7 +9,8 @@ use super::{QUERIES, TX};
 
 const PEER_ADDRESSES: &str = "in `args` and `files`, give a node only `peer.dial.PORT` or `advertised.PORT` of its \
     peers, turn peer discovery off, and set `peer = true` on each of those `ports`; a node that announces the address \
-    that it listens on must listen on 0.0.0.0, with `wildcard_bind = true`";
+    that it listens on must listen on 0.0.0.0, with `wildcard_bind = true`; if it then still announces that address, \
+    only `link_faults = \"packets\"` on Kubernetes can cut its links";
 const START: &str = "check `args` and `files` with `trialnet render`; a node must listen on `node.ip` unless it has \
     `wildcard_bind = true`, and a network that needs more nodes must state `min_validators`";
 
