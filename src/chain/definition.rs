@@ -1,6 +1,8 @@
 //! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
 pub(crate) mod accounts;
+pub mod conversion;
+pub mod differing;
 pub(crate) mod genesis;
 pub mod host_files;
 mod jobs;

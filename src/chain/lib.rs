@@ -12,6 +12,7 @@ pub mod builtin;
 pub mod definition;
 mod keys;
 pub mod observe;
+pub mod random;
 mod registry;
 pub mod rpc;
 #[cfg(test)]
@@ -21,9 +22,9 @@ pub mod template;
 pub mod tx;
 
 pub use adapter::capabilities::{
-    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, GenesisReports, Governance, Ibc,
-    Jailing, MembershipMethod, Messages, PowerTransactions, ProposalStatus, ReadyMadeHome, Route, StateSync,
-    Transactions, TrustOptions, ValidatorVotes,
+    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, ConvertedAccounts, GenesisReports,
+    Governance, Ibc, InputGenerator, InputTarget, Jailing, MembershipMethod, Messages, PowerTransactions,
+    ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, ValidatorVotes,
 };
 pub use adapter::config::ConfigProblem;
 pub use adapter::info::{ChainInfo, NodeCost};

@@ -11,7 +11,7 @@ mod connection;
 pub mod endpoint;
 mod error;
 mod eth;
-mod grpc;
+pub(crate) mod grpc;
 mod json;
 pub mod prometheus;
 mod query;

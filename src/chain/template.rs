@@ -4,6 +4,7 @@ mod bytes;
 mod libp2p;
 mod network;
 mod objects;
+mod operation;
 mod tls;
 
 use std::cell::{Cell, RefCell};

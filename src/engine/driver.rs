@@ -31,6 +31,7 @@ use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::{mine_first_block, no_blocks, start_block_requests, warm_up};
 use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
+use crate::conversion::Converter;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::{EngineHandle, bug};
 use crate::download::download_binaries;
@@ -38,6 +39,7 @@ use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::follow::participation::start_following_participation;
 use crate::init::initialize_nodes;
+use crate::inputs::{make_nodes_differ, record_disputed_block};
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
@@ -205,7 +207,7 @@ impl RunDriver {
                 .await;
             }
             if self.engine.verdict().await < Verdict::Infrastructure {
-                Box::pin(diagnose(network)).await;
+                Box::pin(futures::future::join(diagnose(network), record_disputed_block(network))).await;
             }
         }
         watching.abort();
@@ -238,7 +240,7 @@ impl RunDriver {
         let inbox = self.control.take_inbox();
         let host_env = self.control.options.host_env.clone();
         let environment = Arc::new(Environment::new(self.coordinator.clone(), host_env));
-        let network = self.start(&environment).await.map_err(Abort::InfraError)?;
+        let network = Box::pin(self.start(&environment)).await.map_err(Abort::InfraError)?;
         network.faults.apply_latency().await.map_err(|_| Abort::Recorded)?;
         (self.announce_ready(&network, &environment).await).map_err(Abort::InfraError)?;
         self.was_ready.store(true, Ordering::Relaxed);
@@ -316,6 +318,7 @@ impl RunDriver {
             biased;
             ended = try_join(steps, load) => ended.map(drop),
             () = deadline => Err(self.record_run_timeout(&runner, closed.is_cancelled())),
+            never = Box::pin(make_nodes_differ(network)) => match never {},
         }
     }
 
@@ -361,7 +364,7 @@ impl RunDriver {
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
         let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
-        let prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
+        let mut prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared
             .inputs
@@ -371,16 +374,24 @@ impl RunDriver {
         let nodes = &prepared.rendered.nodes;
         let specs =
             run_blocking(|| saved_state::add_initial_data(&self.plan, self.chain, nodes, &scratch, is_in_place));
-        let specs = specs.context(InfraCode::SavedState, "cannot read the nodes' initial data")?;
+        let mut specs = specs.context(InfraCode::SavedState, "cannot read the nodes' initial data")?;
+        let converter = (prepared.inputs.as_ref()).and_then(|inputs| Converter::new(&self.plan, self.chain, inputs));
+        if let Some(converter) = &converter {
+            converter.change_specs(&mut specs)?;
+        }
 
         engine.record(Record::Phase(Phase::Starting));
-        let begun = self.clock.now();
+        let mut begun = self.clock.now();
         let in_cluster = observer(&self.plan, self.chain, &prepared.rendered);
         let dialer = in_cluster
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
+        if let Some((converter, inputs)) = converter.zip(prepared.inputs.as_mut()) {
+            inputs.account_numbers = Box::pin(converter.convert(&ops, engine, &prepared.rendered.nodes)).await?;
+            begun = self.clock.now();
+        }
         let network = self.connect(ops, prepared, dialer)?;
         *lock(&self.forwarding) = listeners.forward(&network.ops.nodes);
         usage::start_measuring(&network);

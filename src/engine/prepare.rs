@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::try_join_all;
 use tokio::runtime::{Handle, RuntimeFlavor};
+use trialnet_chain::definition::differing::draw_settings;
 use trialnet_chain::definition::service::service_layout;
 use trialnet_chain::observe::pod::Settings as ObserverSettings;
 use trialnet_chain::saved_state::{Manifest, hash_copied_genesis};
@@ -19,6 +20,7 @@ use trialnet_chain::{
 use trialnet_model::definition::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::inputs::Difference;
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
@@ -99,6 +101,10 @@ pub(crate) struct RenderInputs {
     pub(crate) outputs: BTreeMap<String, JobOutput>,
     /// The configuration keys that the chain detected from `outputs`, and those that contain an account's address.
     detected: BTreeMap<String, serde_json::Value>,
+    /// The configuration keys in which nodes differ from the others, by node name.
+    pub(crate) settings: BTreeMap<NodeName, BTreeMap<String, serde_json::Value>>,
+    /// The numbers of trialnet's accounts, if a conversion has created them.
+    pub(crate) account_numbers: BTreeMap<String, u64>,
 }
 
 impl RenderInputs {
@@ -111,6 +117,11 @@ impl RenderInputs {
     pub(crate) fn complete_plan(&self, plan: &Plan) -> Plan {
         let mut plan = plan.clone();
         plan.network.config.extend(self.detected.clone());
+        for node in &mut plan.network.nodes {
+            node.config
+                .extend(self.settings.get(&node.name).cloned().unwrap_or_default());
+        }
+        (plan.network.overrides.account_numbers).extend(self.account_numbers.clone());
         plan
     }
 
@@ -140,7 +151,11 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let mut inputs = RenderInputs {
         addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
+        settings: (plan.network.differing_nodes(Difference::Settings))
+            .map(|node| (node.name.clone(), draw_settings(chain, plan, node, &outputs)))
+            .collect(),
         outputs,
+        account_numbers: BTreeMap::new(),
     };
     let with_addresses = render_config_templates(chain, &inputs.complete_plan(plan));
     inputs
@@ -158,10 +173,12 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     }
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
-    // Detect missing binaries before anything runs. State sync nodes and services get new files when they start.
+    // Detect missing binaries before anything runs. State sync nodes and services get new files when they start, and a
+    // validator gets its usual arguments after a conversion.
     let nodes = plan.network.nodes.iter().zip(&rendered.nodes);
-    let state_sync = nodes.filter_map(|(node, spec)| (node.sync == SyncMode::State).then_some(spec));
-    let later = state_sync.chain(&rendered.nodes[plan.network.nodes.len()..]);
+    let converts = plan.network.data.conversion.is_some();
+    let replaced = nodes.filter_map(|(node, spec)| (node.sync == SyncMode::State || converts).then_some(spec));
+    let later = replaced.chain(&rendered.nodes[plan.network.nodes.len()..]);
     let replacements: Vec<NodeSpec> = upgrade_specs.values().chain(later).cloned().collect();
     deployer.prepare_replacements(&replacements).await?;
     let objects = ObjectVariables::prepare(plan, chain, deployer, &addresses, &inputs.outputs).await?;

@@ -48,7 +48,7 @@ use self::failure::Cause;
 pub(crate) use self::failure::{Abort, StepFailure};
 use self::governance::inject_halt;
 use self::leader::resolve_targets;
-pub(crate) use self::load::Loads;
+pub(crate) use self::load::{Loads, wait_for_load_end};
 use self::membership::ValidatorSet;
 use self::objects::Objects;
 use self::readings::start_polling;
@@ -219,7 +219,14 @@ impl StepRunner {
             return self.fail_step(step, failure);
         }
         let release = Box::pin(release_held_sync(&self.network, step));
-        futures::future::join(release, self.run_action(step)).await.1
+        let ((), result) = futures::future::join(release, self.run_action(step)).await;
+        if step.fails_with.is_none() {
+            return result;
+        }
+        let index = step.index;
+        let outcome = self.network.engine.query(move |judge| judge.step_outcome(index)).await;
+        let continues = matches!(outcome, StepOutcome::Met(_)) || step.continue_on_failure;
+        continues.then_some(()).ok_or(Abort::Recorded)
     }
 
     async fn run_action(&self, step: &Step) -> Result<(), Abort> {

@@ -2,10 +2,12 @@
 
 pub(crate) mod agreement;
 mod assertions;
+mod declared_failures;
 mod escrow;
 mod fatal_lines;
 mod faults;
 mod finality;
+mod inputs;
 mod lag;
 mod latency;
 mod load;
@@ -30,6 +32,7 @@ pub(crate) struct Checks {
     pub(crate) agreement: agreement::Agreement,
     others: Vec<Box<dyn Check>>,
     pub(crate) expectations: Expectations,
+    pub(crate) declarations: declared_failures::Declarations,
     pub(crate) recovery: recovery::Recovery,
     pub(crate) shutdown: shutdown::Shutdown,
 }
@@ -51,6 +54,7 @@ impl Checks {
                 Box::new(escrow::Escrow::default()),
                 Box::new(load::Loads::default()),
                 Box::new(workload::Workloads::default()),
+                Box::new(inputs::Inputs::default()),
                 Box::new(assertions::Assertions::default()),
                 Box::new(latency::NetworkLatency),
                 Box::new(faults::Faults),
@@ -58,6 +62,7 @@ impl Checks {
                 Box::new(fatal_lines::FatalLines::default()),
             ],
             expectations: Expectations::default(),
+            declarations: declared_failures::Declarations::default(),
             recovery: recovery::Recovery::default(),
             shutdown: shutdown::Shutdown::default(),
         }
@@ -66,13 +71,18 @@ impl Checks {
     /// Returns the checks in the order of the report.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(dyn Check + 'static)> {
         let first: [&dyn Check; 1] = [&self.agreement];
-        let last: [&dyn Check; 3] = [&self.recovery, &self.shutdown, &self.expectations];
+        let last: [&dyn Check; 4] = [&self.recovery, &self.shutdown, &self.expectations, &self.declarations];
         first.into_iter().chain(self.others.iter().map(Box::as_ref)).chain(last)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut (dyn Check + 'static)> {
         let first: [&mut dyn Check; 1] = [&mut self.agreement];
-        let last: [&mut dyn Check; 3] = [&mut self.recovery, &mut self.shutdown, &mut self.expectations];
+        let last: [&mut dyn Check; 4] = [
+            &mut self.recovery,
+            &mut self.shutdown,
+            &mut self.expectations,
+            &mut self.declarations,
+        ];
         first
             .into_iter()
             .chain(self.others.iter_mut().map(Box::as_mut))

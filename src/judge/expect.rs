@@ -141,7 +141,9 @@ impl Check for Expectations {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        let decided = self.decided.iter().map(|(step, decided)| {
+        // The obligation of a step with `fails_with` is its failure.
+        let decided = (self.decided.iter()).filter(|(step, _)| view.run.plan().steps[**step].fails_with.is_none());
+        let decided = decided.map(|(step, decided)| {
             let is_valid = self.find_failed_fault(view, *step).is_none();
             let subjects = decided.subjects.iter().filter(|_| is_valid);
             Obligations::new(

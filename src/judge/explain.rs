@@ -74,7 +74,21 @@ pub(crate) fn rank_findings(view: &View, mut entries: Vec<FindingEntry>) -> Vec<
         }
         findings[0].diagnosis = diagnose(view, &first.draft);
     }
+    if let Some(first) = findings.first_mut().filter(|first| first.class < Class::Infrastructure) {
+        first.diagnosis = [describe_inputs(view, first), std::mem::take(&mut first.diagnosis)].concat();
+    }
     findings
+}
+
+/// Describes what was different about the node of `finding`, and the block after which its state differs.
+fn describe_inputs(view: &View, finding: &Finding) -> Vec<String> {
+    let height = finding.height.filter(|_| finding.code == FindingCode::SafetyAppState);
+    let block = height.and_then(|height| view.inputs.describe_block(height));
+    let node = finding.node.as_ref().and_then(|name| view.nodes.id_of(name));
+    let differences = node.into_iter().flat_map(|node| view.describe_differences(node));
+    let differences = differences.map(|difference| format!("it differs by {difference}"));
+    let reads = node.and_then(|node| view.inputs.describe_last_reads(node));
+    block.into_iter().chain(differences).chain(reads).collect()
 }
 
 /// Returns a finding's position in the usual order of causes and effects.

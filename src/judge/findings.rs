@@ -108,6 +108,8 @@ pub(crate) struct FindingEntry {
     pub(crate) repeats: u64,
     /// The block height at which the problem last recurred, if known.
     pub(crate) last_height: Option<u64>,
+    /// Whether a step's `fails_with` accounts for the finding, which then does not count.
+    is_declared: bool,
 }
 
 impl FindingEntry {
@@ -118,6 +120,7 @@ impl FindingEntry {
             faults,
             repeats: 0,
             last_height: None,
+            is_declared: false,
         }
     }
 
@@ -127,7 +130,8 @@ impl FindingEntry {
 
     /// Appends the finding to `entries`, or counts it as a repetition of an earlier one. Returns its index.
     pub(crate) fn merge_into(self, entries: &mut Vec<Self>) -> usize {
-        let is_same = |other: &Self| other.draft.is_same(&self.draft) && other.class() == self.class();
+        let is_same =
+            |other: &Self| other.draft.is_same(&self.draft) && other.class() == self.class() && !other.is_declared;
         let Some(index) = entries.iter().position(is_same) else {
             entries.push(self);
             return entries.len() - 1;
@@ -190,8 +194,21 @@ impl Findings {
                 .any(|draft| draft.code == FindingCode::Infra(InfraCode::Evicted))
     }
 
-    pub(crate) fn entries(&self) -> &[FindingEntry] {
-        &self.entries
+    /// Returns the findings that count.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &FindingEntry> {
+        self.entries.iter().filter(|entry| !entry.is_declared)
+    }
+
+    /// Returns the finding with an index from [`Self::add`], unless it is declared.
+    pub(crate) fn get(&self, index: usize) -> Option<&FindingEntry> {
+        self.entries.get(index).filter(|entry| !entry.is_declared)
+    }
+
+    /// Marks the findings that `is_declared` accepts as declared.
+    pub(crate) fn declare(&mut self, is_declared: impl Fn(&DraftFinding) -> bool) {
+        for entry in &mut self.entries {
+            entry.is_declared |= is_declared(&entry.draft);
+        }
     }
 
     pub(crate) const fn starvation(&self) -> &Starvation {
@@ -199,13 +216,14 @@ impl Findings {
     }
 
     pub(crate) fn drafts(&self) -> impl Iterator<Item = &DraftFinding> {
-        self.entries.iter().map(|entry| &entry.draft)
+        self.entries().map(|entry| &entry.draft)
     }
 
     /// Returns the findings that were added since the last call.
     pub(crate) fn take_new(&mut self) -> Vec<FindingEntry> {
         let announced = std::mem::replace(&mut self.announced, self.entries.len());
-        self.entries[announced..].to_vec()
+        let new = self.entries[announced..].iter();
+        new.filter(|entry| !entry.is_declared).cloned().collect()
     }
 
     /// Whether there is a finding with the code, node and step of `draft`.
@@ -224,7 +242,7 @@ impl Findings {
     pub(crate) fn assign_to_step(&mut self, draft: &DraftFinding) -> Option<usize> {
         let is_same =
             |other: &DraftFinding| other.code == draft.code && other.node == draft.node && other.step.is_none();
-        let index = self.drafts().position(is_same)?;
+        let index = (self.entries.iter()).position(|entry| !entry.is_declared && is_same(&entry.draft))?;
         self.entries[index].draft.step = draft.step;
         Some(index)
     }
@@ -234,9 +252,6 @@ impl Findings {
         let is_unmet = |entry: &&FindingEntry| {
             entry.draft.step == Some(step) && entry.draft.code.family() == "expect" && entry.excuse.is_none()
         };
-        self.entries
-            .iter()
-            .find(is_unmet)
-            .map(|entry| entry.draft.observed.as_str())
+        self.entries().find(is_unmet).map(|entry| entry.draft.observed.as_str())
     }
 }

@@ -7,6 +7,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
+use crate::declared_failures::{DeclaredFailure, DeclaredFailures};
 use crate::excuses::Excuse;
 use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
 use crate::view::View;
@@ -95,13 +96,14 @@ impl Tally {
 pub(crate) struct Ledger {
     accounts: BTreeMap<CheckId, Account>,
     findings: Findings,
+    declared_failures: DeclaredFailures,
 }
 
 /// The evaluations and the findings of one check.
 #[derive(Clone, Debug, Default)]
 struct Account {
     tallies: BTreeMap<Subject, Tally>,
-    /// Indices into [`Findings::entries`].
+    /// The indices of the findings, for [`Findings::get`].
     findings: BTreeSet<usize>,
 }
 
@@ -154,6 +156,11 @@ impl Ledger {
             return None;
         }
         let subject = draft.node;
+        let mut declared = self.declared_failures.iter();
+        if let Some((&step, _)) = declared.find(|(step, failure)| failure.explains(view, **step, &draft)) {
+            self.tally_mut(check, subject).add(view, Some(Exemption::Step(step)));
+            return None;
+        }
         let (index, excuse) = self.findings.add(view, draft)?;
         self.accounts.entry(check).or_default().findings.insert(index);
         self.tally_mut(check, subject).last_violation = Some((view.run.now(), excuse.is_some()));
@@ -170,6 +177,29 @@ impl Ledger {
             return None;
         }
         self.report(view, check, draft)
+    }
+
+    /// Stores the declared `failure` of the `step` that `began` at this time, and turns its findings into exemptions.
+    pub(crate) fn declare(&mut self, view: &View, step: usize, began: Ms, failure: DeclaredFailure) {
+        let is_declared = |draft: &DraftFinding| {
+            let has_code = draft.code == failure.code && draft.step.is_none_or(|own| own == step);
+            draft.detected >= began && (has_code || failure.explains(view, step, draft))
+        };
+        for Account { tallies, findings } in self.accounts.values_mut() {
+            let entries = findings.iter().filter_map(|index| self.findings.get(*index));
+            for entry in entries.filter(|entry| is_declared(&entry.draft)) {
+                let tally = tallies.entry(entry.draft.node).or_default();
+                tally.add(view, Some(Exemption::Step(step)));
+                // The violation is reported again if it outlasts the repair.
+                tally.last_violation = None;
+            }
+        }
+        self.findings.declare(is_declared);
+        self.declared_failures.insert(step, failure);
+    }
+
+    pub(crate) const fn declared_failures(&self) -> &DeclaredFailures {
+        &self.declared_failures
     }
 
     /// Stores a finding about the run that belongs to no check, such as an error of the backend.
@@ -212,7 +242,7 @@ impl Ledger {
             .get(&check)
             .into_iter()
             .flat_map(|account| &account.findings);
-        indices.map(|index| &self.findings.entries()[*index])
+        indices.filter_map(|index| self.findings.get(*index))
     }
 
     pub(crate) const fn findings(&self) -> &Findings {

@@ -15,6 +15,7 @@
 mod check;
 mod checks;
 mod condition_state;
+mod declared_failures;
 mod declared_quorum;
 mod effects;
 mod excuses;
@@ -86,8 +87,14 @@ impl Judge {
                 check.observe(&self.view, record, &mut self.ledger);
             }
         }
+        if !was_closed {
+            (self.checks.declarations).decide(&self.view, record, &mut self.ledger, &mut self.checks.agreement);
+        }
         if *record == Record::End && !had_ended {
             self.report_unchecked();
+        }
+        if declared_failures::is_undecided(&self.view) {
+            return Vec::new();
         }
         let mut new = self.checks.agreement.conflicts.take_new(&self.view);
         new.extend(self.ledger.take_new_findings());
@@ -106,7 +113,7 @@ impl Judge {
                 self.ledger.report_on_run(&self.view, draft);
             }
         }
-        if self.view.run.auditing().is_none() && self.ledger.findings().entries().is_empty() {
+        if self.view.run.auditing().is_none() && self.ledger.findings().entries().next().is_none() {
             let observed = "the run ended before the recovery was checked";
             self.ledger.report_on_run(
                 &self.view,
@@ -122,7 +129,7 @@ impl Judge {
 
     /// Returns all findings so far.
     fn entries(&self) -> Vec<FindingEntry> {
-        let mut entries = self.ledger.findings().entries().to_vec();
+        let mut entries: Vec<_> = self.ledger.findings().entries().cloned().collect();
         entries.extend(self.checks.agreement.conflicts.findings(&self.view));
         entries
     }
@@ -161,7 +168,8 @@ impl Judge {
     /// continues. A failed expectation ends its own step.
     #[must_use]
     pub fn should_stop(&self) -> bool {
-        let stops_at_failure = !self.view.run.plan().invariants.continue_on_failure;
+        let stops_at_failure =
+            !self.view.run.plan().invariants.continue_on_failure && !declared_failures::is_undecided(&self.view);
         let is_final = |entry: &FindingEntry| match entry.class() {
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
@@ -172,7 +180,7 @@ impl Judge {
             _ => false,
         };
         stops_at_failure && self.checks.agreement.conflicts.has_announced()
-            || self.ledger.findings().entries().iter().any(is_final)
+            || self.ledger.findings().entries().any(is_final)
     }
 
     /// Whether the time for the final recovery has expired, so that any unmet condition is in the report.
@@ -194,6 +202,12 @@ impl Judge {
     #[must_use]
     pub fn hashes_to_save(&self) -> SavedHashes {
         saved::select_for_saving(&self.view, &self.checks.agreement.conflicts)
+    }
+
+    /// Returns the lowest height after which two nodes have reported different application states, if any.
+    #[must_use]
+    pub fn first_disputed_state(&self) -> Option<u64> {
+        self.checks.agreement.conflicts.states.conflicts.keys().next().copied()
     }
 
     /// Whether a `never` expectation still waits for a reading from after the last step.
@@ -238,7 +252,8 @@ impl Judge {
         let Some(track) = self.view.steps.get(step) else {
             return StepOutcome::Inconclusive("there is no such step".to_owned());
         };
-        if let Some(outcome) = self.checks.expectations.outcome(&self.view, step) {
+        let declared = self.checks.declarations.outcome(step);
+        if let Some(outcome) = declared.or_else(|| self.checks.expectations.outcome(&self.view, step)) {
             return outcome;
         }
         match (

@@ -62,6 +62,8 @@ impl Judge {
             steps: steps.map(|step| self.step_report(step)).collect(),
             faults: faults.map(|tracked| fault_report(view, tracked)).collect(),
             ramps: LoadView::all(view).filter_map(|load| load.ramp(starvation)).collect(),
+            inputs: view.inputs.coverage().to_vec(),
+            differences: view.list_differences(),
             series: view.series_reports(&load),
             participation_blocks: view.participation.blocks(),
             load,

@@ -10,6 +10,7 @@ mod conflicts;
 mod cuts;
 mod deadlines;
 mod decisions;
+mod declared_failures;
 mod disks;
 mod escrow;
 mod evidence;
@@ -25,6 +26,7 @@ mod finality;
 mod harmless_faults;
 mod idle_chain;
 mod initial_height;
+mod inputs;
 mod invariants;
 mod late_restarts;
 mod latency;
@@ -233,6 +235,7 @@ impl PlanExt for Plan {
             continue_on_failure: false,
             background: false,
             allow: Vec::new(),
+            fails_with: None,
             line: 1 + index,
             action,
         });
@@ -263,6 +266,7 @@ impl PlanExt for Plan {
     fn with_load(&mut self, rate: f64, nodes: &[usize], duration: u64) -> usize {
         let load = Load {
             checked: false,
+            generation: None,
             id: "l".to_owned(),
             rate,
             ramp: Vec::new(),

@@ -21,6 +21,7 @@ mod double_signs;
 pub(crate) mod exemptions;
 pub(crate) mod fault_scope;
 pub(crate) mod faults;
+mod inputs;
 pub(crate) mod load;
 pub(crate) mod logs;
 mod membership;
@@ -51,6 +52,7 @@ use crate::view::double_signs::DoubleSigns;
 use crate::view::exemptions::Exemptions;
 use crate::view::fault_scope::FaultScopes;
 use crate::view::faults::Faults;
+use crate::view::inputs::Inputs;
 use crate::view::logs::Logs;
 use crate::view::membership::Memberships;
 use crate::view::nodes::{NodeId, Nodes};
@@ -80,6 +82,7 @@ pub struct View {
     pub(crate) memberships: Memberships,
     pub(crate) scopes: FaultScopes,
     pub(crate) upgrades: Upgrades,
+    pub(crate) inputs: Inputs,
     pub(crate) logs: Logs,
     pub(crate) txs: Txs,
     pub(crate) double_signs: DoubleSigns,
@@ -108,6 +111,7 @@ impl View {
             memberships: Memberships::default(),
             scopes: FaultScopes::default(),
             upgrades: Upgrades::default(),
+            inputs: Inputs::default(),
             logs: Logs::default(),
             txs: Txs::default(),
             double_signs: DoubleSigns::default(),

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::definition::query::{Queries, Query};
 use crate::plan::binary::Download;
 use crate::plan::command::CommandLine;
+use crate::plan::inputs::{Operation, OperationKind};
 use crate::{Ms, Plan, Role};
 
 /// A validated chain definition, with the contents of the files that it refers to.
@@ -53,6 +54,9 @@ pub struct Definition {
     /// The queries whose results are saved from every node when the chain has failed, by file name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub diagnostics: BTreeMap<String, Query>,
+    /// The requests and commands with generated arguments, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub operations: BTreeMap<String, Operation>,
     /// The Prometheus metrics that the engine scrapes in every run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<crate::record::reading::MetricSelector>,
@@ -98,6 +102,13 @@ impl Definition {
     #[must_use]
     pub const fn needs_block_requests(&self) -> bool {
         self.blocks_need_txs || self.queries.mine.is_some() && !self.on_demand
+    }
+
+    /// Returns the operations of one kind, each with its name.
+    pub fn operations_of(&self, kind: OperationKind) -> impl Iterator<Item = (&String, &Operation)> {
+        self.operations
+            .iter()
+            .filter(move |(_, operation)| operation.kind == kind)
     }
 
     /// Returns whether any template of the definition mentions the variable `name`.

@@ -6,6 +6,7 @@ pub mod data;
 pub(crate) mod expect;
 pub mod explore;
 pub mod ibc;
+pub mod inputs;
 pub(crate) mod keys;
 pub mod membership;
 pub(crate) mod network;
@@ -302,6 +303,14 @@ impl Plan {
     pub fn whole_run_load(&self) -> Option<&Step> {
         let whole = |step: &&Step| matches!(&step.action, Action::Load(load) if load.duration.is_none());
         self.steps.iter().rfind(whole)
+    }
+
+    /// Returns the loads whose transactions are generated, in step order.
+    pub fn generated_loads(&self) -> impl Iterator<Item = (&Step, &crate::Load)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Load(load) if load.generation.is_some() => Some((step, load)),
+            _ => None,
+        })
     }
 
     /// Returns the loads that have `checked = true`, in step order.

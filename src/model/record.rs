@@ -8,6 +8,7 @@ pub mod assertions;
 pub mod crash;
 pub mod evidence;
 pub mod exhaustion;
+pub mod input;
 pub mod load;
 pub mod oom;
 pub mod process;
@@ -28,6 +29,10 @@ use crate::{BackendKind, Ms, NodeName};
 /// An event that the engine sends to a run's reporters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "`Done` occurs once, and boxing it would complicate every consumer"
+)]
 pub enum Event {
     /// A record, after the judge has processed it.
     Record(TimedRecord),
@@ -103,6 +108,13 @@ pub enum Record {
     Held,
     /// A message about something that trialnet did or found, which may explain a failure. The judge ignores it.
     Warning(String),
+    /// An event of the generated inputs.
+    Input {
+        /// The node that gets the inputs.
+        node: NodeName,
+        /// What happened.
+        event: input::InputEvent,
+    },
     /// An event of a node's process.
     Node {
         /// The node whose process or data changed.
@@ -586,6 +598,7 @@ impl Record {
             | Self::StepSent(_)
             | Self::Held
             | Self::Warning(_)
+            | Self::Input { .. }
             | Self::Node { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }

@@ -59,7 +59,8 @@ pub struct Finding {
     /// Why the chain is not blamed for this finding, if an excuse has changed its class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excuse: Option<ExcuseReport>,
-    /// For a missed deadline: lines that describe the state of the nodes, and the fault that ended last.
+    /// For a missed deadline: lines that describe the state of the nodes, and the fault that ended last. For diverging
+    /// states: the transactions of the block, and what was different about the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diagnosis: Vec<String>,
 }
@@ -169,6 +170,12 @@ pub struct Report {
     /// The result of each load whose rate rises in stages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ramps: Vec<crate::record::load::RampReport>,
+    /// What the generated inputs have covered, for each version in order of first use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<crate::record::input::InputCoverage>,
+    /// For each node that differs from the others on purpose, one line for each way in which it did.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub differences: BTreeMap<NodeName, Vec<String>>,
     /// The statistics of everything that the run has measured.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub series: Vec<crate::series::SeriesReport>,

@@ -241,6 +241,7 @@ pub fn describe_action(action: &Action) -> String {
         Action::Load(load) => {
             let subject = match &load.call {
                 Some(call) => format!("calls per second to the contract of step {}", call.contract),
+                None if load.generation.is_some() => "generated transactions per second".to_owned(),
                 None if load.checked => format!("checked operations per second ({} bytes each)", load.size),
                 None => format!("transactions per second ({} bytes each)", load.size),
             };

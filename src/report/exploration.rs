@@ -266,6 +266,7 @@ mod tests {
             message: String::new(),
             candidate: Candidate::default(),
             scenario: String::new(),
+            transactions: Vec::new(),
         });
         Entry::Candidate(CandidateResult {
             seed,

@@ -4,7 +4,7 @@ use trialnet_model::Ms;
 use trialnet_model::record::load::{LoadPeriod, format_rate};
 use trialnet_model::verdict::Report;
 
-use crate::describe::{prefixed, table_with_header};
+use crate::describe::{count, prefixed, table_with_header};
 
 /// The most periods that are shown for one load.
 const MAX_ROWS: usize = 12;
@@ -56,6 +56,21 @@ pub(crate) fn totals(report: &Report) -> impl Iterator<Item = String> {
         let latency = prefixed(", p95 latency ", total.latency_ms.map(|[_, p95, _]| Ms(p95)));
         let limit = prefixed("; limit: ", total.limit);
         format!("{} tx/s offered, {reached}{latency}{limit}", format_rate(total.offered))
+    })
+}
+
+/// Describes what the generated inputs have covered on each version, such as `0.55.1: 41 of 93 kinds succeeded`.
+pub(crate) fn input_coverage(report: &Report) -> impl Iterator<Item = String> {
+    report.inputs.iter().map(|coverage| {
+        let (version, succeeded, known) = (&coverage.version, coverage.count_succeeded(), coverage.kinds.len());
+        match coverage.transactions {
+            0 => format!("{version}: {succeeded} of {} succeeded", count(known, "operation")),
+            sent => format!(
+                "{version}: {succeeded} of {} succeeded; {} sent",
+                count(known, "message type"),
+                count(sent, "transaction")
+            ),
+        }
     })
 }
 

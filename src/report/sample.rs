@@ -154,6 +154,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
             continue_on_failure: false,
             background: false,
             allow: Vec::new(),
+            fails_with: None,
             line: 10 + index,
             action,
         })
@@ -427,6 +428,8 @@ pub fn passed() -> Report {
             fault_report("split", "partition", names("validator", 4), 10_300),
         ],
         ramps: Vec::new(),
+        inputs: Vec::new(),
+        differences: BTreeMap::new(),
         series: Vec::new(),
         participation_blocks: 0,
         load: Vec::new(),

@@ -49,6 +49,7 @@ impl StepLines {
         }
         let note = match (result.state, &result.overlap) {
             (StepEnd::NotReached, _) => " (not finished)".to_owned(),
+            (StepEnd::Ok, _) if let Some(code) = step.fails_with => format!(" ({code}, as declared)"),
             (_, Some(overlap)) => format!(" ({})", describe_overlap(step, overlap)),
             (StepEnd::Ok, None) if tests_statistic(step) => format!(": {}", result.observed),
             (_, None) => String::new(),
@@ -163,7 +164,11 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
             describe_step(step).replacen(&to, &format!("{to} ({reported})"), 1)
         }
         (None, Action::Load(load)) => {
-            let kind = if load.checked { "checked load" } else { "load" };
+            let kind = match load.generation {
+                Some(_) => "generated load",
+                None if load.checked => "checked load",
+                None => "load",
+            };
             match load.ramp.len() {
                 0 => format!("{kind} of {}{}", load.describe_rate(), prefixed(" for ", load.duration)),
                 _ => format!("ramp from {}", load.describe_rate()),

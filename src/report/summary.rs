@@ -393,6 +393,14 @@ impl Summary<'_> {
         let report = self.report;
         let is_full = self.layout.lines.is_none();
         self.push_list("load", load::totals(report).take(MAX_LIST_LINES));
+        if is_full || report.verdict == Verdict::Passed {
+            self.push_list("generated", load::input_coverage(report).take(MAX_LIST_LINES));
+            let differences = report.differences.iter();
+            self.push_list(
+                "differed",
+                differences.map(|(node, ways)| format!("{node}: {}", ways.join("; "))),
+            );
+        }
         // A failure needs the lines for its cause. A chain that shows no signers has no check of participation.
         let signed = series_lines::participation(report, BuiltinSeries::Signed);
         if is_full || report.verdict == Verdict::Passed && signed.is_some() {

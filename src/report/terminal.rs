@@ -408,7 +408,7 @@ fn describe_node_event(run: &RunState, node: &str, event: &NodeEvent) -> Option<
                 .map_or("unexpectedly".to_owned(), |id| format!("under the disk fault {id},"));
             format!("{label} {node} exited {how} {status}{}", output.collect::<String>())
         }
-        NodeEvent::Wiped => format!("{node}: data wiped, as planned"),
+        NodeEvent::Wiped => format!("{node}: data removed or replaced, as planned"),
         NodeEvent::Damaged { file, offsets, .. } => {
             format!(
                 "{node}: {} of {file} corrupted, as planned",
@@ -427,6 +427,11 @@ fn describe_step(run: &RunState, step: usize, state: &StepState, at: Ms) -> Stri
         }
         (StepState::Began, _) => return run.step_name(step),
         (StepState::Ended, None) => paint::good("done"),
+        (StepState::Failed { .. }, None)
+            if let Some(code) = run.plan.steps.get(step).and_then(|step| step.fails_with) =>
+        {
+            format!("failed; it declares {code}")
+        }
         (StepState::Ended, Some(Class::Inconclusive)) => paint::warn("INCONCLUSIVE"),
         // The details are in a finding.
         (StepState::Ended | StepState::Failed { .. }, _) => paint::bad("FAILED"),

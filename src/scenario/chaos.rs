@@ -13,8 +13,8 @@ use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, 
 
 use crate::fault_draft::FaultDraft;
 use crate::fault_type::FaultType;
-use crate::random::SeededRng;
 use crate::raw::write_duration;
+use trialnet_chain::random::SeededRng;
 
 /// The kinds of a schedule without `kinds`. They need no privileges.
 pub(crate) const DEFAULT_KINDS: [&str; 7] = ["kill", "pause", "stop", "restart", "isolate", "partition", "delay"];

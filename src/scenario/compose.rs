@@ -49,7 +49,7 @@ pub fn default_name(file: &Path) -> String {
     if name.is_empty() { "scenario".to_owned() } else { name }
 }
 
-/// Inserts the parameters and the default roles of one run into its document, and selects its outcome.
+/// Inserts the parameters, the default roles and the differing groups of one run into its document, and selects its outcome.
 pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
     raw::add_default_roles(&mut case.root);
     let mut problems = Vec::new();
@@ -57,6 +57,7 @@ pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
     if problems.is_empty() {
         substitute::substitute(&mut case.root, &values, &mut problems);
         outcome::select(case, &values, &mut problems);
+        raw::add_differing_groups(&mut case.root, &mut problems);
     }
     if problems.is_empty() { Ok(()) } else { Err(problems) }
 }

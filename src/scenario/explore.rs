@@ -56,7 +56,11 @@ impl Generator {
     #[must_use]
     pub fn plans_of_all_versions(&self) -> Vec<Plan> {
         let space = &self.base.space;
-        let upgrades = space.upgrades.iter().map(|version| version.as_str().into());
+        let upgrades = space
+            .upgrades
+            .iter()
+            .chain(space.plans.values())
+            .map(|version| version.as_str().into());
         let versions = space.vary.get("version").into_iter().flatten().cloned().chain(upgrades);
         let builder = Builder::new(&self.base, 0);
         let plan_of = |version| {
@@ -79,6 +83,7 @@ impl Generator {
         let mut builder = Builder::new(&self.base, seed);
         settings::add_settings(&mut builder, &self.features);
         actions::add_actions(&mut builder, &self.features);
+        actions::add_time_for_inputs(&mut builder);
         builder.finish()
     }
 }

@@ -24,7 +24,6 @@ mod fault_type;
 mod faults;
 mod options;
 mod paths;
-mod random;
 mod raw;
 mod source;
 mod validate;

@@ -6,6 +6,7 @@
 //! stops at the first error.
 
 mod definition;
+mod differing;
 mod expect;
 mod explore;
 mod groups;
@@ -28,6 +29,7 @@ use trialnet_model::verdict::Verdict;
 use trialnet_model::{Invariant, Isolation, LinkFaults, Ms, NodePorts, ObserveFrom, PatchKind, Provider, PullPolicy};
 
 pub(crate) use self::definition::*;
+pub(crate) use self::differing::add_differing_groups;
 pub(crate) use self::expect::*;
 pub(crate) use self::explore::*;
 pub(crate) use self::groups::{add_default_roles, expand_validators};

@@ -7,6 +7,7 @@ pub(crate) mod chain;
 mod chaos;
 mod completeness;
 mod component;
+mod differing;
 mod explore;
 mod format;
 mod needs;

@@ -716,6 +716,7 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("liveness/shutdown", "src/judge/tests/obligations.rs", "an_error_code_in_a_stop_step_is_a_failure"),
     ("liveness/fatal-error", "src/judge/tests/obligations.rs", "a_stall_is_timed_from_the_revert_and_says_why"),
     ("liveness/participation", "src/judge/tests/participation.rs", "a_validator_that_stops_signing_is_a_finding"),
+    ("expect/failure", "src/judge/tests/declared_failures.rs", "a_step_that_does_not_fail_as_declared_fails"),
     ("expect/series", "src/judge/tests/series.rs", "a_leak_fails_a_slope_on_its_node_alone"),
     ("safety/double-spend", "src/judge/tests/workload.rs", "a_nonce_succeeds_once_with_the_acknowledged_transfer"),
     ("safety/balance", "src/judge/tests/workload.rs", "balances_must_match_the_ledger_and_each_other"),

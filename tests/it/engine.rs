@@ -70,6 +70,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         continue_on_failure: false,
         background: false,
         allow: Vec::new(),
+        fails_with: None,
         line: index + 1,
         action,
     };
@@ -526,6 +527,7 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
     let steps = |first| {
         let load = Action::Load(Load {
             checked: false,
+            generation: None,
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
             ramp: Vec::new(),

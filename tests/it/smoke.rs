@@ -89,6 +89,15 @@ fn a_custom_chain_is_set_up_between_its_running_nodes() {
 }
 
 #[test]
+#[ignore = "starts node processes"]
+fn nodes_that_differ_agree_under_a_generated_load() {
+    assert_passes(
+        "format = 2\nnetwork = { chain = 'devnode', validators = 1, block_time = '100ms', differing = true }\n\
+         load.generate = true\nsteps = [{ wait = '1s' }]",
+    );
+}
+
+#[test]
 #[ignore = "needs chain binaries"]
 fn the_output_of_cometbft_testnet_runs_without_empty_blocks() {
     let net = tempfile::tempdir().unwrap();

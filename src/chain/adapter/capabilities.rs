@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::Path;
 
 use trialnet_model::definition::spec::NodeSpec;
@@ -9,11 +10,13 @@ use trialnet_model::plan::command::Exec;
 use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
 use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::plan::upgrade::Proposal;
-use trialnet_model::{KeySeed, Load, Ms, Network, Plan};
+use trialnet_model::record::Record;
+use trialnet_model::{KeySeed, Load, Ms, Network, NodeName, Plan};
 
+use crate::random::SeededRng;
 use crate::rpc::BatchFuture;
 use crate::rpc::Rpc;
-use crate::{ConfigProblem, PathError, RpcFuture, ValidatorKey};
+use crate::{ConfigProblem, JobOutputs, PathError, RpcFuture, ValidatorKey};
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]
@@ -26,6 +29,8 @@ pub struct ChainCapabilities {
     pub contracts: Option<&'static dyn Contracts>,
     /// Builds the transactions of `tx` steps that give their messages as JSON.
     pub messages: Option<&'static dyn Messages>,
+    /// Generates transactions, reads and settings that nobody wrote by hand.
+    pub inputs: Option<&'static dyn InputGenerator>,
     /// How the validator set can be changed while the chain runs.
     pub membership: Option<MembershipMethod>,
     /// Jailing of validators that double-sign or miss too many blocks.
@@ -36,6 +41,8 @@ pub struct ChainCapabilities {
     pub state_sync: Option<StateSync>,
     /// Funds the scenario's `accounts` in the genesis.
     pub accounts: Option<&'static dyn Accounts>,
+    /// Funds trialnet's accounts on a chain that was converted from another network's data.
+    pub converted_accounts: Option<&'static dyn ConvertedAccounts>,
     /// Queries the token balances and supply for `expect.balances`.
     pub balances: Option<&'static dyn BalanceQueries>,
     /// Sends tokens to other networks, and follows the packets.
@@ -164,6 +171,16 @@ pub trait Accounts: Send + Sync {
     fn address(&self, plan: &Plan, name: &str) -> String;
 }
 
+/// The accounts of a converted chain, which its genesis cannot fund. The conversion funds the validator's operator.
+pub trait ConvertedAccounts: Send + Sync {
+    /// Returns the template variable `operator`: the addresses of the operator of `node`.
+    fn describe_operator(&self, plan: &Plan, node: &str) -> serde_json::Value;
+
+    /// Funds the accounts of `plan` from the operator of `node`, and waits until that is committed. Returns their
+    /// [numbers](trialnet_model::plan::overrides::Overrides::account_numbers).
+    fn fund<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, BTreeMap<String, u64>>;
+}
+
 /// The validation rules of a chain without settings: every key is rejected.
 pub(crate) struct NoConfiguration;
 
@@ -211,6 +228,30 @@ pub trait Messages: Send + Sync {
     /// Returns the transaction that this command `printed`, with a fee and the signature of the scenario's account
     /// `from`. `rpc` is the client of the node that will receive it.
     fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>>;
+}
+
+/// The nodes that get generated inputs, and the destination of the records about them.
+#[derive(Clone, Copy)]
+pub struct InputTarget<'a> {
+    /// The plan, with the settings that the chain has detected.
+    pub plan: &'a Plan,
+    /// The nodes, each with its client. There is at least one.
+    pub nodes: &'a [(NodeName, Rpc)],
+    /// Writes a record of the run.
+    pub record: &'a (dyn Fn(Record) + Sync),
+}
+
+/// Inputs that are generated from what a node says about itself. The senders run until they are dropped, and outlast
+/// restarts and upgrades. They return an error only if the nodes cannot describe their inputs.
+pub trait InputGenerator: Send + Sync {
+    /// Sends the transactions of a generated `load`, to one of the nodes at a time.
+    fn send_transactions<'a>(&'a self, target: InputTarget<'a>, load: &'a Load) -> RpcFuture<'a, Infallible>;
+
+    /// Sends reads and simulations to the first node without pause, concentrated on state that has just changed.
+    fn send_reads<'a>(&'a self, target: InputTarget<'a>) -> RpcFuture<'a, Infallible>;
+
+    /// Draws other values for some configuration keys that are local to a node. `outputs` has the binary's defaults.
+    fn draw_settings(&self, outputs: &JobOutputs, rng: &mut SeededRng) -> BTreeMap<String, serde_json::Value>;
 }
 
 /// Transactions that deploy and call contracts.

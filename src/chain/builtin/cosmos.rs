@@ -10,9 +10,11 @@
 mod accounts;
 mod bank;
 mod config;
+mod converted;
 mod defaults;
 mod detect;
 mod fee;
+mod generate;
 mod genesis;
 mod governance;
 mod ibc;
@@ -202,11 +204,13 @@ impl Chain for CosmosSdk {
             derive_key: Some(ed25519),
             transactions: Some(&Self),
             messages: Some(&Self),
+            inputs: Some(&Self),
             membership: Some(MembershipMethod::Transaction(&Self)),
             jailing: Some(&Self),
             governance: Some(&governance::Gov),
             state_sync: Some(state_sync_settings),
             accounts: Some(&Self),
+            converted_accounts: Some(&Self),
             balances: Some(&Self),
             ibc: Some(&ibc::Ics20),
             ..ChainCapabilities::default()

@@ -108,6 +108,11 @@ impl CometClient {
         used.ok_or_else(|| RpcError::invalid_response("the simulation's result has no `gas_used`"))
     }
 
+    /// Returns the `/block_results` of the block at `height` as they are.
+    pub(crate) async fn block_results(&self, height: u64) -> Result<serde_json::Value, RpcError> {
+        self.get("block_results", &[("height", height.to_string())]).await
+    }
+
     /// Returns the data that the application returned for the committed transaction with this `hash`.
     pub(crate) async fn tx_data(&self, hash: &str) -> Result<Vec<u8>, RpcError> {
         let TxResult { tx_result, .. } = self.get("tx", &[("hash", format!("0x{hash}"))]).await?;

@@ -123,6 +123,34 @@ impl Connection {
     }
 }
 
+/// One HTTP/2 connection for gRPC calls whose messages the caller encodes.
+#[derive(Clone, Debug)]
+pub(crate) struct EncodedGrpc {
+    connection: Connection,
+    channel: Channel,
+}
+
+impl EncodedGrpc {
+    /// Creates a client for the node's `port`. It connects on first use.
+    pub(crate) fn new(node: &Connection, port: &str) -> Result<Self, RpcError> {
+        Ok(Self {
+            connection: node.to_port(port, None)?,
+            channel: open_channel(None, None)?,
+        })
+    }
+
+    /// Calls a method such as `/package.Service/Method`, and returns the encoded response.
+    pub(crate) async fn call(&self, method: &str, message: &[u8]) -> Result<Vec<u8>, RpcError> {
+        let call = Call {
+            connection: &self.connection,
+            channel: self.channel.clone(),
+            headers: HeaderMap::new(),
+            use_reflection: false,
+        };
+        call.exchange(method, message).await
+    }
+}
+
 fn open_channel(descriptors: Option<&str>, tls: Option<&TlsPeer>) -> Result<Channel, RpcError> {
     let set = BASE64.decode(descriptors.unwrap_or_default());
     let types = DescriptorPool::decode(set.map_err(RpcError::not_sent)?.as_slice());

@@ -255,7 +255,7 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 23] = [
+    const NON_FAULT_KEYS: [&str; 24] = [
         "mine",
         "allow",
         "apply",
@@ -277,6 +277,7 @@ mod tests {
         "when",
         "background",
         "continue",
+        "fails_with",
         "run",
         "network",
     ];

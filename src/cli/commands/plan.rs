@@ -249,6 +249,7 @@ fn step_details(plan: &Plan, step: &Step) -> impl Iterator<Item = String> {
         step.when.as_ref().map(describe_when),
         repetitions,
         step.background.then(|| "runs in the background".to_owned()),
+        step.fails_with.map(|code| format!("must fail with {code}")),
         step.continue_on_failure
             .then(|| "the run continues if this step fails".to_owned()),
     ];

@@ -1,14 +1,16 @@
 //! Runs one candidate, and describes its result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use itertools::Itertools as _;
 use trialnet_model::plan::explore::{Candidate, CandidateResult, Failure};
+use trialnet_model::plan::inputs::GeneratedTx;
 use trialnet_model::record::assertions::{GOAL, REACHED};
+use trialnet_model::record::input::InputEvent;
 use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};
@@ -22,6 +24,9 @@ use crate::exit;
 use crate::run::RunOptions;
 use crate::shrink::trials::run_trial;
 
+/// How many bytes at the end of a log can contribute to a signature.
+const LOG_END_BYTES: u64 = 4 << 20;
+
 pub(crate) struct Runner {
     pub(crate) generator: Arc<Generator>,
     pub(crate) options: RunOptions,
@@ -33,6 +38,7 @@ struct Observations {
     last_states: LastStates,
     begun_steps: BTreeSet<usize>,
     triggered_steps: BTreeSet<usize>,
+    transactions: Vec<GeneratedTx>,
     is_tearing_down: bool,
 }
 
@@ -47,6 +53,10 @@ impl Observations {
                 state: StepState::Began,
             } => _ = self.begun_steps.insert(*step),
             Record::Trigger { step, event: Some(_) } => _ = self.triggered_steps.insert(*step),
+            Record::Input {
+                event: InputEvent::Sent { tx, .. },
+                ..
+            } => self.transactions.push(tx.clone()),
             record => self.last_states.observe(record),
         }
     }
@@ -94,7 +104,7 @@ impl Runner {
         if self.is_cancelled() && !blames_chain(report.verdict) {
             return Ok(None);
         }
-        let to_failure = |finding| self.describe_failure(candidate, finding, &observations.last_states);
+        let to_failure = |finding| self.describe_failure(candidate, finding, &observations, run_dir);
         Ok(Some(CandidateResult {
             seed: candidate.seed,
             took: begun.elapsed().into(),
@@ -108,10 +118,18 @@ impl Runner {
         }))
     }
 
-    fn describe_failure(&self, candidate: &Candidate, finding: &Finding, last_states: &LastStates) -> Failure {
+    fn describe_failure(
+        &self,
+        candidate: &Candidate,
+        finding: &Finding,
+        observations: &Observations,
+        run_dir: &Path,
+    ) -> Failure {
         let blames_chain = blames_chain(finding.class);
         let signature = match blames_chain {
-            true => last_states.signature(finding),
+            true => observations
+                .last_states
+                .signature(finding, &read_log_ends(run_dir, finding.node.as_deref())),
             false => format!("{}: {}", finding.class, finding.code),
         };
         let subject = [finding.code.to_string()]
@@ -133,8 +151,23 @@ impl Runner {
                 .join("\n"),
             candidate: candidate.clone(),
             scenario: scenario.map_or_else(|error| format!("# {error}"), |scenario| scenario.text),
+            transactions: observations.transactions.clone(),
         }
     }
+}
+
+/// Returns the end of each log of `node`, or of all nodes. An unreadable log is left out.
+fn read_log_ends(run_dir: &Path, node: Option<&str>) -> Vec<String> {
+    let entries = std::fs::read_dir(run_dir.join(LOGS)).into_iter().flatten().flatten();
+    let is_wanted = |name: &str| node.is_none_or(|node| name.split('.').next() == Some(node));
+    let paths = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
+    let read_end = |path| {
+        let (mut file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_END_BYTES)))?;
+        file.read_to_end(&mut bytes)?;
+        std::io::Result::Ok(anstream::adapter::strip_str(&String::from_utf8_lossy(&bytes)).to_string())
+    };
+    paths.map(|entry| entry.path()).sorted().flat_map(read_end).collect()
 }
 
 /// Returns whether the run has reached each assertion that its logs mention. An unreadable log has none.

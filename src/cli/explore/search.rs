@@ -232,24 +232,33 @@ impl<'a> Search<'a> {
         Ok(rate)
     }
 
-    /// Returns the failure of the smallest candidate that was found with the same signature.
+    /// Returns the failure of the smallest candidate that was found with the same signature. Once the candidate is
+    /// minimal, the transactions of its generated load are replayed, and then reduced in the same way.
     async fn shrink(&self, mut failure: Failure, budget: Budget) -> Result<Failure> {
-        let (id, candidate) = (failure.id.clone(), failure.candidate.clone());
+        let (id, base) = (failure.id.clone(), self.runner.generator.base());
         let mut trials = Trials::new(budget, &self.runner.options.cancel);
         // With one job, only the interruption of the whole exploration stops a run.
         let reproduce = async |candidate: &Candidate, _| match self.is_over() {
             true => Ok(None),
             false => self.reproduce(candidate, &id).await,
         };
-        let find_failing = async |candidates: &[Candidate]| {
-            let found = trials.find_failing(candidates, &reproduce).await?;
-            Ok(found.map(|(index, smaller)| {
-                failure = smaller;
-                index
-            }))
-        };
-        minimize(self.runner.generator.base(), candidate, find_failing).await?;
-        Ok(failure)
+        loop {
+            let candidate = failure.candidate.clone();
+            let find_failing = async |candidates: &[Candidate]| {
+                let found = trials.find_failing(candidates, &reproduce).await?;
+                Ok(found.map(|(index, smaller)| {
+                    failure = smaller;
+                    index
+                }))
+            };
+            minimize(base, candidate, find_failing).await?;
+            let replaying = failure.candidate.with_replay(&failure.transactions);
+            let replaying = replaying.filter(|candidate| base.check(candidate).is_ok());
+            match trials.find_failing(replaying.as_slice(), &reproduce).await? {
+                Some((_, replayed)) => failure = replayed,
+                None => return Ok(failure),
+            }
+        }
     }
 
     /// Measures the rate of a failure, shrinks it, and stores the result.

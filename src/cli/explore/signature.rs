@@ -24,6 +24,16 @@ const NO_PROGRESS: [FindingCode; 7] = [
 /// How many words of a log line are part of a signature.
 const MAX_WORDS: usize = 20;
 
+/// The beginnings of the Go stack traces that end a process or its consensus. Others belong to recovered panics.
+const FATAL_TRACES: [&str; 3] = ["\npanic: ", "\nfatal error: ", "CONSENSUS FAILURE"];
+/// How many of a log's last lines are searched for a repeated error, and how often it must occur in all logs.
+const ERROR_LINES: usize = 300;
+const MIN_REPEATS: usize = 3;
+/// The marks of an error in common log formats.
+const ERROR_LEVELS: [&str; 5] = [" ERR ", "ERROR", "E[20", "level=error", "\"level\":\"error\""];
+/// The words of errors that any fault causes, and which therefore do not tell bugs apart.
+const NETWORK_WORDS: [&str; 9] = ["peer", "conn", "dial", "eof", "time", "socket", "stop", "rpc", "send"];
+
 /// The last state of the nodes, which tells stalls apart.
 #[derive(Default)]
 pub(super) struct LastStates {
@@ -45,8 +55,8 @@ impl LastStates {
         }
     }
 
-    /// Returns the signature of a run whose first finding is `finding`.
-    pub(super) fn signature(&self, finding: &Finding) -> String {
+    /// Returns the signature of a run whose first finding is `finding`. `logs` are those of its node, or of all nodes.
+    pub(super) fn signature(&self, finding: &Finding, logs: &[String]) -> String {
         let Finding { code, observed, .. } = finding;
         let quoted = [CAUSE_LABEL, FATAL_LINE_LABEL]
             .iter()
@@ -57,13 +67,49 @@ impl LastStates {
             _ if *code == FindingCode::SafetyAssertion => {
                 format!("{subject}: {}", observed.split("; at ").next().unwrap_or_default())
             }
-            Some((_, line)) => format!("{subject}: {}", mask_line(line)),
+            Some((_, line)) => match logs.iter().find_map(|log| find_first_frame(log)) {
+                Some(frame) => format!("{subject}: {} in {frame}", mask_line(line)),
+                None => format!("{subject}: {}", mask_line(line)),
+            },
             None if !lacks_progress => subject.to_owned(),
+            None if let Some(error) = find_repeated_error(logs) => format!("{subject}: {error}"),
             None if self.has_failed_rounds => format!("{subject}: consensus rounds keep failing"),
             None if !self.syncing.is_empty() => format!("{subject}: a node keeps syncing"),
             None => subject.to_owned(),
         }
     }
+}
+
+/// Returns the function in which the last fatal panic in a Go program's `log` began, such as `keeper.Keeper.Tally`.
+fn find_first_frame(log: &str) -> Option<String> {
+    let start = FATAL_TRACES.iter().filter_map(|mark| log.rfind(mark)).max()?;
+    // A structured logger puts the trace on one line.
+    let (_, trace) = log[start..].split_once("goroutine ")?;
+    let trace = trace.replace("\\n", "\n").replace("\\t", "\t");
+    let lines = trace
+        .lines()
+        .skip(1)
+        .take_while(|line| !line.is_empty() && !line.starts_with("created by "));
+    let frames = lines.filter(|line| !line.starts_with('\t')).collect_vec();
+    // The frames above a `panic` are those of deferred functions.
+    let origin = frames.rsplit(|frame| frame.starts_with("panic(")).next()?;
+    let frame = origin
+        .iter()
+        .find(|frame| !frame.starts_with("runtime") && !frame.starts_with("internal/"))?;
+    let (function, _arguments) = frame.rsplit_once('(')?;
+    Some(function.rsplit('/').next()?.replace(['(', '*', ')'], ""))
+}
+
+/// Returns the most frequent error at the end of the `logs`, masked, unless it is rare or about the network.
+fn find_repeated_error(logs: &[String]) -> Option<String> {
+    let lines = logs.iter().flat_map(|log| log.lines().rev().take(ERROR_LINES));
+    let errors = lines
+        .filter(|line| ERROR_LEVELS.iter().any(|level| line.contains(level)))
+        .map(mask_line);
+    let is_about_network = |error: &str| NETWORK_WORDS.iter().any(|word| error.to_lowercase().contains(word));
+    let counts = errors.filter(|error| !is_about_network(error)).counts();
+    let (count, error) = counts.into_iter().map(|(error, count)| (count, error)).max()?;
+    (count >= MIN_REPEATS).then_some(error)
 }
 
 /// Returns the first words of a log line, without those that have a digit, such as times, hashes and node names.
@@ -90,6 +136,29 @@ pub(super) fn id_of(signature: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_frame_is_the_origin_of_the_last_fatal_panic() {
+        let recovered = "ERR recovered stack=\"goroutine 7 [running]:\\nbank.Send(0x1)\\n\\t/a.go:1\"\n";
+        assert_eq!(find_first_frame(recovered), None);
+        let trace = "goroutine 1 [running]:\nruntime/debug.Stack()\n\t/s.go:1\nconsensus.receive.func2()\n\t/c.go:2\n\
+                     panic({0x1, 0x2})\n\t/p.go:3\nruntime.goPanicIndex(0x1)\n\t/p.go:4\n\
+                     example.org/x/group/keeper.(*Keeper).Tally(0x1, {0x2})\n\t/t.go:5\nmain.main()\n\t/m.go:6\n";
+        let on_one_line = format!("{recovered}ERR CONSENSUS FAILURE!!! stack={trace:?}\n");
+        for log in [on_one_line, format!("{recovered}panic: no tally\n\n{trace}")] {
+            assert_eq!(find_first_frame(&log).as_deref(), Some("keeper.Keeper.Tally"));
+        }
+    }
+
+    #[test]
+    fn a_repeated_error_is_not_one_of_the_network() {
+        let log = |invalid| "1:02PM ERR dial failed\n".repeat(9) + &"1:03PM ERR invalid block 7\n".repeat(invalid);
+        assert_eq!(find_repeated_error(&[log(2)]), None);
+        assert_eq!(
+            find_repeated_error(&[log(2), log(1)]).as_deref(),
+            Some("ERR invalid block")
+        );
+    }
 
     #[test]
     fn masking_removes_what_differs_between_runs() {

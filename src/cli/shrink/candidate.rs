@@ -30,7 +30,12 @@ impl Reducer for Base {
     fn faults(&self, candidate: &Candidate) -> Vec<Fault> {
         let plan = self.check(candidate);
         let faults = plan.iter().flat_map(Plan::faults);
-        let explored = faults.filter(|(step, _)| candidate.steps[step.index].feature.is_some());
+        let explored = faults.filter(|(step, _)| {
+            candidate
+                .steps
+                .get(step.index)
+                .is_some_and(|step| step.feature.is_some())
+        });
         explored.map(|(_, fault)| fault.clone()).collect()
     }
 

@@ -274,18 +274,7 @@ impl Injector {
             volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
             self.engine.record_node(&twin, NodeEvent::Wiped);
         }
-        volumes
-            .copy(validator, &SnapshotOp::Pack { paths: paths.into() })
-            .await?;
-        for file in (0..).map(SnapshotOp::archive_part) {
-            let text = volumes.read(validator, &file).await?;
-            let is_last = text.is_empty();
-            volumes.copy(&twin, &SnapshotOp::Write { file, text }).await?;
-            if is_last {
-                break;
-            }
-        }
-        volumes.copy(&twin, &SnapshotOp::Unpack { paths: paths.into() }).await?;
+        crate::saved_state::copy_files(volumes, validator, &[&twin], paths).await?;
         self.prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
     }
 }

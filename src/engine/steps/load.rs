@@ -23,6 +23,7 @@ use trialnet_model::{Load, LoadStage, Ms};
 use self::blocks::{Uncommitted, start_counting_commits};
 use super::workload::CheckedLoad;
 use crate::follow::load_txs::LoadSample;
+use crate::inputs::send_generated_load;
 use crate::network::Network;
 use crate::tx_results::report_if_malformed;
 
@@ -70,6 +71,9 @@ impl Loads {
 
     /// Runs a load step, until its duration is over or [`Self::end_all`] is called.
     pub(super) async fn run(&self, network: &Arc<Network>, load: &Load) {
+        if load.generation.is_some() {
+            return Box::pin(send_generated_load(network, load, &self.steps_done)).await;
+        }
         if let Some(workload) = network.chain.workload(&network.plan.network).filter(|_| load.checked) {
             let checked = Arc::new(CheckedLoad::new(network, load, workload).await);
             lock(&self.checked).push(Arc::clone(&checked));
@@ -127,7 +131,7 @@ impl Loads {
 }
 
 /// Waits until the `planned` end of a load, if it has one, or until `steps_done` is cancelled.
-pub(super) async fn wait_for_load_end(planned: Option<Instant>, steps_done: &CancellationToken) {
+pub(crate) async fn wait_for_load_end(planned: Option<Instant>, steps_done: &CancellationToken) {
     match planned {
         Some(end) => drop(steps_done.run_until_cancelled(sleep_until(end)).await),
         None => steps_done.cancelled().await,

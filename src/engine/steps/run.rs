@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use trialnet_chain::template::TemplateError;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::plan::command::{Exec, Exit, Place, Run, format_command};
-use trialnet_model::record::Record;
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit, Place, Run, format_command};
 use trialnet_model::record::reading::{Predicate, Reading};
-use trialnet_model::{Step, Window};
+use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::{NodeName, Step, Window};
 
 use super::attempts::record_attempts;
 use super::failure::StepFailure;
 use crate::environment::Environment;
+use crate::inputs::run_operation;
 use crate::logs::record_assertions;
 use crate::network::Network;
 
@@ -99,12 +100,18 @@ impl Commands {
         exec: &Exec,
     ) -> Result<(Reading, String), StepFailure> {
         let output = match &run.place {
+            Place::Node { node, .. } if let Some(name) = &run.operation => {
+                Box::pin(attempt_operation(network, step, run, node, name)).await
+            }
             Place::Host { directory } => {
                 let output = network.ops.nodes.exec_on_host(exec, directory).await;
                 output.inspect(|output| record_assertions(&network.engine, &run.rpc_node, "", output))
             }
             Place::Node { node, component } => network.exec(node, component, exec).await,
         };
+        if let (Place::Node { node, .. }, true) = (&run.place, run.changes_data) {
+            network.engine.record_node(node, NodeEvent::Wiped);
+        }
         let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
         let output = output.map_err(not_run)?;
         let file = (network.ops.nodes.log(&run.rpc_node, "")).with_file_name(format!("step.{}.out", step.index + 1));
@@ -116,6 +123,9 @@ impl Commands {
         }
         let is_match = output.exit == Exit::Code(run.exit_code.into());
         let mut observed = format!("the command {}", output.exit.describe(run.timeout));
+        if run.optional && !is_match {
+            return Ok((Reading::Value(run.exit_code.into()), observed + &output.explain()));
+        }
         if is_match == (run.window == Window::Never) {
             observed += &output.explain();
         }
@@ -133,4 +143,24 @@ impl Commands {
         };
         Ok((reading, observed))
     }
+}
+
+/// Runs the operation `name` of a step, and returns its result as that of a command: the exit code 1 for any failure.
+async fn attempt_operation(
+    network: &Network,
+    step: &Step,
+    run: &Run,
+    node: &NodeName,
+    name: &str,
+) -> Result<ExecOutput, InfraError> {
+    let definition = network.chain.definition(&network.plan.network);
+    let operation = (name, &definition.operations[name]);
+    let mut output = ExecOutput::default();
+    if let Err(error) = run_operation(network, node, operation, step.index, run.timeout).await {
+        if error.to_failure().0.is_infrastructure() && !run.optional {
+            return Err(InfraError::new(InfraCode::Rpc, error.to_string()));
+        }
+        (output.exit, output.stderr) = (Exit::Code(1), error.to_string());
+    }
+    Ok(output)
 }

@@ -8,7 +8,7 @@ pub(crate) mod saved;
 mod skipped;
 pub(crate) mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
@@ -36,11 +36,15 @@ pub(crate) struct Agreement {
     pending_headers: BTreeMap<NodeId, BTreeMap<u64, Header>>,
     /// By node: the last reported application state hash of each height that is not final yet.
     pending_states: BTreeMap<NodeId, BTreeMap<u64, String>>,
+    /// The nodes whose hashes differ as a step has declared, each with the time at which that step ended. Their reports
+    /// are ignored until they have been restarted and commit blocks again, or until the audit.
+    diverged: BTreeMap<NodeId, Ms>,
 }
 
 impl Check for Agreement {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         if *record == Record::Phase(Phase::Auditing) {
+            self.diverged.clear();
             self.audit.begin(view);
         }
         if let (Some(Change::DoubleSign(node, evidence)), Record::DoubleSign { signed_height, .. }) =
@@ -63,6 +67,16 @@ impl Check for Agreement {
         let Some(node_id) = view.nodes.observed_node(record) else {
             return;
         };
+        if let Some(since) = self.diverged.get(&node_id) {
+            let (started, grew) = (
+                view.nodes[node_id].process().started_at(),
+                view.nodes[node_id].polls().grew(),
+            );
+            if started < *since || grew <= started {
+                return;
+            }
+            self.diverged.remove(&node_id);
+        }
         // A node that syncs from a snapshot may report heights whose blocks it never stores.
         let divergence = view.exemptions().of_divergence(node_id);
         if divergence.is_none()
@@ -165,6 +179,20 @@ impl Check for Agreement {
 }
 
 impl Agreement {
+    /// Discards what `nodes` have reported from the first disputed height on. They must report those heights again.
+    pub(crate) fn await_repair(&mut self, view: &View, nodes: &BTreeSet<NodeId>) {
+        let Some(height) = self.conflicts.lowest_disputed_height() else {
+            return;
+        };
+        for &node in nodes {
+            self.conflicts.forget(node, height);
+            self.audit.mark_unread(node, height);
+            self.pending_headers.remove(&node);
+            self.pending_states.remove(&node);
+            self.diverged.insert(node, view.run.now());
+        }
+    }
+
     pub(crate) fn audit_requests(&self, view: &View) -> Vec<AuditRequest> {
         self.audit.requests(view, &self.conflicts)
     }

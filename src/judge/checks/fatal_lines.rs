@@ -165,9 +165,8 @@ fn judge_line(view: &View, node_id: NodeId, at: Ms, line: &str, ledger: &mut Led
         entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == node_id)
     };
     // The finding of a network that never became ready quotes the line.
-    let is_covered = view.run.ready().is_none()
-        || view.nodes[node_id].has_infra_error()
-        || ledger.findings().entries().iter().any(covers);
+    let is_covered =
+        view.run.ready().is_none() || view.nodes[node_id].has_infra_error() || ledger.findings().entries().any(covers);
     if is_covered {
         return;
     }

@@ -40,7 +40,6 @@ impl Check for Loads {
                     && ledger
                         .findings()
                         .entries()
-                        .iter()
                         .all(|entry| entry.class() >= Class::Inconclusive) =>
             {
                 for step in &view.run.plan().steps {
@@ -57,7 +56,7 @@ impl Check for Loads {
             .plan()
             .steps
             .iter()
-            .any(|step| matches!(&step.action, Action::Load(load) if !load.checked));
+            .any(|step| matches!(&step.action, Action::Load(load) if load.is_measured()));
         has_load
             .then(|| Obligations::new(LOAD, self.results.clone()))
             .into_iter()

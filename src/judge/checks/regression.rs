@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
+use trialnet_model::plan::command::{Place, Run};
 use trialnet_model::record::{Record, RpcFailure, Sample};
+use trialnet_model::{Action, Invariant};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
@@ -92,10 +93,29 @@ fn find_regression(view: &View, node_id: NodeId, sample: &Sample) -> Option<Draf
     } else {
         format!("because this node reported {floor} before and only non-final blocks may be dropped")
     };
-    let expected = format!("a height of {least} or more, {before}");
+    let mut expected = format!("a height of {least} or more, {before}");
+    if let Some(step) = find_command_while_down(view, node_id) {
+        expected = format!(
+            "{expected} (if step {} rolls it back, add `changes_data = true`)",
+            step + 1
+        );
+    }
     let observed = format!("height {}", sample.height);
     Some(
         DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed)
             .at_height(sample.height),
     )
+}
+
+/// Returns the last `run` step that began in `node` between its last block and the latest start of its process.
+fn find_command_while_down(view: &View, node: NodeId) -> Option<usize> {
+    let track = &view.nodes[node];
+    let down = track.polls().grew()..=track.process().started_at();
+    view.run.plan().steps.iter().rposition(|step| {
+        let is_in_node = |run: &Run| matches!(&run.place, Place::Node { node, .. } if node == track.name());
+        matches!(&step.action, Action::Run(run) if is_in_node(run))
+            && view.steps[step.index]
+                .began()
+                .is_some_and(|began| down.contains(&began))
+    })
 }

@@ -19,7 +19,7 @@ use crate::text::{format_duration, join_list};
 use crate::view::View;
 use crate::view::assumptions::{ExcessOutage, MIN_OVERLAP, PowerMismatch};
 use crate::view::change::Change;
-use crate::view::steps::{StepTrack, has_expectation};
+use crate::view::steps::has_expectation;
 
 #[derive(Clone, Debug)]
 pub(super) struct Steps;
@@ -101,7 +101,9 @@ impl Check for Steps {
             }
         }
 
-        let obligations = match view.steps.iter().find_map(StepTrack::failure_code) {
+        let steps = view.run.plan().steps.iter().zip(view.steps.iter());
+        let mut undeclared = steps.filter(|(step, _)| step.fails_with.is_none());
+        let obligations = match undeclared.find_map(|(_, track)| track.failure_code()) {
             Some(code) if code.class() < Class::Infrastructure => vec![(None, Obligation::Failed(code))],
             Some(_) => vec![(None, Obligation::Unchecked(None))],
             None => whole_network(missing),
@@ -145,6 +147,14 @@ fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFinding {
             }
             let expected = "validators keep their power unless a step changes it";
             (InfraCode::Jailed, expected.to_owned(), observed)
+        }
+        PowerMismatch::OtherValidators(number) => {
+            let observed = format!(
+                "the validator set in the nodes' `data` ({}) has none of the scenario's keys; convert the data with \
+                 `data.convert`, or start from an export with `genesis.from` alone",
+                trialnet_model::count(*number, "validator")
+            );
+            (InfraCode::SavedState, String::new(), observed)
         }
         PowerMismatch::Attached { declared, observed, .. } => {
             let list = |powers: &[u64]| join_list(powers.iter().map(u64::to_string));

@@ -17,6 +17,7 @@ fn start_load(mut plan: Plan) -> Sim {
     let load = Load {
         id: "l".into(),
         checked: true,
+        generation: None,
         ..Load::for_blocks()
     };
     let step = plan.step(Some("l"), Action::Load(load));

@@ -30,6 +30,8 @@ pub(crate) struct ExcessOutage {
 pub(crate) enum PowerMismatch {
     /// These validators have lost their voting power, although no step removes it.
     Jailed(Vec<NodeId>),
+    /// The data that the nodes start with has this number of validators, and none of the scenario's.
+    OtherValidators(usize),
     /// An attached node reports other voting powers. Both lists are in descending order.
     Attached {
         reporter: NodeId,
@@ -43,6 +45,7 @@ impl PowerMismatch {
     pub(crate) fn node(&self) -> Option<NodeId> {
         match self {
             Self::Jailed(nodes) => nodes.first().copied(),
+            Self::OtherValidators(_) => None,
             Self::Attached { reporter, .. } => Some(*reporter),
         }
     }
@@ -96,7 +99,11 @@ pub(super) fn find_power_mismatch(
     node: NodeId,
     reported: &BTreeMap<String, u64>,
 ) -> Option<PowerMismatch> {
-    if run.plan().network.knows_keys() {
+    let network = &run.plan().network;
+    let is_foreign = || reported.keys().all(|name| nodes.id_of(name).is_none());
+    if network.knows_keys() && run.ready().is_none() && !network.data.directories.is_empty() && is_foreign() {
+        Some(PowerMismatch::OtherValidators(reported.len()))
+    } else if network.knows_keys() {
         find_jailed(run, nodes, chain)
     } else {
         compare_attached_powers(run, node, reported)

@@ -81,6 +81,9 @@ impl View {
                     .double_signs
                     .on_evidence(&self.run, &self.nodes, validator, *signed_height, *height)
             }
+            Record::Input { node, event } if let Some(node) = self.nodes.id_of(node) => {
+                self.inputs.on_event(&self.nodes, node, event);
+            }
             Record::Tombstoned { validator, slashed } => self.double_signs.on_tombstone(validator, slashed),
             Record::ParticipationFollowed { proposers, signers } => {
                 self.participation = Participation::followed(&self.chain, *proposers, *signers);

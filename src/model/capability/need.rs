@@ -70,6 +70,8 @@ needs! {
         "select nodes by name, and check validators with `count` or `expect.rpc`";
     ACCOUNTS: GeneratedFiles, "know the funded accounts and their keys",
         "use the chain's own tool in a `run` step";
+    INPUTS: StartedByRun, "send inputs that may halt the chain",
+        "let trialnet start the network";
     CHANGE_OBJECTS: OwnNamespace, "remove the changed objects after the run",
         "let trialnet create the objects with `deploy`";
     STABLE_ADDRESSES: OwnNamespace, "create the Services through which other pods reach the nodes",

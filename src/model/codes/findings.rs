@@ -132,9 +132,9 @@ finding_codes! {
     SafetyHeightRegression = "safety/height-regression", Nothing,
         "a node's height decreased",
         "A node's height may be reset only if a step removed its data. Typical causes are lost writes, a restored \
-         snapshot or a rollback. On Clique, the height may decrease by less than the finality depth. With \
-         proof of stake (`gasper`), any decrease is allowed. On other chains, the finalized height may decrease \
-         only in a restart.";
+         snapshot or a rollback. A `run` step that rolls a node back must have `changes_data = true`. On Clique, the \
+         height may decrease by less than the finality depth. With proof of stake (`gasper`), any decrease is \
+         allowed. On other chains, the finalized height may decrease only in a restart.";
     SafetyParentLink = "safety/parent-link", Nothing,
         "a block's parent hash does not match the previous block",
         "The parent hash in a node's header for height h+1 differs from the hash that the same node reported for \
@@ -284,6 +284,11 @@ finding_codes! {
         "the command of a `run` step did not exit as expected",
         "The finding has the line that states the cause. The output of the command's last execution is in \
          `logs/step.N.out` in the run directory, where N is the step's number.";
+    ExpectFailure = "expect/failure", Nothing,
+        "a step did not fail as it declares",
+        "The step has `fails_with`, but no finding with that code occurred while it ran. The later steps would not \
+         test a recovery from that failure. If the failure takes time to show, declare it on a `wait` step, which can \
+         run in the background of the steps that cause it.";
     ExpectResource = "expect/resource", Network,
         "a field of a Kubernetes object did not have the expected value",
         "The finding has the last value that trialnet read. A missing object or field meets no condition, and leaves \

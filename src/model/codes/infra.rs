@@ -75,9 +75,10 @@ infra_codes! {
          binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
          binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group. \
          A node that cannot start from a saved state is reported as `liveness/exit` instead.";
-    SavedState = "infra/saved-state", "the nodes' data could not be saved or read",
-        "The message has the cause. Saving needs free space of more than twice the size of a node's data on its \
-         volume. An archive that cannot be read must be saved again.";
+    SavedState = "infra/saved-state", "the nodes' data could not be saved, read or converted",
+        "The message has the cause. Saving and converting need free space of more than twice the size of a node's data \
+         on its volume. An archive that cannot be read must be saved again. The data of another network has other \
+         validators, so it needs `data.convert`.";
     ServiceNotReady = "infra/service-not-ready", "a service did not become ready",
         "A service did not pass its `ready` check within `timeouts.start`, or could not be started. The finding has \
          the result of the last check. The service's log is `logs/NAME.service.log` in the run directory.";

@@ -195,7 +195,7 @@ impl Lifetime {
         match &step.action {
             Action::Fault(fault) => fault.id == *id && fault.duration == FaultDuration::Immediate,
             Action::Heal { faults } => faults.contains(id),
-            Action::Expect(expect) if !step.continue_on_failure => {
+            Action::Expect(expect) if !step.may_fail() => {
                 matches!(&expect.condition, Condition::Recovery { of } if of == id)
             }
             _ => false,

@@ -55,6 +55,15 @@ pub struct Run {
     pub exit_code: u8,
     /// When the command must succeed. It runs once for [`Window::Now`], and otherwise repeatedly.
     pub window: Window,
+    /// Whether the command changes the data of its node, which is down. The node may then have lost blocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_data: bool,
+    /// The name of the definition's operation that runs in the node, instead of `command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
+    /// Whether the step succeeds whatever the result is.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 impl Run {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::archive::Selection;
 use crate::files::confined::ConfinedDir;
+use crate::plan::command::CommandLine;
 
 /// The sources and the destination of a network's data. All paths are absolute, and on the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +35,18 @@ pub struct Data {
     /// The genesis in one of the `directories`, which all nodes get unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<ReadyMadeGenesis>,
+    /// The conversion of one of the `directories`, from whose result all nodes start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
+}
+
+/// The conversion of another network's data, such as a snapshot of mainnet, to the scenario's only validator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversion {
+    /// The validator, which has the data.
+    pub node: String,
+    /// The template of the arguments with which the validator starts once. It must then make blocks alone.
+    pub args: CommandLine,
 }
 
 /// A sample of the final hashes of a chain, each with its height, in ascending order.
@@ -87,6 +100,6 @@ impl Data {
     /// Returns whether the node with this name starts with data.
     #[must_use]
     pub fn has_data_for(&self, node: &str) -> bool {
-        self.heights.contains_key(node) || self.directories.contains_key(node)
+        self.heights.contains_key(node) || self.directories.contains_key(node) || self.conversion.is_some()
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Ms;
+use crate::plan::inputs::GeneratedTx;
 
 /// The number of hexadecimal digits in the ID of a signature.
 pub const SIGNATURE_ID_LENGTH: usize = 8;
@@ -24,6 +25,8 @@ pub struct SearchSpace {
     pub log_triggers: Vec<String>,
     /// The versions to which nodes may be upgraded one at a time.
     pub upgrades: Vec<String>,
+    /// The version to which each governance plan upgrades all nodes, by the name of the plan.
+    pub plans: BTreeMap<String, String>,
     /// The IDs of the signatures that do not fail an exploration.
     pub known: Vec<String>,
 }
@@ -48,7 +51,7 @@ pub struct Setting {
     pub feature: Option<String>,
     /// The TOML keys that lead to the value.
     pub path: Vec<String>,
-    /// The new value.
+    /// The new value. A list extends that of the previous setting if both have the same path.
     pub value: Value,
 }
 
@@ -74,6 +77,44 @@ impl Candidate {
             .map(|setting| setting.part)
             .chain(self.steps.iter().map(|step| step.part))
             .collect()
+    }
+
+    /// Returns the paths and values of the settings, in which consecutive lists with the same path are joined.
+    #[must_use]
+    pub fn merge_settings(&self) -> Vec<(&[String], Value)> {
+        let mut merged: Vec<(&[String], Value)> = Vec::new();
+        for Setting { path, value, .. } in &self.settings {
+            match (merged.last_mut(), value) {
+                (Some((last, Value::Array(list))), Value::Array(more)) if last == path => list.extend_from_slice(more),
+                _ => merged.push((path, value.clone())),
+            }
+        }
+        merged
+    }
+
+    /// Returns the candidate with a load that replays `transactions`, each a part of its own, in place of its generated
+    /// load. `None` if there are none, or if it replays them already.
+    #[must_use]
+    pub fn with_replay(&self, transactions: &[GeneratedTx]) -> Option<Self> {
+        let is_generated = |setting: &Setting| setting.path == ["load"] && setting.value["generate"] == true;
+        let index = self
+            .settings
+            .iter()
+            .position(is_generated)
+            .filter(|_| !transactions.is_empty())?;
+        let mut replaying = self.clone();
+        replaying.settings[index].value = serde_json::json!({ "replay": [] });
+        let to_setting = |(part, tx)| Setting {
+            part,
+            feature: None,
+            path: vec!["load".to_owned(), "replay".to_owned()],
+            value: serde_json::json!([tx]),
+        };
+        let first_part = self.parts().last()? + 1;
+        replaying
+            .settings
+            .extend((first_part..).zip(transactions).map(to_setting));
+        Some(replaying)
     }
 
     /// Returns the candidate without these parts.
@@ -152,6 +193,9 @@ pub struct Failure {
     pub candidate: Candidate,
     /// The candidate as a scenario file, with an `[outcome]` that expects the failure.
     pub scenario: String,
+    /// The transactions that a generated load has sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transactions: Vec<GeneratedTx>,
 }
 
 /// The smallest candidate that was found for a signature.

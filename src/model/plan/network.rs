@@ -31,6 +31,9 @@ pub struct Network {
     /// Whether the chain's blocks hold evidence of double signs that trialnet can read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub commits_evidence: bool,
+    /// The ways in which some nodes differ from the others.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub differences: BTreeSet<crate::plan::inputs::Difference>,
     /// Explanations for the exit of a node, by a text that its last output contains.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exit_hints: BTreeMap<String, String>,

@@ -246,6 +246,8 @@ impl Report {
             faults: Vec::new(),
             load: Vec::new(),
             ramps: Vec::new(),
+            inputs: Vec::new(),
+            differences: BTreeMap::new(),
             series: Vec::new(),
             participation_blocks: 0,
             upgrades: Vec::new(),

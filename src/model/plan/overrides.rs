@@ -25,6 +25,9 @@ pub struct Overrides {
     /// lower numbers. `None` without such a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_account_number: Option<u64>,
+    /// The numbers that a converted chain has assigned to trialnet's accounts, by the name that derives the account.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub account_numbers: BTreeMap<String, u64>,
     /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
     /// them as configuration keys. Their strings are templates.
     pub genesis_fields: BTreeMap<String, Value>,

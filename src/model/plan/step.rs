@@ -24,6 +24,9 @@ pub struct Step {
     pub during: Option<String>,
     /// Whether the run continues if this step's expectation fails (`continue = true`).
     pub continue_on_failure: bool,
+    /// The code of a finding that must occur while the step runs. The step then succeeds, and otherwise it fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fails_with: Option<FindingCode>,
     /// Whether this step runs in the background, so that the next step starts at once. A `join` step can wait for it.
     pub background: bool,
     /// The codes that the quorum analysis does not report for this step.
@@ -52,10 +55,17 @@ impl Step {
             continue_on_failure: false,
             background: false,
             allow: Vec::new(),
+            fails_with: None,
             line: 1,
             action,
             change: None,
         }
+    }
+
+    /// Whether later steps may run although this step's action or expectation has failed.
+    #[must_use]
+    pub const fn may_fail(&self) -> bool {
+        self.continue_on_failure || self.fails_with.is_some()
     }
 
     /// Whether the step's `allow` key lists this diagnostic code.
@@ -205,6 +215,9 @@ pub struct Load {
     /// Whether the clients record their operations, and the closing audit checks them; see [`crate::record::workload`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checked: bool,
+    /// The source of the transactions if they are generated; `None` for the chain's one kind of valid transaction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<crate::plan::inputs::Generation>,
     /// The nodes to which the transactions are sent, round-robin.
     pub nodes: Vec<NodeName>,
 }
@@ -223,6 +236,12 @@ pub struct LoadStage {
 impl Load {
     /// The ID of the load that lasts for the whole run. It cannot collide with a step ID.
     pub const WHOLE_RUN_ID: &str = "[load]";
+
+    /// Whether the load keeps its rate whatever the nodes do, so that its throughput and latency are measured.
+    #[must_use]
+    pub const fn is_measured(&self) -> bool {
+        !self.checked && self.generation.is_none()
+    }
 
     /// Returns the periods with a constant rate, in order. A load without a ramp has one, which never ends.
     #[must_use]
@@ -267,6 +286,7 @@ impl Load {
             size: 0,
             call: None,
             checked: false,
+            generation: None,
             nodes: Vec::new(),
         }
     }

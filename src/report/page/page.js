@@ -98,6 +98,20 @@ function loadTable() {
   return rows.length ? section("load", "Load", ramps, table([...heads, "limit"], rows, [2, 3, 4, 5, 6, 7])) : null;
 }
 
+// One row for each message type or operation, with its successes on each version. Those without any come last.
+function inputTable() {
+  const versions = report.inputs ?? [];
+  const names = [...new Set(versions.flatMap((one) => Object.keys(one.kinds)))].sort();
+  const total = (name) => versions.reduce((sum, one) => sum + (one.kinds[name]?.succeeded ?? 0), 0);
+  const error = (name) => versions.map((one) => one.kinds[name]?.last_error).filter(Boolean).at(-1) ?? "not tried";
+  const rows = [...names.filter(total), ...names.filter((name) => !total(name))].map((name) =>
+    [name, ...versions.map((one) => String(one.kinds[name]?.succeeded ?? "–")), total(name) ? "" : error(name)]);
+  const heads = ["message type or operation", ...versions.map((one) => `succeeded on ${one.version}`), "last error, if it never succeeded"];
+  const differences = Object.entries(report.differences ?? {}).map(([node, ways]) => h("p", {}, `${node} differed by ${ways.join("; ")}.`));
+  const coverage = rows.length ? table(heads, rows, versions.map((_, at) => at + 1)) : null;
+  return coverage || differences.length ? section("inputs", "Generated inputs", differences, coverage) : null;
+}
+
 function upgradeTable() {
   const rows = (report.upgrades ?? []).flatMap((upgrade) => upgrade.nodes.map((one) => {
     const after = (from, to) => from === null || to === null || from === undefined || to === undefined ? "–" : formatDuration(to - from);
@@ -248,6 +262,7 @@ function refresh() {
   updatePart("findings", perNetwork(findings));
   updatePart("faults", perNetwork(faultTable));
   updatePart("load", perNetwork(loadTable));
+  updatePart("inputs", perNetwork(inputTable));
   updatePart("upgrades", perNetwork(upgradeTable));
   updatePart("blocks", perNetwork(blocks));
   updatePart("steps", perNetwork(stepTable));
@@ -303,7 +318,7 @@ function follow() {
 setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
 document.getElementById("head").append(part("head"), part("active-faults"));
-document.getElementById("main").append(part("findings"), figure(), logViewer(), part("faults"), part("load"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
+document.getElementById("main").append(part("findings"), figure(), logViewer(), part("faults"), part("load"), part("inputs"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
   section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), files(), part("foot"));
 width = chart.clientWidth || width;
 refresh();

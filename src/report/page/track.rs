@@ -165,7 +165,7 @@ impl Track {
                     false => format!("{component} exited unexpectedly, {status}{cause}"),
                 }
             }
-            NodeEvent::Wiped => "data wiped".to_owned(),
+            NodeEvent::Wiped => "data removed or replaced".to_owned(),
             NodeEvent::Damaged { file, .. } => format!("{file} corrupted"),
         };
         self.events.push((at, description, 1));

@@ -2,12 +2,14 @@
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::plan::explore::FeatureKind;
+use trialnet_model::plan::inputs::OperationKind;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Fault, FaultDuration, Ms, NodeName};
 
 use super::builder::{Builder, Draft, format_wait};
 use super::features::{
-    Features, RESTORE, ROLLBACK, UPGRADE, VALIDATORS, WHEN_CATCHING_UP, WHEN_FSYNC, WHEN_HALTED, WHEN_LOG, WIPE,
+    Features, OPERATION, RESTORE, ROLLBACK, UPGRADE, UPGRADE_AT_HEIGHT, UPGRADE_BY_PLAN, VALIDATORS, WHEN_CATCHING_UP,
+    WHEN_FSYNC, WHEN_HALTED, WHEN_LOG, WIPE, format_coordinated_upgrade,
 };
 use super::rules::is_exclusive;
 use crate::fault_draft::FaultDraft;
@@ -22,6 +24,10 @@ const ATTEMPTS: u64 = 4;
 const TRIGGER_BLOCKS: u64 = 4;
 /// How many block times an exclusive fault lasts.
 const EXCLUSIVE_BLOCKS: u64 = 5;
+/// For how many block times a generated load continues after the actions: long enough for the work that a Cosmos SDK
+/// module delays, such as the end of a vote, and shorter for a definition's operations.
+const MESSAGE_BLOCKS: u64 = 120;
+const OPERATION_BLOCKS: u64 = 10;
 
 /// The state of choosing the steps.
 struct Actions<'a, 'b> {
@@ -45,6 +51,8 @@ pub(super) fn add_actions(builder: &mut Builder<'_>, features: &Features) {
     let mut kinds: Vec<_> = (0..rng.between(1, MAX_KINDS))
         .filter_map(|_| rng.choose(&all).copied())
         .collect();
+    // One kind among so many would be drawn too rarely for what a release depends on most.
+    kinds.extend((features.has(UPGRADE_BY_PLAN) && rng.one_in(2)).then_some(UPGRADE_BY_PLAN));
     let mut triggers = features.of_kind(FeatureKind::Trigger);
     triggers.retain(|_| rng.one_in(2));
     let mut remaining = rng.between(1, MAX_ACTIONS);
@@ -70,6 +78,29 @@ pub(super) fn add_actions(builder: &mut Builder<'_>, features: &Features) {
     }
 }
 
+/// Lets a generated load run on the recovered network.
+pub(super) fn add_time_for_inputs(builder: &mut Builder<'_>) {
+    let network = &builder.plan.network;
+    let has_generator = trialnet_chain::chain_by_name(&network.chain)
+        .capabilities()
+        .inputs
+        .is_some();
+    let wait = format_wait(
+        network.block_time
+            * if has_generator {
+                MESSAGE_BLOCKS
+            } else {
+                OPERATION_BLOCKS
+            },
+    );
+    if builder.plan.generated_loads().next().is_some() {
+        builder.try_add(|draft| {
+            draft.recover();
+            draft.push(wait);
+        });
+    }
+}
+
 impl Actions<'_, '_> {
     fn add_action(&mut self, kind: &str) -> bool {
         let targets = self.draw_targets();
@@ -78,6 +109,8 @@ impl Actions<'_, '_> {
             RESTORE => self.add_restore(&targets),
             VALIDATORS => self.add_validator_change(&targets[0]),
             UPGRADE | ROLLBACK => self.add_upgrade(&targets, kind == ROLLBACK),
+            UPGRADE_AT_HEIGHT | UPGRADE_BY_PLAN => self.add_coordinated_upgrade(kind, targets),
+            _ if let Some(name) = kind.strip_prefix(OPERATION) => self.add_operation(name, &targets[0]),
             _ => {
                 let (variant, example) = self
                     .builder
@@ -253,12 +286,70 @@ impl Actions<'_, '_> {
         })
     }
 
+    /// Runs a maintenance operation, which may fail. The node must survive it.
+    fn add_operation(&mut self, name: &str, node: &NodeName) -> bool {
+        let definition = self.builder.plan.network.stored_definition();
+        let is_offline = definition.is_some_and(|chain| chain.operations[name].kind == OperationKind::Offline);
+        let timeout = self.builder.timeout();
+        self.last_targets = vec![node.clone()];
+        self.builder.try_add(|draft| {
+            if is_offline {
+                draft.recover();
+                let stop = format!("stop.nodes = [{node:?}]");
+                push_fault(draft, "stop-for-operation", &stop, FaultDuration::UntilHealed, &timeout);
+            }
+            let keys = format!("run = {{ operation = {name:?}, node = {node:?}, optional = true }}");
+            draft.push(keys).feature = Some(format!("{OPERATION}{name}"));
+            if is_offline {
+                draft.recover();
+            }
+        })
+    }
+
+    /// Upgrades all nodes at one height, unless the candidate has an upgrade. May restart the `targets` right after it.
+    fn add_coordinated_upgrade(&mut self, kind: &str, targets: Vec<NodeName>) -> bool {
+        let Builder { rng, plan, base, .. } = &mut *self.builder;
+        let plans: Vec<_> = base.space.plans.iter().collect();
+        let step = match kind {
+            _ if plan.upgrades().next().is_some() => None,
+            UPGRADE_BY_PLAN => {
+                (rng.choose(&plans)).map(|(plan, version)| format_coordinated_upgrade(version, Some(plan)))
+            }
+            // After other actions, the chain may have passed the height.
+            _ if !self.last_targets.is_empty()
+                || plan.faults().next().is_some()
+                || plan.memberships().next().is_some() =>
+            {
+                None
+            }
+            _ => rng
+                .choose(&base.space.upgrades)
+                .map(|version| format_coordinated_upgrade(version, None)),
+        };
+        let Some(step) = step else { return false };
+        let is_added = self.builder.try_add(|draft| {
+            draft.recover();
+            draft.push(step).feature = Some(kind.to_owned());
+        });
+        if is_added && self.builder.rng.one_in(2) {
+            let (keys, timeout) = (format!("restart.nodes = {targets:?}"), self.builder.timeout());
+            self.builder
+                .try_add(|draft| _ = push_fault(draft, "restart", &keys, FaultDuration::Immediate, &timeout));
+            self.last_targets = targets;
+        }
+        is_added
+    }
+
     fn add_upgrade(&mut self, nodes: &[NodeName], rolls_back: bool) -> bool {
         let version = self
             .builder
             .rng
             .choose(&self.builder.base.space.upgrades)
             .expect("it is available");
+        if self.builder.plan.proposals().next().is_some() {
+            // The version may not know the state after the plan.
+            return false;
+        }
         self.builder.try_add(|draft| {
             let id = draft.id(UPGRADE);
             draft.recover();

@@ -57,6 +57,7 @@ impl Base {
         space.gossip = own.gossip.or(space.gossip);
         space.log_triggers.extend(own.log_triggers);
         space.upgrades.extend(own.upgrades);
+        space.plans.extend(own.plans);
         space.known.extend(own.known);
         Ok(Self {
             document,
@@ -118,8 +119,9 @@ impl Base {
         let problems = analyze_plan(&plan, plan.network.consensus).problems;
         for of_step in problems.chunk_by(|one, next| one.step == next.step) {
             let codes: Vec<_> = of_step.iter().map(|problem| problem.code).collect();
-            let keys = &mut candidate.steps[of_step[0].step].keys;
-            *keys = format!("{keys}\nallow = {codes:?}");
+            if let Some(step) = candidate.steps.get_mut(of_step[0].step) {
+                step.keys = format!("{}\nallow = {codes:?}", step.keys);
+            }
         }
         let mut document = self.render(&candidate);
         if let Some(Finding { class, code, .. }) = finding {
@@ -171,9 +173,9 @@ impl Base {
         let mut document = self.document.clone();
         document.remove(&["explore"]);
         document.set_seed(candidate.seed);
-        for setting in &candidate.settings {
-            let path: Vec<_> = setting.path.iter().map(String::as_str).collect();
-            if let Ok(value) = toml::Value::try_from(&setting.value) {
+        for (path, value) in candidate.merge_settings() {
+            let path: Vec<_> = path.iter().map(String::as_str).collect();
+            if let Ok(value) = toml::Value::try_from(value) {
                 document.set(&path, value);
             }
         }

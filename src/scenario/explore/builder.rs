@@ -6,8 +6,8 @@ use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::{Ms, Node, NodeName, Plan, Role, Start};
 
 use super::base::Base;
-use crate::random::SeededRng;
 use crate::raw::write_duration;
+use trialnet_chain::random::SeededRng;
 
 /// The part of a [`Builder`] that a rejected change must leave as it was.
 #[derive(Clone, Default)]
@@ -84,7 +84,7 @@ impl<'a> Builder<'a> {
             .network
             .nodes
             .iter()
-            .filter(|node| node.start == Start::Manual && !node.is_twin());
+            .filter(|node| node.start == Start::Manual && !node.is_twin() && !plan.network.is_differing(node));
         let services = plan
             .services
             .iter()
@@ -129,9 +129,14 @@ impl<'a> Builder<'a> {
         self.draft.to_candidate()
     }
 
-    /// Returns the names of all nodes but twins.
+    /// Returns the names of all nodes but twins, and the differing nodes that start after the last step.
     pub(super) fn nodes(&self) -> Vec<NodeName> {
-        let nodes = self.plan.network.nodes.iter().filter(|node| !node.is_twin());
+        let network = &self.plan.network;
+        let starts_last = |node: &Node| node.start == Start::Manual && network.is_differing(node);
+        let nodes = network
+            .nodes
+            .iter()
+            .filter(|node| !node.is_twin() && !starts_last(node));
         nodes.map(|node| node.name.clone()).collect()
     }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
 use trialnet_model::definition::Definition;
 use trialnet_model::plan::explore::{Feature, FeatureKind};
+use trialnet_model::plan::inputs::{Difference, OperationKind};
 use trialnet_model::{Disruption, Fault};
 
 use super::base::{Base, path_of};
@@ -17,6 +19,10 @@ pub(super) const RESTORE: &str = "restore";
 pub(super) const VALIDATORS: &str = "validators";
 pub(super) const UPGRADE: &str = "upgrade";
 pub(super) const ROLLBACK: &str = "rollback";
+pub(super) const UPGRADE_AT_HEIGHT: &str = "upgrade.height";
+pub(super) const UPGRADE_BY_PLAN: &str = "upgrade.plan";
+/// The prefix of the name of an operation.
+pub(super) const OPERATION: &str = "operation.";
 
 pub(super) const WHEN_FSYNC: &str = "when.fsync";
 pub(super) const WHEN_LOG: &str = "when.log";
@@ -28,6 +34,24 @@ pub(super) const POWER: &str = "power";
 pub(super) const TOPOLOGY: &str = "topology";
 pub(super) const FULL_NODE: &str = "full_node";
 pub(super) const LATE_JOIN: &str = "late_join";
+pub(super) const GENERATED_LOAD: &str = "load.generate";
+
+/// The height at which a candidate halts its nodes for an upgrade without a plan.
+const HALT_HEIGHT: u64 = 25;
+
+/// Returns the name of the feature for nodes that differ in this way.
+pub(super) fn name_difference(difference: Difference) -> String {
+    format!("differing.{}", difference.as_str())
+}
+
+/// Returns the step that upgrades all nodes at one height, which a governance `plan` sets if there is one.
+pub(super) fn format_coordinated_upgrade(version: &str, plan: Option<&str>) -> String {
+    let halt = match plan {
+        Some(plan) => format!("height = \"+20\", plan = {plan:?}"),
+        None => format!("height = {HALT_HEIGHT}"),
+    };
+    format!("upgrade = {{ to = {version:?}, strategy = \"at-height\", {halt} }}")
+}
 
 #[derive(Default)]
 pub(super) struct Features {
@@ -47,7 +71,9 @@ impl Features {
             features.add_fault(&builder, kind);
         }
         features.add_actions_and_triggers(&builder)?;
+        features.add_coordinated_upgrades(&builder)?;
         features.add_settings(&builder)?;
+        features.add_inputs(&builder);
         for name in &base.space.exclude {
             match features.all.iter_mut().find(|feature| feature.name == *name) {
                 Some(feature) => feature.unavailable = Some("`explore.exclude` lists it".to_owned()),
@@ -155,6 +181,55 @@ impl Features {
         self.add(FeatureKind::Trigger, WHEN_CATCHING_UP, None);
         self.add(FeatureKind::Trigger, WHEN_HALTED, None);
         Ok(())
+    }
+
+    fn add_coordinated_upgrades(&mut self, builder: &Builder<'_>) -> Result<(), String> {
+        let space = &builder.base.space;
+        let try_upgrade = |version: &str, plan| {
+            let step = format_coordinated_upgrade(version, plan);
+            builder.preview(|draft| _ = draft.push(step)).err()
+        };
+        let reason = match space.upgrades.first() {
+            Some(version) => try_upgrade(version, None),
+            None => Some("`explore.upgrades` is empty".to_owned()),
+        };
+        self.add(FeatureKind::Action, UPGRADE_AT_HEIGHT, reason);
+        if let Some(error) = space
+            .plans
+            .iter()
+            .find_map(|(plan, version)| try_upgrade(version, Some(plan)))
+        {
+            return Err(format!("`explore.plans` is invalid: {error}"));
+        }
+        let reason = space.plans.is_empty().then(|| "`explore.plans` is empty".to_owned());
+        self.add(FeatureKind::Action, UPGRADE_BY_PLAN, reason);
+        Ok(())
+    }
+
+    /// Adds the generated load, the ways in which a node can differ, and the chain's maintenance operations.
+    fn add_inputs(&mut self, builder: &Builder<'_>) {
+        let network = &builder.base.plan.network;
+        let try_set = |key: &str, value| builder.preview(|draft| draft.set(None, path_of(key), value)).err();
+        self.add(
+            FeatureKind::Setting,
+            GENERATED_LOAD,
+            try_set("load", json!({ "generate": true })),
+        );
+        for (difference, name) in Difference::VARIANTS
+            .iter()
+            .map(|(difference, _)| (*difference, difference.as_str()))
+        {
+            let reason = match network.differences.is_empty() {
+                true => try_set("differing", json!([name])),
+                false => Some("the base sets `differing`".to_owned()),
+            };
+            self.add(FeatureKind::Setting, &name_difference(difference), reason);
+        }
+        for (name, operation) in network.stored_definition().iter().flat_map(|chain| &chain.operations) {
+            if matches!(operation.kind, OperationKind::Online | OperationKind::Offline) {
+                self.add(FeatureKind::Action, &format!("{OPERATION}{name}"), None);
+            }
+        }
     }
 
     fn add_settings(&mut self, builder: &Builder<'_>) -> Result<(), String> {

@@ -154,6 +154,7 @@ fn check_fault_model(plan: &Plan) -> Result<(), String> {
                 }
                 faulty.extend(targets);
             }
+            Action::Run(run) if run.changes_data => faulty.extend(plan.node_index(&run.rpc_node)),
             Action::Snapshot(snapshot) => faulty.extend(plan.node_indices::<Vec<_>>(&snapshot.nodes)),
             _ => {}
         }

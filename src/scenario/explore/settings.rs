@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 use trialnet_model::Role;
+use trialnet_model::plan::inputs::Difference;
 
 use super::base::path_of;
 use super::builder::Builder;
-use super::features::{FULL_NODE, Features, LATE_JOIN, POWER, SIZE, TOPOLOGY};
+use super::features::{FULL_NODE, Features, GENERATED_LOAD, LATE_JOIN, POWER, SIZE, TOPOLOGY, name_difference};
 
 /// The group of the one validator that may differ from the others.
 const VARIANT: &str = "variant";
@@ -25,6 +26,7 @@ pub(super) fn add_settings(builder: &mut Builder<'_>, features: &Features) {
         vary_validators(builder, features, &group);
         add_nodes(builder, features, &group);
     }
+    add_inputs(builder, features);
     for (key, values) in &builder.base.space.vary {
         if !is_drawn(builder, features, key) {
             continue;
@@ -33,6 +35,25 @@ pub(super) fn add_settings(builder: &mut Builder<'_>, features: &Features) {
         let on_one_node = (key == "version" || key.starts_with("config.")) && builder.rng.one_in(2);
         if !on_one_node || !try_set(builder, key, &format!("groups.{VARIANT}.{key}"), value.clone()) {
             try_set(builder, key, key, value);
+        }
+    }
+}
+
+/// Gives half of the candidates a generated load, and most of them a node that differs.
+fn add_inputs(builder: &mut Builder<'_>, features: &Features) {
+    if features.has(GENERATED_LOAD) && builder.rng.one_in(2) {
+        try_set(builder, GENERATED_LOAD, "load", json!({ "generate": true }));
+    }
+    for (difference, _) in Difference::VARIANTS {
+        let name = name_difference(*difference);
+        // The other ways need a further node, or further steps.
+        let odds = if matches!(difference, Difference::Reads | Difference::Settings) {
+            2
+        } else {
+            2 * ODDS
+        };
+        if features.has(&name) && builder.rng.one_in(odds) {
+            try_set(builder, &name, "differing", json!([difference.as_str()]));
         }
     }
 }

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::plan::explore::CandidateStep;
+use trialnet_model::plan::inputs::{GeneratedTx, Generation};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Action, BackendKind, FaultDuration};
 
@@ -156,4 +157,43 @@ fn only_features_that_a_definition_can_run_are_available() {
             .len()
     };
     assert_eq!((0..8).map(count_nodes).min(), Some(3));
+}
+
+#[test]
+fn candidates_have_generated_inputs_and_coordinated_upgrades() {
+    let text = "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 4\n\
+                [versions]\nnew = { binary = 'b', reported_version = '2' }\n[explore]\nplans.'v0.60' = 'new'";
+    let runs = load_all_text("base", text, &crate::validate::tests::options()).unwrap();
+    let generator = Generator::new(&runs[0], true).unwrap();
+    let mut features = BTreeSet::new();
+    for candidate in (0..12).map(|seed| generator.generate(seed)) {
+        generator.base().load(&candidate, None).unwrap();
+        features.extend(candidate.settings.into_iter().filter_map(|setting| setting.feature));
+        features.extend(candidate.steps.into_iter().filter_map(|step| step.feature));
+    }
+    for name in ["load.generate", "differing.reads", "differing.settings", "upgrade.plan"] {
+        assert!(features.contains(name), "{name} is not among {features:?}");
+    }
+    assert!(generator.features.has("operation.rollback") && generator.features.has("differing.state-sync"));
+
+    let candidate = (0..).map(|seed| generator.generate(seed)).find_map(|candidate| {
+        let tx = |height| GeneratedTx {
+            height,
+            from: 0,
+            gas: 1,
+            fee: false,
+            messages: Vec::new(),
+        };
+        candidate.with_replay(&[tx(3), tx(4), tx(5)])
+    });
+    let candidate = candidate.unwrap();
+    let last_part = *candidate.parts().last().unwrap();
+    let plan = generator
+        .base()
+        .check(&candidate.without_parts(&[last_part - 1]))
+        .unwrap();
+    let Some(Generation::Replay(txs)) = &plan.generated_loads().next().unwrap().1.generation else {
+        panic!("the load is not replayed");
+    };
+    assert_eq!(txs.iter().map(|tx| tx.height).collect::<Vec<_>>(), [3, 5]);
 }

@@ -103,7 +103,7 @@ impl<'a> Analyzer<'a> {
             | Condition::Balances => {}
         }
         self.check_eligible_nodes(step, expect);
-        if step.continue_on_failure || step.background || expect.window == Window::Never {
+        if step.may_fail() || step.background || expect.window == Window::Never {
             return;
         }
         match &expect.condition {

@@ -139,6 +139,7 @@ impl PlanBuilder {
             continue_on_failure: false,
             background: false,
             allow: Vec::new(),
+            fails_with: None,
             line: index + 1,
             action,
         });

@@ -8,11 +8,12 @@ use trialnet_chain::Registry;
 use trialnet_model::Ms;
 use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::inputs::OperationKind;
 
 use super::expect::MetricKeys;
 use super::explore::Explore;
 use super::network::Consensus;
-use super::query::{Queries, Query};
+use super::query::{Queries, Query, QueryKeys};
 use super::read::{At, Input, Read, unknown_value};
 use super::table::{Definitions, keywords, tables};
 use super::value::{Config, Named};
@@ -106,6 +107,16 @@ tables! {
         may_lose_blocks: bool,
         /// What `trialnet explore` may vary on this chain.
         explore: Explore,
+        /// The chain's own transactions, reads and maintenance commands with generated arguments, by name.
+        operations: Named<Operation>,
+    }
+
+    /// A request or a command with generated arguments. Its templates can call `choose(LIST)`, `integer(MIN, MAX)` and
+    /// `bytes(COUNT)`, which gives hex digits, and can read `height` and `program`.
+    Operation "an operation" {
+        /// What the operation does, which decides when it runs.
+        kind: OperationKind = required,
+        ..query: QueryKeys,
     }
 
     /// A binary on the host, a program in a container image, or both.
@@ -198,6 +209,8 @@ tables! {
         from: String = required,
     }
 }
+
+keywords!(impl OperationKind);
 
 keywords! {
     /// The value of a job's `per`.

@@ -2,7 +2,7 @@
 
 use super::read::At;
 use super::table::tables;
-use super::value::Config;
+use super::value::{Config, Named};
 
 tables! {
     /// The search space of `trialnet explore`. A scenario's table adds to that of its chain definition.
@@ -19,6 +19,8 @@ tables! {
         log_triggers: Vec<At<String>>,
         /// Versions to which nodes can be upgraded one at a time, and from which they can be rolled back.
         upgrades: Vec<At<String>>,
+        /// The version to which a governance plan upgrades all nodes, by the name of the plan.
+        plans: Named<String>,
         /// IDs of known signatures. They are reported, but not shrunk, and do not fail the exploration.
         known: Vec<At<String>>,
     }

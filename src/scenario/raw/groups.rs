@@ -60,7 +60,7 @@ pub(crate) fn add_default_roles(root: &mut DeTable<'_>) -> bool {
 }
 
 /// Returns `[network]`, and the tables in `[networks]`.
-fn networks<'a, 'i>(root: &'a mut DeTable<'i>) -> impl Iterator<Item = &'a mut DeTable<'i>> {
+pub(super) fn networks<'a, 'i>(root: &'a mut DeTable<'i>) -> impl Iterator<Item = &'a mut DeTable<'i>> {
     root.iter_mut()
         .flat_map(|(key, value)| match (key.get_ref().as_ref(), as_table(value)) {
             ("network", Some(network)) => vec![network],

@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::inputs::Difference;
 use trialnet_model::{Keys, Ms, Persistence, Role, Start, SyncMode};
 
 use super::definition::{Chain, Executable};
 use super::objects::Deploy;
 use super::overrides::{Genesis, ProcessSettings};
-use super::read::{Input, Read};
+use super::read::{At, Input, Read};
 use super::table::{Definitions, keywords, tables};
 use super::value::{Config, LinkLatency, Named, Power, Selectors};
 use crate::diag::Problem;
@@ -58,6 +59,9 @@ tables! {
         publish: Config,
         /// How private keys are generated. Default: "random".
         keys: Keys,
+        /// Adds nodes without voting power that differ from the others, so that any other hash is a bug: a list of the
+        /// ways in which they differ, or true for all that the chain and the steps allow.
+        differing: Differences,
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
         ..process: ProcessSettings,
@@ -79,6 +83,9 @@ tables! {
         from: String = required,
         /// Its path in the node's home, such as "data". Default: the home itself.
         to: String,
+        /// For another network's data, such as a snapshot of mainnet: the template of the arguments with which the
+        /// scenario's only validator starts once, to take the chain over. The other nodes get the converted data.
+        convert: CommandLine,
     }
 
     /// An application that runs next to each node as the component `app`, connected over a Unix socket.
@@ -193,7 +200,27 @@ impl Read for GroupData {
     }
 }
 
-keywords!(impl Role, Start, SyncMode, Persistence, Keys);
+/// The value of `differing`.
+pub(crate) enum Differences {
+    /// Whether the nodes differ in every possible way, or in none.
+    All(bool),
+    Listed(Vec<At<Difference>>),
+}
+
+impl Read for Differences {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        match from.value {
+            DeValue::Boolean(all) => Some(Self::All(*all)),
+            _ => Read::read(from, out).map(Self::Listed),
+        }
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [bool::schema(definitions), <Vec<At<Difference>>>::schema(definitions)] })
+    }
+}
+
+keywords!(impl Role, Start, SyncMode, Persistence, Keys, Difference);
 
 keywords! {
     /// How the nodes of a group are linked to each other.

@@ -12,7 +12,11 @@ tables! {
     /// `never`, the command is repeated every half second.
     Run "`run`" {
         /// Template of the program and its arguments, as a list or a string. No shell runs it.
-        command: CommandLine = required,
+        command: CommandLine,
+        /// Instead of `command`: the name of one of the `operations` in the chain's definition, which runs in `node`.
+        operation: String,
+        /// If true, the step succeeds whatever the result is. Default: false.
+        optional: bool,
         /// The node in whose home directory and environment the command runs. Default: the command runs on the host.
         node: String,
         /// The component of `node` whose container, binary and environment the command uses. Default: the first.
@@ -23,6 +27,9 @@ tables! {
         timeout: Ms,
         /// The expected exit code. Default: 0.
         exit_code: u64,
+        /// If true, the command changes the data of `node`, which must be down. The node may then start at a lower
+        /// height, as after `restore`.
+        changes_data: bool,
         ..window: WindowKeys,
     }
 

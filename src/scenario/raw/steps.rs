@@ -33,6 +33,9 @@ tables! {
         /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`
         /// steps.
         r#continue: bool,
+        /// Code of a finding that must occur while this step runs, such as "upgrade/exited". The step then succeeds,
+        /// and later steps must repair the nodes. Only for `expect`, `run`, `upgrade`, `rollback` and `wait` steps.
+        fails_with: String,
         /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `apply`,
         /// `patch`, `run` and `expect` steps.
         background: bool,
@@ -326,8 +329,14 @@ tables! {
 
     /// Sends transactions at a fixed rate in the background, until the steps and the chaos schedule finish.
     SteadyLoad "`load`" {
-        /// Transactions per second: greater than 0, at most 1000000. In a step, a table makes the load a ramp.
-        rate: Rate = required,
+        /// Transactions per second: greater than 0, at most 1000000. In a step, a table makes the load a ramp. Required
+        /// unless the load is generated, whose default is 10.
+        rate: Rate,
+        /// If true, the transactions are generated: on a Cosmos SDK chain from all of its message types, and otherwise
+        /// from the `operations` of its definition. Some are meant to fail. Default: false.
+        generate: bool,
+        /// Generated transactions of an earlier run, to send again at the same heights. `explore` writes this list.
+        replay: Vec<At<Value>>,
         /// Transaction size in bytes, from 32 to 65536. Default: 64.
         size: u64,
         /// If true, clients record their writes or transfers, and every node is checked against them at the end of the

@@ -1,6 +1,7 @@
 //! Validates a chain definition, and the parts of a scenario that depend on it.
 
 mod extends;
+mod operations;
 pub(crate) mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
 use trialnet_model::{App, Capability, FORMAT, Ms, Network, RpcData, Version};
 
 use self::extends::{include_builtin, read_definition};
+use self::operations::validate_operations;
 use self::query::{RequestScope, validate_metric, validate_queries, validate_query};
 use super::component::{
     check_component, check_env, check_files, check_home_path, check_host_path, copies_files, file_sources,
@@ -216,6 +218,7 @@ fn validate_definition(
         // queries.
         queries: BuiltinClient::Cometbft.into(),
         diagnostics: BTreeMap::new(),
+        operations: BTreeMap::new(),
         metrics: Vec::new(),
         fatal_log_patterns: raw::values(keys.fatal_log_patterns.as_ref()),
         clean_exit_codes: raw::values(keys.clean_exit_codes.as_ref()),
@@ -468,6 +471,7 @@ pub(super) fn check_definition(
             definition.diagnostics.insert(name.value.clone(), query);
         }
     }
+    definition.operations = validate_operations(net, keys, &variables, &layout, out);
     for raw::Metric(table) in keys
         .metrics
         .iter()

@@ -20,9 +20,9 @@ use crate::chaos::{Budget, Drawn, Generated, MAX_KUBELET_RESTARTS, ScheduleParam
 use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::fault_type::{AnyFault, ParsedFault};
-use crate::random::SeededRng;
 use crate::raw::{self, At, OptionalKey as _, write_duration};
 use crate::source::Source;
+use trialnet_chain::random::SeededRng;
 
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);

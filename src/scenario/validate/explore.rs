@@ -17,6 +17,7 @@ pub(super) fn validate_explore(keys: Option<&raw::Explore>, out: &mut Reporter<'
         gossip: keys.gossip.value(),
         log_triggers: patterns.filter_map(|pattern| check_regex(pattern, out)).collect(),
         upgrades: raw::values(keys.upgrades.as_ref()),
+        plans: raw::Named::to_map(keys.plans.as_ref()),
         known: raw::values(keys.known.as_ref()),
         ..SearchSpace::default()
     };

@@ -1,6 +1,7 @@
 //! Validates the network: groups, voting power, versions and configuration.
 
 pub(crate) mod cluster;
+mod conversion;
 pub(crate) mod deploy;
 mod gateways;
 pub(crate) mod initial_data;
@@ -83,6 +84,10 @@ pub(super) fn validate_network(
     }
     self::gateways::fund_clients(&mut net);
     self::initial_data::apply_data(&mut net, raw, out);
+    if let Some(key) = (raw.network.as_ref().filter(|_| net.nodes_known)).and_then(|network| network.differing.as_ref())
+    {
+        net.plan.network.differences = super::differing::validate_differences(&net, raw, key, out).unwrap_or_default();
+    }
     prepare_twins(&mut net, raw, out);
     connect_services(&mut net, service_tables(raw), out);
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;

@@ -9,6 +9,7 @@ use super::network::kubernetes::validate_observe;
 use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
 use super::steps::expect::finality::{finality_timeout, validate_max_finality_stall};
+use super::steps::generated::is_generated;
 use super::steps::select::resolve_node_or_twin;
 use super::values::MAX_DURATION;
 use crate::diag::nearest;
@@ -42,7 +43,7 @@ pub(super) fn validate_settings(net: &CheckedNetwork, raw: &raw::Scenario, out: 
         steady_rate: raw
             .load
             .as_ref()
-            .filter(|load| load.checked.value() != Some(true))
+            .filter(|load| load.checked.value() != Some(true) && !is_generated(load))
             .map(|load| match load.rate.as_deref() {
                 Some(raw::Rate::Constant(rate)) => *rate,
                 _ => f64::INFINITY,

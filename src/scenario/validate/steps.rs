@@ -2,8 +2,10 @@
 
 pub(crate) mod context;
 mod data;
+mod declared_failure;
 pub(crate) mod expect;
 pub(crate) mod fault;
+pub(crate) mod generated;
 pub(crate) mod keys;
 mod latency;
 mod membership;
@@ -26,6 +28,7 @@ use trialnet_model::{Action, Fault, Ms, StartCondition, Step, Window};
 
 use self::context::{CheckedSteps, StepContext};
 use self::data::{validate_corrupt_files, validate_restore, validate_snapshot};
+use self::declared_failure::validate_fails_with;
 use self::expect::validate_expect;
 use self::fault::{require_schedulable, validate_fault};
 use self::keys::action_key;
@@ -39,6 +42,7 @@ use self::scale::{validate_scale, validate_start};
 use self::timeline::Timeline;
 use self::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
 use self::upgrade::{validate_rollback, validate_upgrade};
+use super::differing::history_steps;
 use super::needs::{require_of_network, require_of_nodes};
 use super::network::kubernetes::validate_api_outage;
 use super::network::step_prerequisites::{prepare_for_step, prepare_for_upgrades};
@@ -70,34 +74,16 @@ pub(super) fn validate_steps<'a>(
     let tables = raw.steps.as_ref().map_or(&[][..], |tables| tables);
     steps.ids = collect_ids(tables, out);
     for (index, table) in tables.iter().enumerate() {
-        let Some((keyword, key)) = action_key(table, out) else {
-            steps.rejected_actions.insert("");
-            continue;
-        };
-        prepare_for_step(&mut steps.net, table);
         let end = tables.get(index + 1).map_or(usize::MAX, |next| next.at.start);
-        let plain = steps.context(index, keyword, key);
-        let ctx = StepContext {
-            id: table.id.value().unwrap_or(plain.id),
-            background: table.background.value() == Some(true),
-            continue_on_failure: table.r#continue.value() == Some(true),
-            has_parse_error: out.has_parse_error_in(&(table.at.start..end)),
-            ..plain
-        };
-        let was_in_time = timeline.elapsed <= settings.timeouts.run;
-        let step = validate_step(&ctx, &mut timeline, table, out);
-        if was_in_time && timeline.elapsed > settings.timeouts.run {
-            let subject = format!("the steps up to here take at least {}", timeline.elapsed);
-            let help = "increase `run` under [timeouts], or shorten the steps";
-            out.push(ctx.run_timeout_problem(&table.at, &subject, help));
+        let has_parse_error = out.has_parse_error_in(&(table.at.start..end));
+        add_step(&mut steps, &mut timeline, (index, table), has_parse_error, out);
+    }
+    let differing = raw.network.as_ref().and_then(|network| network.differing.as_ref());
+    if let Some(key) = differing.filter(|_| steps.rejected_actions.is_empty()) {
+        let has_faults = timeline.unhealed_faults().any(is_healable);
+        for (index, table) in (tables.len()..).zip(history_steps(&steps.net.plan, has_faults, &key.key)) {
+            add_step(&mut steps, &mut timeline, (index, &table), false, out);
         }
-        if let Some(step) = step {
-            steps.push(step, key);
-        } else {
-            steps.rejected_actions.insert(keyword);
-        }
-        let repeats = &mut steps.net.plan.repeats;
-        repeats.extend_from_slice(&timeline.repeats[repeats.len()..]);
     }
     prepare_for_upgrades(&mut steps.net);
     if let (Some(table), Some(load)) = (&raw.load, load) {
@@ -107,6 +93,44 @@ pub(super) fn validate_steps<'a>(
         }
     }
     (steps, timeline)
+}
+
+/// Validates the step `table` at position `index`, and adds it to `steps` if it is valid.
+fn add_step(
+    steps: &mut CheckedSteps<'_>,
+    timeline: &mut Timeline,
+    (index, table): (usize, &At<raw::Step>),
+    has_parse_error: bool,
+    out: &mut Reporter<'_>,
+) {
+    let Some((keyword, key)) = action_key(table, out) else {
+        steps.rejected_actions.insert("");
+        return;
+    };
+    prepare_for_step(&mut steps.net, table);
+    let plain = steps.context(index, keyword, key);
+    let ctx = StepContext {
+        id: table.id.value().unwrap_or(plain.id),
+        background: table.background.value() == Some(true),
+        may_fail: table.r#continue.value() == Some(true) || table.fails_with.is_some(),
+        has_parse_error,
+        ..plain
+    };
+    let limit = steps.settings.timeouts.run;
+    let was_in_time = timeline.elapsed <= limit;
+    let step = validate_step(&ctx, timeline, table, out);
+    if was_in_time && timeline.elapsed > limit {
+        let subject = format!("the steps up to here take at least {}", timeline.elapsed);
+        let help = "increase `run` under [timeouts], or shorten the steps";
+        out.push(ctx.run_timeout_problem(&table.at, &subject, help));
+    }
+    if let Some(step) = step {
+        steps.push(step, key);
+    } else {
+        steps.rejected_actions.insert(keyword);
+    }
+    let repeats = &mut steps.net.plan.repeats;
+    repeats.extend_from_slice(&timeline.repeats[repeats.len()..]);
 }
 
 /// Validates one step, and advances `timeline` past it. An invalid step still has the effects of its valid keys, which
@@ -154,7 +178,8 @@ fn validate_step(
         name: step.name.value(),
         when,
         during,
-        continue_on_failure: ctx.continue_on_failure,
+        continue_on_failure: step.r#continue.value() == Some(true),
+        fails_with: (step.fails_with.as_ref()).and_then(|code| validate_fails_with(ctx, code, &action, out)),
         background: ctx.background,
         allow,
         line: out.line(&step.at),
@@ -182,7 +207,7 @@ fn check_modifiers(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut Report
         out.report(code::BACKGROUND, at, message, "not supported for this action", help);
     }
     if let Some(at) = step.r#continue.key_span()
-        && ctx.continue_on_failure
+        && step.r#continue.value() == Some(true)
         && !["expect", "run", "upgrade", "rollback"].contains(&ctx.action)
     {
         let message = format!(
@@ -368,10 +393,13 @@ fn validate_heal(
     Some(action)
 }
 
+fn is_healable(fault: &Fault) -> bool {
+    FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient)
+}
+
 /// Returns the action that reverts every fault that may be active and can be healed. `span` is the span of "all".
 fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<Action> {
-    let is_healable = |fault: &&Fault| FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
-    let healable = timeline.unhealed_faults().filter(is_healable);
+    let healable = timeline.unhealed_faults().filter(|fault| is_healable(fault));
     let faults: Vec<String> = healable.map(|fault| fault.id.clone()).collect();
     if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
         out.report(

@@ -17,6 +17,7 @@ fn step(index: usize, action: Action) -> Step {
         continue_on_failure: false,
         background: false,
         allow: Vec::new(),
+        fails_with: None,
         line: 1,
         action,
     }
@@ -25,6 +26,7 @@ fn step(index: usize, action: Action) -> Step {
 fn load() -> Load {
     Load {
         checked: false,
+        generation: None,
         id: "load".into(),
         rate: 10.0,
         ramp: Vec::new(),

@@ -8,7 +8,16 @@ use trialnet_scenario::reference::{self, DEFINITION, FileKind, Key};
 use super::anchor_of;
 
 /// The keys of a step that are neither an action nor a table.
-const STEP_OPTIONS: [&str; 7] = ["id", "name", "network", "during", "continue", "background", "allow"];
+const STEP_OPTIONS: [&str; 8] = [
+    "id",
+    "name",
+    "network",
+    "during",
+    "continue",
+    "fails_with",
+    "background",
+    "allow",
+];
 
 const CONVENTIONS: &str = "A duration is a string such as `\"500ms\"`, `\"5s\"` or `\"1m30s\"`. `NAME` stands for a \
                            name that you choose.";

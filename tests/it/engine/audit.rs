@@ -53,6 +53,7 @@ fn wait(seconds: u64) -> (&'static str, Action) {
 fn load(checked: bool) -> (&'static str, Action) {
     let load = Load {
         checked,
+        generation: None,
         id: "l".to_owned(),
         rate: 20.0,
         ramp: Vec::new(),

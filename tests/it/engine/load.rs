@@ -9,6 +9,7 @@ fn load() -> Action {
     let nodes = (0..4).map(|index| format!("validator-{index}")).collect();
     Action::Load(Load {
         checked: false,
+        generation: None,
         id: "l".to_owned(),
         rate: 400.0,
         ramp: Vec::new(),

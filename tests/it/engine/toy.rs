@@ -120,6 +120,7 @@ async fn a_new_chain_needs_only_the_chain_trait() {
 async fn load_is_sent_through_the_chain_and_must_be_committed() {
     let load = Action::Load(Load {
         checked: false,
+        generation: None,
         id: "load".to_owned(),
         rate: 10.0,
         ramp: Vec::new(),

@@ -47,6 +47,9 @@ pub(super) fn accounts(plan: &Plan) -> Vec<String> {
 /// Returns the number that the chain assigns to the genesis account derived from `name`.
 pub(super) fn account_number(plan: &Plan, name: &str) -> u64 {
     let name = &funded_name(plan, name);
+    if let Some(number) = plan.network.overrides.account_numbers.get(name) {
+        return *number;
+    }
     let index = accounts(plan).iter().position(|other| other == name);
     (plan.network.overrides.first_account_number.unwrap_or(0)).saturating_add(index.unwrap_or(0) as u64)
 }

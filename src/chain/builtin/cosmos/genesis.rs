@@ -42,6 +42,10 @@ pub(super) fn document(plan: &Plan, job: &JobOutput) -> Result<Value, ChainError
     let mut state = default_document(job)?["app_state"].take();
     let placeholder = state == placeholder_state();
     rename_denom(&mut state, denom(plan));
+    // A relayer needs the usual periods.
+    if plan.generated_loads().next().is_some() && plan.network_name.is_none() {
+        shorten_durations(&mut state);
+    }
     let mut state = imported_state(plan).unwrap_or(state);
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
@@ -153,6 +157,21 @@ pub(super) fn rename_denom(state: &mut Value, denom: &str) {
     }
 }
 
+/// Shortens each duration in the default `state`, such as the unbonding time, to [`VOTING_PERIOD`], so that the work
+/// that generated messages schedule happens during the run.
+fn shorten_durations(state: &mut Value) {
+    let is_long = |text: &str| {
+        let seconds = text.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
+        seconds.is_some_and(|seconds| Ms::secs(seconds) > VOTING_PERIOD)
+    };
+    match state {
+        Value::Object(table) => table.values_mut().for_each(shorten_durations),
+        Value::Array(list) => list.iter_mut().for_each(shorten_durations),
+        Value::String(text) if is_long(text) => *text = VOTING_PERIOD.to_string(),
+        _ => {}
+    }
+}
+
 /// Returns the plan's configuration keys with those of the genesis in the layout that trialnet writes and every SDK
 /// version reads: `consensus_params` instead of `consensus.params`. Also reports keys that contradict each other.
 fn normalize_keys(plan: &Plan, errors: &mut Vec<PathError>) -> BTreeMap<String, Value> {
@@ -191,9 +210,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             "account_number": number.to_string(),
             "sequence": "0",
         }));
-        let own = (plan.network.overrides.accounts.iter()).find(|(own, _)| key_name(own) == *name);
-        let coins = own.and_then(|(_, balance)| parse_coins(balance));
-        let coins = coins.unwrap_or_else(|| initial_coins(plan, stake(name) + later));
+        let coins = declared_coins(plan, name).unwrap_or_else(|| initial_coins(plan, stake(name) + later));
         balances.push(json!({ "address": address, "coins": coins }));
     }
     let chain = chain_id(plan);
@@ -232,8 +249,14 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     Ok(())
 }
 
+/// Returns the balance that the scenario's `accounts` give to the account derived from `name`, if any.
+pub(super) fn declared_coins(plan: &Plan, name: &str) -> Option<Value> {
+    let (_, balance) = (plan.network.overrides.accounts.iter()).find(|(own, _)| key_name(own) == name)?;
+    parse_coins(balance)
+}
+
 /// Returns the balance of one of trialnet's accounts, which stakes tokens for a voting power of `power` and pays fees.
-fn initial_coins(plan: &Plan, power: u128) -> Value {
+pub(super) fn initial_coins(plan: &Plan, power: u128) -> Value {
     let prices = GasPrices::of(plan);
     let fees = prices.fee(GAS).map(|(denom, fee)| (denom, fee * FUNDED_TXS));
     let mut coins: BTreeMap<_, _> = fees.into_iter().collect();

@@ -17,6 +17,25 @@ messages! {
     Any { type_url: String = (string, 1), value: Vec<u8> = (bytes, 2) }
     Timestamp { seconds: u64 = (uint64, 1) }
 
+    // The parts of `FileDescriptorProto` that lead to the options of the SDK, of `cosmos_proto` and of gogoproto.
+    AnnotatedFile { package: String = (string, 2), messages: Vec<AnnotatedMessage> = (message repeated, 4) }
+    AnnotatedMessage {
+        name: String = (string, 1),
+        fields: Vec<AnnotatedField> = (message repeated, 2),
+        options: MessageOptions = (message required, 7),
+    }
+    MessageOptions { signers: Vec<String> = (string repeated, 11110000) }
+    AnnotatedField { name: String = (string, 1), options: FieldOptions = (message required, 8) }
+    FieldOptions {
+        custom_type: String = (string, 65003),
+        accepts_interface: String = (string, 93001),
+        scalar: String = (string, 93002),
+    }
+
+    // cosmos.reflection.v1 and cosmos.base.reflection.v1beta1. `Names` is both responses and a request of the latter.
+    FileDescriptorsResponse { files: Vec<Vec<u8>> = (bytes repeated, 1) }
+    Names { names: Vec<String> = (string repeated, 1) }
+
     // cosmos.base and cosmos.crypto
     Coin { denom: String = (string, 1), amount: String = (string, 2) }
     // `QueryAllBalancesResponse`, and the fee market's `GasPricesResponse`.
@@ -41,12 +60,17 @@ messages! {
     ModeInfo { single: Single = (message required, 1) }
     Single { mode: i32 = (int32, 1) }
     Fee { amount: Vec<Coin> = (message repeated, 1), gas_limit: u64 = (uint64, 2) }
+    SimulateRequest { tx: Vec<u8> = (bytes, 2) }
     SignDoc {
         body: Vec<u8> = (bytes, 1),
         auth_info: Vec<u8> = (bytes, 2),
         chain_id: String = (string, 3),
         account_number: u64 = (uint64, 4),
     }
+
+    // cosmos.auth.v1beta1
+    QueryAccountResponse { account: Any = (message required, 1) }
+    BaseAccount { number: u64 = (uint64, 3), sequence: u64 = (uint64, 4) }
 
     // cosmos.bank.v1beta1
     MsgSend { from: String = (string, 1), to: String = (string, 2), amount: Vec<Coin> = (message repeated, 3) }
@@ -79,7 +103,9 @@ messages! {
         amount: Coin = (message required, 3),
     }
     MsgUnjail { validator: String = (string, 1) }
-    // `QueryValidatorRequest` and `QuerySigningInfoRequest`.
+    QueryStakingParamsResponse { params: StakingParams = (message required, 1) }
+    StakingParams { bond_denom: String = (string, 5) }
+    // `QueryValidatorRequest`, `QuerySigningInfoRequest`, `QueryAccountRequest` and `QueryAllBalancesRequest`.
     QueryByAddress { address: String = (string, 1) }
     QueryValidatorResponse { validator: Validator = (message required, 1) }
     Validator {

@@ -94,8 +94,13 @@ pub(super) fn body(message: &Any, memo: &str) -> Vec<u8> {
     proto::TxBody { messages, memo }.encode_to_vec()
 }
 
-/// Builds a signed transaction from an encoded `TxBody`. It pays the fee for `gas_limit`.
-pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
+/// Builds a transaction from an encoded `TxBody`, with an empty signature, which is enough for a simulation.
+pub(super) fn build_unsigned_tx(
+    body: Vec<u8>,
+    gas_limit: u64,
+    account: &Account,
+    signer_data: &SignerData<'_>,
+) -> proto::TxRaw {
     let (key, single) = (account.key.compressed_point(), proto::Single { mode: DIRECT });
     let auth_info = proto::AuthInfo {
         signer_infos: vec![proto::SignerInfo {
@@ -108,9 +113,19 @@ pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_
             gas_limit,
         },
     };
-    let document = proto::SignDoc {
+    proto::TxRaw {
         body,
         auth_info: auth_info.encode_to_vec(),
+        signatures: vec![Vec::new()],
+    }
+}
+
+/// Builds a signed transaction from an encoded `TxBody`. It pays the fee for `gas_limit`.
+pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
+    let proto::TxRaw { body, auth_info, .. } = build_unsigned_tx(body, gas_limit, account, signer_data);
+    let document = proto::SignDoc {
+        body,
+        auth_info,
         chain_id: signer_data.chain_id.to_owned(),
         account_number: signer_data.number,
     };
@@ -127,7 +142,7 @@ pub(super) fn gas(memo: &str) -> u64 {
     GAS + GAS_PER_BYTE * memo.len() as u64
 }
 
-fn coin((denom, amount): (String, u128)) -> Coin {
+pub(super) fn coin((denom, amount): (String, u128)) -> Coin {
     let amount = amount.to_string();
     Coin { denom, amount }
 }

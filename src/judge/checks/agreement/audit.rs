@@ -105,6 +105,14 @@ impl Audit {
         }
     }
 
+    /// Requires that `node` reports the heights from `height` on again.
+    pub(super) fn mark_unread(&mut self, node: NodeId, height: u64) {
+        for query in [Query::Headers, Query::AppState] {
+            let reported = self.reported.entry((node, query)).or_default();
+            reported.ever.remove(height..=u64::MAX);
+        }
+    }
+
     pub(super) fn mark_header_read(&mut self, view: &View, node: NodeId, header: &Header) {
         self.mark_read(node, Query::Headers, header.height);
         if header.parent.is_empty() && header.height > first_height(view).max(view.chain.lowest_header().unwrap_or(0)) {

@@ -63,6 +63,26 @@ impl Conflicts {
         !self.announced.is_empty()
     }
 
+    /// Returns the lowest height for which the nodes have reported different hashes, or a wrong parent.
+    pub(super) fn lowest_disputed_height(&self) -> Option<u64> {
+        let conflicts = self
+            .blocks
+            .conflicts
+            .keys()
+            .chain(self.states.conflicts.keys())
+            .copied();
+        conflicts
+            .chain(self.mismatches.iter().map(|link| link.height - 1))
+            .min()
+    }
+
+    /// Discards the hashes that `node` has reported from `height` on.
+    pub(super) fn forget(&mut self, node: NodeId, height: u64) {
+        self.blocks.forget(node, height);
+        self.states.forget(node, height);
+        self.mismatches.retain(|link| link.node != node);
+    }
+
     /// Checks the block hash that `node` reported for `height` against the other nodes and the node's earlier
     /// reports.
     pub(crate) fn compare_hash(

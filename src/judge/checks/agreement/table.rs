@@ -29,6 +29,13 @@ impl NodeSet {
         self.0[node / 64] |= 1 << (node % 64);
     }
 
+    fn remove(&mut self, node: NodeId) {
+        let node = node.index();
+        if let Some(word) = self.0.get_mut(node / 64) {
+            *word &= !(1 << (node % 64));
+        }
+    }
+
     pub(crate) fn contains(&self, node: NodeId) -> bool {
         let node = node.index();
         self.0.get(node / 64).is_some_and(|word| word & (1 << (node % 64)) != 0)
@@ -156,6 +163,26 @@ impl AgreementTable {
             self.overflow += 1;
         }
         previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
+    }
+
+    /// Discards the hashes that `node` has reported from the height `first` on. A conflict ends if the other nodes
+    /// agree.
+    pub(crate) fn forget(&mut self, node: NodeId, first: u64) {
+        for (_, row) in self.rows.range_mut(first..) {
+            row.members.remove(node);
+        }
+        for (height, conflict) in self.conflicts.split_off(&first) {
+            self.rows.remove(&height);
+            let others = conflict.last.iter().filter(|(other, _)| **other != node);
+            // The nodes of the first group come first, so that a remaining conflict keeps its order.
+            let mut reports: Vec<_> = others.map(|(other, group)| (*group, *other)).collect();
+            reports.sort_unstable();
+            for (group, other) in reports {
+                let Group { hash, header, .. } = &conflict.groups[group];
+                self.insert(other, height, hash, header.as_deref(), conflict.since);
+            }
+        }
+        self.rows.retain(|_, row| row.members.len() > 0);
     }
 
     /// Records that `node` has reported some hash for `height`. A height counts as compared once two nodes have.

@@ -61,7 +61,7 @@ impl<'a> LoadView<'a> {
     pub(crate) fn all(view: &'a View) -> impl Iterator<Item = Self> {
         view.run.plan().steps.iter().zip(view.steps.iter()).filter_map(
             move |(Step { action, .. }, step)| match action {
-                Action::Load(load) if !load.checked => Some(Self {
+                Action::Load(load) if load.is_measured() => Some(Self {
                     view,
                     load,
                     step,

@@ -11,7 +11,7 @@ use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
 
-use super::ready_made;
+use super::{conversion, ready_made};
 use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::validate::component::resolve_path;
@@ -29,8 +29,12 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
     let (Some(network), Some(chain), true) = (&raw.network, net.chain, net.nodes_known) else {
         return;
     };
+    ready_made::apply_directories(&mut net.plan, chain, network, out);
+    // A saved state has been converted already.
+    if network.data.as_ref().is_none_or(|data| data.from.is_none()) {
+        conversion::apply_conversion(net, network, out);
+    }
     let plan = &mut net.plan;
-    ready_made::apply_directories(plan, chain, network, out);
     let Some(data) = network
         .data
         .as_ref()
@@ -304,6 +308,9 @@ pub(crate) fn check_steps(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut R
         .find_map(|(_, group)| group.data.key_span())
     {
         ready_made::check_steps(net, at, out);
+    }
+    if let Some(network) = &raw.network {
+        conversion::check_steps(net, network, out);
     }
     let at = raw.network.as_ref().and_then(|network| network.data.key_span());
     let (Some(chain), Some(at), Some(_)) = (net.chain, at, plan.saved_plan()) else {

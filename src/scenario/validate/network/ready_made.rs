@@ -36,6 +36,10 @@ pub(super) fn apply_directories(plan: &mut Plan, chain: &dyn Chain, keys: &raw::
             let Some(mut home) = read_directory(chain, &path, &to, &from.at, out) else {
                 break;
             };
+            // The keys and the genesis are those of another network.
+            if data.0.convert.is_some() {
+                home = ReadyMadeHome::default();
+            }
             // Nodes cannot share an identity.
             if nodes.len() > 1 || network.keys == Keys::InPlace {
                 (home.peer_id, home.consensus_key) = (None, None);

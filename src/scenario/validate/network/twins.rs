@@ -10,7 +10,6 @@ use trialnet_model::{Condition, Fault, Node, NodeName, Role, Start, SyncMode, qu
 
 use crate::diag::Span;
 use crate::fault_type::FaultStep;
-use crate::random::SeededRng;
 use crate::raw::{self, At, Selectors};
 use crate::validate::needs::{require_known_keys, require_of_network};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
@@ -18,6 +17,7 @@ use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::select::{Selectable, select, select_in_network};
 use crate::validate::steps::timeline::Timeline;
+use trialnet_chain::random::SeededRng;
 
 /// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
 pub(super) fn twin_candidates(net: &CheckedNetwork, selectors: Option<&At<Selectors>>, out: &Reporter<'_>) -> Nodes {

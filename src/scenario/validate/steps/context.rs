@@ -75,7 +75,7 @@ impl<'a> CheckedSteps<'a> {
             action,
             key: key.clone(),
             background: false,
-            continue_on_failure: false,
+            may_fail: false,
             no_repeat_reason: None,
             has_parse_error: false,
         }
@@ -98,7 +98,7 @@ pub(crate) struct StepContext<'a> {
     /// The byte range of the action's key, such as `kill`, in the scenario file.
     pub(crate) key: Span,
     pub(crate) background: bool,
-    pub(crate) continue_on_failure: bool,
+    pub(crate) may_fail: bool,
     /// Why `every` and `times` are not allowed in this step, as shown in the error; `None` if they are allowed.
     pub(crate) no_repeat_reason: Option<&'static str>,
     /// Whether the step has a parse error. If so, a key that seems to be missing may just have an invalid value.
@@ -199,7 +199,7 @@ impl StepContext<'_> {
     pub(super) fn add_action(&self, timeline: &mut Timeline, action: Action) {
         let step = Step {
             background: self.background,
-            continue_on_failure: self.continue_on_failure,
+            continue_on_failure: self.may_fail,
             ..Step::new(self.index, action)
         };
         timeline.add_step(self.plan, &step);

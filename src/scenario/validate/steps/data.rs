@@ -141,7 +141,7 @@ pub(super) fn validate_corrupt_files(
 
 /// Rejects the step unless an earlier `kill` or `stop` keeps all processes of the nodes down. `code` is the error
 /// code, and `operation` is the rejected action for the message, such as "snapshot the data".
-fn require_down(
+pub(super) fn require_down(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,

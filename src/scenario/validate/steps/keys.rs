@@ -17,13 +17,14 @@ pub(crate) static ACTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 });
 
 /// Keys that are valid on every step.
-pub(crate) const COMMON_KEYS: [&str; 8] = [
+pub(crate) const COMMON_KEYS: [&str; 9] = [
     "id",
     "name",
     "network",
     "when",
     "during",
     "continue",
+    "fails_with",
     "background",
     "allow",
 ];

@@ -81,6 +81,7 @@ pub(super) fn plan_remote_step(
         continue_on_failure: false,
         background: false,
         allow: Vec::new(),
+        fails_with: None,
         line: out.line(&step.at),
         action: Action::Remote(RemoteStep {
             network: owner,

@@ -4,14 +4,17 @@ use trialnet_chain::definition::service::service_layout;
 use trialnet_chain::template::Variables;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::plan::command::{Place, Run};
-use trialnet_model::{Action, Ms};
+use trialnet_model::plan::command::{CommandLine, Place, Run};
+use trialnet_model::plan::inputs::OperationKind;
+use trialnet_model::{Action, Ms, Window};
 
 use super::context::StepContext;
+use super::data::require_down;
 use super::expect::window::validate_window;
+use super::generated::find_operation;
 use super::select::{require_started, resolve_node};
 use super::timeline::Timeline;
-use crate::raw::{self, At, Named};
+use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::validate::component::check_env;
 use crate::validate::needs::require_of_network;
 use crate::validate::reporter::Reporter;
@@ -28,6 +31,100 @@ pub(super) fn validate_run(
     let exit_code = out.number_or(&run.exit_code, "exit_code", 0..=255, 0);
     let window = validate_window(ctx, timeline, &run.window, out);
     let (node, place) = locate_command(ctx, timeline, run, out)?;
+    let (command, kind) = match &run.operation {
+        Some(name) => (
+            CommandLine::Text(name.value.clone()),
+            Some(validate_operation(ctx, run, name, out)?),
+        ),
+        None => (validate_command(ctx, run, node, &place, out)?, None),
+    };
+    let optional = run.optional.as_ref().filter(|key| key.value);
+    if let Some(key) = optional.filter(|_| window != Some(Window::Now) || run.exit_code.is_some()) {
+        let message = "an optional command runs once, and its result is not tested";
+        return out.reject(
+            code::NO_EFFECT,
+            &key.key,
+            message,
+            "conflicts with a test",
+            "remove `optional`",
+        );
+    }
+    let offline = run
+        .operation
+        .key_span()
+        .filter(|_| kind == Some(OperationKind::Offline));
+    let changes_data = run
+        .changes_data
+        .as_ref()
+        .filter(|key| key.value)
+        .map(|key| &key.key)
+        .or(offline);
+    if let Some(key) = changes_data {
+        let Some(node) = node else {
+            let message = "`changes_data` requires `node`";
+            let help = "add the node whose data the command changes";
+            return out.reject(code::NO_EFFECT, key, message, "no effect", help);
+        };
+        let rejected = (code::SNAPSHOT, "change the data");
+        require_down(ctx, timeline, &[node].into(), key, rejected, out)?;
+    }
+    let rpc_node = node.or(timeline.healthy_nodes().first().copied());
+    Some(Action::Run(Run {
+        command,
+        env: Named::to_map(run.env.as_ref()),
+        place,
+        rpc_node: ctx.plan.network.nodes.get(rpc_node.unwrap_or(0))?.name.clone(),
+        timeout: timeout?,
+        exit_code: exit_code?.try_into().ok()?,
+        window: window?,
+        changes_data: changes_data.is_some(),
+        operation: run.operation.value(),
+        optional: optional.is_some(),
+    }))
+}
+
+/// Validates a step that runs the operation `name`, and returns the operation's kind.
+fn validate_operation(
+    ctx: &StepContext<'_>,
+    run: &raw::Run,
+    name: &At<String>,
+    out: &mut Reporter<'_>,
+) -> Option<OperationKind> {
+    if let Some((other, at)) = run.present.among(&["command", "env", "component"]).first() {
+        let message = "the chain's definition says how an operation runs";
+        return out.reject(code::NO_EFFECT, at, message, "no effect", format!("remove `{other}`"));
+    }
+    if run.node.as_ref().is_none_or(|node| ctx.plan.service(node).is_some()) {
+        let help = "add `node` with the name of a node";
+        return out.reject(
+            code::MISSING_KEY,
+            &name.key,
+            "an operation runs in a node",
+            "needs a node",
+            help,
+        );
+    }
+    find_operation(ctx.net, name, out)
+}
+
+/// Validates the `command` and the `env` of a step. `node` is the index of the node in which the command runs.
+fn validate_command(
+    ctx: &StepContext<'_>,
+    run: &At<raw::Run>,
+    node: Option<usize>,
+    place: &Place,
+    out: &mut Reporter<'_>,
+) -> Option<CommandLine> {
+    if !run.present.has("command") && !ctx.has_parse_error {
+        let help = "add `command`: the program and its arguments, as a list or a string";
+        return out.reject(
+            code::MISSING_KEY,
+            &run.key,
+            "missing key `command` in `run`",
+            "`command` is missing",
+            help,
+        );
+    }
     let variables = ctx.step_variables(node)?;
     let command = run.command.as_ref()?;
     check_env(run.env.as_ref(), &variables, out);
@@ -46,16 +143,7 @@ pub(super) fn validate_run(
         };
         ctx.require_reachable_networks(node, &command.at, check_templates, out)?;
     }
-    let rpc_node = node.or(timeline.healthy_nodes().first().copied());
-    Some(Action::Run(Run {
-        command: command.value.clone(),
-        env: Named::to_map(run.env.as_ref()),
-        place,
-        rpc_node: ctx.plan.network.nodes.get(rpc_node.unwrap_or(0))?.name.clone(),
-        timeout: timeout?,
-        exit_code: exit_code?.try_into().ok()?,
-        window: window?,
-    }))
+    Some(command.value.clone())
 }
 
 /// Returns where a command runs, and the index of its node unless that is the host or a service.

@@ -13,11 +13,11 @@ use super::references::{RefKind, resolve_ref};
 use super::timeline::Timeline;
 use crate::diag::{Span, did_you_mean, list};
 use crate::fault_type::FaultStep;
-use crate::random::SeededRng;
 use crate::raw::{At, Selectors};
 use crate::validate::needs::{forbid_defined, require_of_network};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
+use trialnet_chain::random::SeededRng;
 
 /// The kinds of target that a selector may name besides ordinary nodes.
 #[derive(Clone, Copy)]
@@ -490,7 +490,9 @@ pub(super) fn select_recipients(
         if !ctx.net.nodes_known {
             return None;
         }
-        let free = &timeline.healthy_nodes() - &ctx.plan.network.discovery.seed_nodes();
+        let network = &ctx.plan.network;
+        let mut free = &timeline.healthy_nodes() - &network.discovery.seed_nodes();
+        free.retain(|node| network.nodes.get(*node).is_none_or(|node| !network.is_differing(node)));
         if free.is_empty() {
             let message = "no node can receive the transaction: every started node may have an active fault";
             let help = "list the nodes explicitly, or heal a fault first";

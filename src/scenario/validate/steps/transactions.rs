@@ -9,6 +9,7 @@ use trialnet_model::series::round_to_digits;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
 
 use super::context::StepContext;
+use super::generated::{DEFAULT_GENERATED_RATE, is_generated, validate_generation};
 use super::membership::jail::require_not_jailed;
 use super::references::{RefKind, resolve_ref};
 use super::select::{require_running, resolve_node, select_recipients};
@@ -37,7 +38,7 @@ pub(super) fn validate_load(
 ) -> Option<Action> {
     require_transactions(ctx.net, &ctx.key, out)?;
     let duration = out.positive_duration(&raw.r#for);
-    let rates = validate_rates(raw.common.rate.as_ref(), out);
+    let rates = validate_rates(&raw.common, &ctx.key, out);
     let stages = rates.as_ref().map_or(1, Vec::len) as u64;
     ctx.advance_time(timeline, duration.unwrap_or_default() * stages);
     if stages > 1 {
@@ -50,6 +51,10 @@ pub(super) fn validate_load(
             let problem = out.report(code::TX, &size.key, message, "no effect", "remove `size`");
             problem.add_related(&call.key, "call set here");
             return None;
+        }
+        (Some(call), None) if is_generated(&raw.common) => {
+            let message = "a generated load chooses its own transactions";
+            return out.reject(code::NO_EFFECT, &call.key, message, "no effect", "remove `call`");
         }
         (Some(call), None) if raw.common.checked.value() == Some(true) => {
             let message = "a checked load sends transfers, because the effect of a call is unknown";
@@ -91,18 +96,29 @@ pub(super) fn validate_steady_load(
         let message = "`[load]` lasts as long as the steps, so it cannot be a ramp";
         return out.reject(code::TX, &rate.at, message, "has no stages", help);
     }
-    validate_common_load(
-        ctx,
-        timeline,
-        raw,
-        validate_rates(raw.rate.as_ref(), out),
-        &raw.key,
-        out,
-    )
+    validate_common_load(ctx, timeline, raw, validate_rates(raw, &raw.key, out), &raw.key, out)
 }
 
 /// Returns the rate of each stage of a load. Only a ramp has more than one.
-fn validate_rates(rate: Option<&At<raw::Rate>>, out: &mut Reporter<'_>) -> Option<Vec<f64>> {
+fn validate_rates(load: &raw::SteadyLoad, key: &Span, out: &mut Reporter<'_>) -> Option<Vec<f64>> {
+    let rate = load.rate.as_ref();
+    if !load.present.has("rate") {
+        if is_generated(load) {
+            return Some(vec![DEFAULT_GENERATED_RATE]);
+        }
+        // The key may be misspelled.
+        if out.has_parse_error_in(&(key.start..usize::MAX)) {
+            return None;
+        }
+        let help = "add `rate`, the transactions per second, or `generate = true`";
+        return out.reject(
+            code::MISSING_KEY,
+            key,
+            "missing key `rate` in `load`",
+            "`rate` is missing",
+            help,
+        );
+    }
     let mut check = |name: &str, rate: &At<f64>| {
         if rate.value > 0.0 && rate.value <= 1_000_000.0 {
             return Some(rate.value);
@@ -191,6 +207,10 @@ fn validate_common_load(
     }
     Some(Load {
         checked: checked.is_some(),
+        generation: match is_generated(raw) {
+            true => Some(validate_generation(ctx, raw, key, out)?),
+            false => None,
+        },
         id: Load::WHOLE_RUN_ID.to_owned(),
         rate: *rates.as_ref()?.last()?,
         ramp: rates.filter(|rates| rates.len() > 1).unwrap_or_default(),
@@ -286,6 +306,7 @@ pub(super) fn plan_steady_load(
         continue_on_failure: false,
         background: true,
         allow: Vec::new(),
+        fails_with: None,
         line: out.line(&at.key),
         action: Action::Load(load),
     })

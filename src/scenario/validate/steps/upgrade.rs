@@ -362,7 +362,7 @@ fn require_known_base(
             let version = keeps_version && applied.last() == Some(&upgrade.id);
             let settings = applied.contains(&upgrade.id) && !upgrade.settings.is_empty();
             let first = (upgrade.batches.first()).is_some_and(|batch| batch.nodes().contains(&name));
-            step.continue_on_failure && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
+            step.may_fail() && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
         })?;
         let id = &upgrade.id;
         Some(match upgrade.on_failure {

@@ -1,0 +1,137 @@
+//! Converts another network's data, such as a snapshot of mainnet, before the network starts.
+//!
+//! The validator starts alone, with the arguments of `data.convert`. Such a command changes the state in memory and
+//! then runs the node, so the change is durable only once the node has committed blocks. The validator then stops, the
+//! other nodes get its data, and all start as usual. The observer begins only afterwards.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use tokio::time::timeout;
+use trialnet_chain::definition::conversion::start_with_conversion;
+use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
+use trialnet_chain::template::{NetworkVariables, Variables};
+use trialnet_chain::{Chain, RPC};
+use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::plan::data::Conversion;
+use trialnet_model::{Ms, Plan};
+
+use crate::access;
+use crate::backend::{NodeOps, ProcessOp};
+use crate::dispatcher::EngineHandle;
+use crate::network::RPC_TIMEOUT;
+use crate::prepare::RenderInputs;
+use crate::probe::poll_until;
+use crate::saved_state::copy_files;
+
+/// How many blocks the validator must add. A block is stored before it is executed.
+const BLOCKS: u64 = 2;
+/// How long the validator may take to shut down.
+const STOP_GRACE: Ms = Ms::secs(60);
+
+/// A conversion that is about to run.
+pub(crate) struct Converter<'a> {
+    plan: Plan,
+    chain: &'static dyn Chain,
+    conversion: &'a Conversion,
+    /// The template variables of the validator.
+    variables: Variables,
+}
+
+impl<'a> Converter<'a> {
+    /// Returns `None` if the plan converts no data.
+    pub(crate) fn new(plan: &'a Plan, chain: &'static dyn Chain, inputs: &RenderInputs) -> Option<Self> {
+        let conversion = plan.network.data.conversion.as_ref()?;
+        let (plan, addresses) = (inputs.complete_plan(plan), inputs.addresses());
+        let variables = NetworkVariables::new(chain, &plan, &addresses, &inputs.outputs);
+        Some(Self {
+            variables: variables.of_node(plan.node_index(&conversion.node)?),
+            plan,
+            chain,
+            conversion,
+        })
+    }
+
+    /// Changes the `specs` to deploy, so that only the validator starts, and converts its data.
+    pub(crate) fn change_specs(&self, specs: &mut [NodeSpec]) -> Result<(), InfraError> {
+        for spec in specs {
+            spec.started = spec.name == self.conversion.node;
+            if spec.started {
+                start_with_conversion(self.chain, &self.plan, self.conversion, self.variables.clone(), spec)
+                    .context(InfraCode::Render, "cannot generate the conversion's arguments")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the conversion, and then starts the nodes with their usual `specs`. Returns the numbers of trialnet's
+    /// accounts.
+    pub(crate) async fn convert(
+        &self,
+        ops: &NodeOps,
+        engine: &EngineHandle,
+        specs: &[NodeSpec],
+    ) -> Result<BTreeMap<String, u64>, InfraError> {
+        let (node, limit) = (&self.conversion.node, self.plan.timeouts.start);
+        let base = ops.nodes.endpoint(node, RPC)?;
+        let endpoint = access::endpoint(&ops.nodes, engine, node, base, self.variables.clone());
+        let factory = ClientFactory::for_chain(self.chain, self.plan.network.queries().cloned());
+        let rpc = Client::default().node(endpoint, factory, RPC_TIMEOUT);
+
+        self.wait_for_blocks(&rpc).await?;
+        let mut numbers = BTreeMap::new();
+        if let Some(accounts) = self.chain.capabilities().converted_accounts {
+            let failure = "cannot fund trialnet's accounts on the converted chain";
+            let funded = timeout(limit.duration(), accounts.fund(&self.plan, node, &rpc)).await;
+            numbers = (funded.context(InfraCode::SavedState, failure)?).context(InfraCode::SavedState, failure)?;
+        }
+        ops.nodes.control(node, ProcessOp::Stop(STOP_GRACE, None)).await?;
+
+        let others = self
+            .plan
+            .network
+            .nodes
+            .iter()
+            .filter(|other| other.name != *node && !other.is_twin());
+        let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
+        if !others.is_empty() {
+            let paths = self.chain.definition(&self.plan.network).data_files;
+            copy_files(ops.volumes()?, node, &others, &paths).await?;
+        }
+        let start = |spec| {
+            let spec: &NodeSpec = spec;
+            let op = if spec.name == *node {
+                ProcessOp::Replace(spec, None)
+            } else {
+                ProcessOp::Start
+            };
+            ops.nodes.control(&spec.name, op)
+        };
+        try_join_all(specs.iter().filter(|spec| spec.started).map(start)).await?;
+        Ok(numbers)
+    }
+
+    /// Waits until the validator responds, and has added [`BLOCKS`] blocks since. Each may take `timeouts.start`.
+    async fn wait_for_blocks(&self, rpc: &Rpc) -> Result<(), InfraError> {
+        let limit = self.plan.timeouts.start;
+        let mut least = 1;
+        for _ in 0..=BLOCKS {
+            let read = || async {
+                match rpc.status().await {
+                    Ok(status) if status.height >= least => Ok(status.height),
+                    Ok(status) => Err(format!("it stays at height {}", status.height)),
+                    Err(error) => Err(format!("it does not respond: {error}")),
+                }
+            };
+            least = poll_until(limit, read).await.map(|height| height + 1).map_err(|late| {
+                let message = format!(
+                    "`data.convert` made no block within timeouts.start = {limit}: {}",
+                    late.last
+                );
+                InfraError::new(InfraCode::SavedState, message).on_node(&self.conversion.node)
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,234 @@
+//! Sends generated inputs: those of the chain's generator, and the operations of its definition.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::future::{join, join_all, pending};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use trialnet_chain::InputTarget;
+use trialnet_chain::random::SeededRng;
+use trialnet_chain::rpc::{Rpc, RpcError};
+use trialnet_chain::template::Variables;
+use trialnet_judge::Judge;
+use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::plan::inputs::{Difference, Generation, Operation, OperationKind};
+use trialnet_model::record::Record;
+use trialnet_model::record::input::InputEvent;
+use trialnet_model::{Load, Ms, NodeName};
+
+use crate::network::Network;
+use crate::steps::wait_for_load_end;
+
+/// The number of connections that send a definition's reads.
+const READ_CONNECTIONS: u64 = 4;
+/// For how many block times a read keeps its arguments.
+const FOCUS_BLOCKS: u64 = 10;
+/// How long to wait after a node has failed to answer a read.
+const RETRY_DELAY: Ms = Ms(200);
+
+/// Sends a generated load, until its duration is over or `steps_done` is cancelled.
+pub(crate) async fn send_generated_load(network: &Network, load: &Load, steps_done: &CancellationToken) {
+    let planned_end = load.duration.map(|duration| Instant::now() + duration.duration());
+    let has_succeeded = CancellationToken::new();
+    let record = |record: Record| {
+        if let Record::Input {
+            event: InputEvent::Result { error: None, .. },
+            ..
+        } = record
+        {
+            has_succeeded.cancel();
+        }
+        network.engine.record(record);
+    };
+    let nodes = clients_of(network, &load.nodes);
+    let target = InputTarget {
+        plan: &network.plan,
+        nodes: &nodes,
+        record: &record,
+    };
+    let from_generator = async {
+        if let Some(generator) = network.chain.capabilities().inputs {
+            let Err(error) = generator.send_transactions(target, load).await;
+            network.engine.record(cannot_generate(error));
+        }
+    };
+    let end = async {
+        wait_for_load_end(planned_end, steps_done).await;
+        // The generator may need longer than a few short steps.
+        let _late = timeout(network.plan.timeouts.settle.duration(), has_succeeded.cancelled()).await;
+    };
+    let send = async {
+        join(from_generator, send_operations(network, target, load)).await;
+        pending::<()>().await;
+    };
+    tokio::select! {
+        () = end => {}
+        () = send => {}
+    }
+}
+
+/// Sends the definition's transactions at the load's rate, one at a time, to the nodes in turn.
+async fn send_operations(network: &Network, target: InputTarget<'_>, load: &Load) {
+    let definition = network.chain.definition(&network.plan.network);
+    let operations: Vec<_> = definition.operations_of(OperationKind::Transaction).collect();
+    if operations.is_empty() || load.generation != Some(Generation::Random) {
+        return;
+    }
+    let record = |node: &NodeName, event| {
+        (target.record)(Record::Input {
+            node: node.clone(),
+            event,
+        })
+    };
+    record(
+        &target.nodes[0].0,
+        InputEvent::Kinds(operations.iter().map(|(name, _)| (*name).clone()).collect()),
+    );
+    let send_to = async |(node, rpc): &(NodeName, Rpc)| {
+        let mut rng = SeededRng::new(network.plan.seed, &format!("{} to {node}", load.id));
+        let variables = operation_variables(network, node, &format!("arguments of {} to {node}", load.id));
+        let mut ticks = interval(std::time::Duration::from_secs_f64(
+            target.nodes.len() as f64 / load.rate,
+        ));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while let Some((name, operation)) = rng.choose(&operations) {
+            ticks.tick().await;
+            let variables = variables.clone().with("height", &network.quorum_height().await.into());
+            let error = rpc.connection().send(&operation.request, &variables).await.err();
+            let (kind, error) = ((*name).clone(), error.map(|error| error.to_string()));
+            record(node, InputEvent::Result { kind, error });
+        }
+    };
+    join_all(target.nodes.iter().map(send_to)).await;
+}
+
+/// Records the settings of the nodes that differ by them, and sends reads to those that differ by reads. Never returns.
+pub(crate) async fn make_nodes_differ(network: &Network) -> Infallible {
+    for (node, settings) in network.prepared.inputs.iter().flat_map(|inputs| &inputs.settings) {
+        let event = InputEvent::Settings(settings.iter().map(|(key, value)| format!("{key} = {value}")).collect());
+        network.engine.record(Record::Input {
+            node: node.clone(),
+            event,
+        });
+    }
+    let read = async |node: &trialnet_model::Node| {
+        let nodes = clients_of(network, std::slice::from_ref(&node.name));
+        let record = |record| network.engine.record(record);
+        let target = InputTarget {
+            plan: &network.plan,
+            nodes: &nodes,
+            record: &record,
+        };
+        let from_generator = async {
+            if let Some(generator) = network.chain.capabilities().inputs {
+                let Err(error) = generator.send_reads(target).await;
+                network.engine.record(cannot_generate(error));
+            }
+        };
+        join(from_generator, send_reads(network, &node.name)).await;
+    };
+    join_all(network.plan.network.differing_nodes(Difference::Reads).map(read)).await;
+    pending().await
+}
+
+/// Repeats the definition's reads without pause. All connections use the same operation and arguments for a while.
+async fn send_reads(network: &Network, node: &NodeName) {
+    let definition = network.chain.definition(&network.plan.network);
+    let operations: Vec<_> = definition.operations_of(OperationKind::Read).collect();
+    let mut rng = SeededRng::new(network.plan.seed, &format!("reads of {node}"));
+    let (base, program) = (node_variables(network, node), program_of(network, node));
+    let block_time = network.plan.network.block_time;
+    while let Some((name, operation)) = rng.choose(&operations) {
+        let (seed, height) = (rng.below(u64::MAX), network.quorum_height().await);
+        let responses = AtomicU64::new(0);
+        let repeat = async |_| loop {
+            let variables = base.clone().for_operation(SeededRng::new(seed, ""), &program, height);
+            match network.rpc[node]
+                .connection()
+                .send(&operation.request, &variables)
+                .await
+            {
+                Ok(_) => drop(responses.fetch_add(1, Ordering::Relaxed)),
+                Err(_) => sleep(RETRY_DELAY.duration()).await,
+            }
+        };
+        let record = async {
+            for _ in 0..FOCUS_BLOCKS {
+                sleep(block_time.duration()).await;
+                let (count, subjects) = (responses.swap(0, Ordering::Relaxed), vec![(*name).clone()]);
+                let (node, event) = (node.clone(), InputEvent::Reads { count, subjects });
+                network.engine.record(Record::Input { node, event });
+            }
+        };
+        tokio::select! {
+            () = record => {}
+            _ = join_all((0..READ_CONNECTIONS).map(repeat)) => {}
+        }
+    }
+}
+
+/// Runs an operation once, for the step with the index `step`, and records the result.
+pub(crate) async fn run_operation(
+    network: &Network,
+    node: &NodeName,
+    (name, operation): (&str, &Operation),
+    step: usize,
+    limit: Ms,
+) -> Result<(), RpcError> {
+    let variables = operation_variables(network, node, &format!("arguments of step {step}"));
+    let variables = variables.with("height", &network.quorum_height().await.into());
+    let connection = network.rpc[node].with_fresh_connections(limit).connection();
+    let result = connection.send(&operation.request, &variables).await.map(drop);
+    let (kind, error) = (name.to_owned(), result.as_ref().err().map(RpcError::to_string));
+    let (node, event) = (node.clone(), InputEvent::Result { kind, error });
+    network.engine.record(Record::Input { node, event });
+    result
+}
+
+/// If the nodes' states have diverged, records the transactions of the block after which they did.
+pub(crate) async fn record_disputed_block(network: &Network) {
+    let Some(height) = network.engine.query(Judge::first_disputed_state).await else {
+        return;
+    };
+    let read = async |(node, rpc): (&NodeName, &Rpc)| Some((node.clone(), rpc.block_txs(height).await.ok()?.txs));
+    if let Some((node, txs)) = join_all(network.clients_without_twins().map(read))
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+    {
+        let event = InputEvent::DisputedBlock { height, txs };
+        network.engine.record(Record::Input { node, event });
+    }
+}
+
+fn clients_of(network: &Network, nodes: &[NodeName]) -> Vec<(NodeName, Rpc)> {
+    nodes
+        .iter()
+        .map(|node| (node.clone(), network.rpc[node].clone()))
+        .collect()
+}
+
+fn cannot_generate(error: RpcError) -> InfraError {
+    InfraError::new(InfraCode::Unsupported, "cannot generate inputs for this chain").caused_by(error)
+}
+
+/// Returns the variables of an operation on `node`, whose random numbers are those of the generator `name`.
+fn operation_variables(network: &Network, node: &str, name: &str) -> Variables {
+    let rng = SeededRng::new(network.plan.seed, name);
+    node_variables(network, node).for_operation(rng, &program_of(network, node), 0)
+}
+
+fn node_variables(network: &Network, node: &str) -> Variables {
+    network.variables_at(&network.addresses(), network.plan.node_index(node))
+}
+
+/// Returns the name that stands for the binary of the first component of `node` in a command.
+fn program_of(network: &Network, node: &str) -> String {
+    let spec = network.prepared.rendered.nodes.iter().find(|spec| spec.name == node);
+    let aliases = spec
+        .and_then(|spec| spec.components.first())
+        .map(|component| component.program.aliases());
+    aliases.into_iter().flatten().next().unwrap_or_default()
+}

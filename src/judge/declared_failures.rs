@@ -1,0 +1,81 @@
+//! The failures that steps declare with `fails_with`.
+//!
+//! While such a step runs, findings are stored as usual, but they are not announced and do not end the run. When it
+//! ends, the findings with its code become *declared*, and so do their consequences: the other failures of the same
+//! nodes, except violations of safety. Declared findings do not count for the verdict. Until a failed node commits
+//! another block, the step exempts it from further consequences.
+//!
+//! Nothing here lets a node stay broken: `checks/declared_failures.rs` requires that it recovers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trialnet_model::Ms;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::quorum::holds_quorum;
+use trialnet_model::verdict::Class;
+
+use crate::findings::DraftFinding;
+use crate::view::View;
+use crate::view::nodes::{NodeId, to_indices};
+
+/// A declared failure that has occurred.
+#[derive(Clone, Debug)]
+pub(crate) struct DeclaredFailure {
+    pub(crate) code: FindingCode,
+    /// When the step ended.
+    pub(crate) ended: Ms,
+    /// The nodes that must be repaired; empty if only an expectation has failed.
+    pub(crate) nodes: BTreeSet<NodeId>,
+}
+
+/// The declared failures that have occurred, by step index.
+pub(crate) type DeclaredFailures = BTreeMap<usize, DeclaredFailure>;
+
+impl DeclaredFailure {
+    /// Returns the failure that consists of `findings`, which have this `code`.
+    pub(crate) fn new(view: &View, code: FindingCode, findings: &[DraftFinding]) -> Self {
+        let is_of_chain = code.class() <= Class::LivenessFailed;
+        let is_failed = |node: NodeId| {
+            findings.iter().any(|finding| match finding.node {
+                Some(named) => named == node && (is_of_chain || code.family() == "upgrade"),
+                None => is_of_chain && view.nodes[node].started() && !view.nodes[node].is_twin(),
+            })
+        };
+        Self {
+            code,
+            ended: view.run.now(),
+            nodes: view.nodes.ids_where(is_failed).into_iter().collect(),
+        }
+    }
+
+    /// Whether `node` has failed, and has not committed a block since the step ended.
+    pub(crate) fn awaits_repair(&self, view: &View, node: NodeId) -> bool {
+        self.nodes.contains(&node) && view.nodes[node].polls().grew() <= self.ended
+    }
+
+    /// Whether the finding `draft` follows from this failure of `step`. The failure of another step never does.
+    pub(crate) fn explains(&self, view: &View, step: usize, draft: &DraftFinding) -> bool {
+        let can_follow = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed)
+            && draft.code != FindingCode::LivenessNotRecovered
+            && draft.step.is_none_or(|other| other == step);
+        can_follow
+            && match draft.node {
+                Some(node) => self.awaits_repair(view, node),
+                None => self.breaks_quorum(view),
+            }
+    }
+
+    /// Whether the chain lacks a quorum without the nodes that await their repair.
+    fn breaks_quorum(&self, view: &View) -> bool {
+        let connected = view.nodes.ids_where(|node| view.quorum.is_connected(node));
+        let is_working = |node: &&NodeId| !self.awaits_repair(view, **node);
+        let working: Vec<usize> = to_indices(connected.iter().filter(is_working));
+        self.nodes.iter().any(|node| self.awaits_repair(view, *node)) && !holds_quorum(view.chain.net(), &working)
+    }
+}
+
+/// Whether a step with `fails_with` is running, so that a finding may still turn out to be declared.
+pub(crate) fn is_undecided(view: &View) -> bool {
+    let mut steps = view.run.plan().steps.iter();
+    view.run.closed().is_none() && steps.any(|step| step.fails_with.is_some() && view.steps[step.index].is_running())
+}

@@ -1,0 +1,190 @@
+//! Steps with `fails_with`, and commands that change a node's data.
+
+use super::*;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::plan::command::{CommandLine, Place, Run};
+
+/// Returns a network in which step 0 waits for the failure `code`, and step 1 kills `validator-3` to repair it.
+fn drill(code: FindingCode) -> Sim {
+    let mut plan = plan(4);
+    let step = plan.step(None, Action::Wait(Ms::secs(4)));
+    plan.steps[step].fails_with = Some(code);
+    plan.with_fault("down", sample::KILL, &[3], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.run(1000);
+    sim.began(0);
+    sim
+}
+
+/// Makes `validator-3` report a wrong application state for the next block, and then stop following the chain.
+fn diverge(sim: &mut Sim) -> u64 {
+    sim.states = false;
+    sim.run(BLOCK);
+    let height = sim.tip;
+    for i in 0..3 {
+        sim.state(i, height, &format!("S{height}"));
+    }
+    sim.state(3, height, "wrong");
+    (sim.states, sim.mode[3]) = (true, Mode::Stalled);
+    height
+}
+
+/// Ends step 0 after its time, and checks that the run could continue until then.
+fn end_step(sim: &mut Sim) {
+    sim.run(4000);
+    assert!(!sim.judge.should_stop() && sim.findings.is_empty());
+    sim.ended(0);
+}
+
+/// Kills `validator-3` and starts it again.
+fn repair(sim: &mut Sim) {
+    sim.run(2000);
+    sim.kill(1, 3);
+    sim.run(400);
+    sim.restart("down", 3);
+    sim.run(2000);
+}
+
+#[test]
+fn a_declared_divergence_passes_if_the_repaired_node_agrees() {
+    let mut sim = drill(FindingCode::SafetyAppState);
+    diverge(&mut sim);
+    end_step(&mut sim);
+    assert!(!sim.judge.should_stop());
+    repair(&mut sim);
+    let report = sim.finish();
+    assert_passed(&report);
+    let observed = &report.steps[0].observed;
+    assert!(observed.starts_with("safety/app-state on validator-3, as declared: wrong"));
+    let lag = report.checks.iter().find(|check| check.name == "max-lag").unwrap();
+    assert!(lag.exemptions.iter().any(|exemption| exemption.cause == "step 1"));
+}
+
+#[test]
+fn the_repaired_node_must_report_the_disputed_height_again() {
+    let mut sim = drill(FindingCode::SafetyAppState);
+    let height = diverge(&mut sim);
+    end_step(&mut sim);
+    repair(&mut sim);
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(2000);
+    sim.push(Record::Phase(Phase::Auditing));
+    let requests = sim.judge.audit_requests();
+    let mut own = (requests.iter()).filter(|request| request.node == "validator-3" && request.query == Query::AppState);
+    assert!(own.any(|request| request.heights.contains(&height)));
+
+    let mut unchanged = sim.clone();
+    unchanged.state(3, height, "wrong");
+    assert_finding(
+        &unchanged.tear_down(),
+        "safety/app-state",
+        Class::SafetyViolated,
+        Some(3),
+    );
+    assert_eq!(sim.tear_down().verdict, Verdict::Inconclusive);
+}
+
+#[test]
+fn a_step_that_does_not_fail_as_declared_fails() {
+    let mut sim = drill(FindingCode::SafetyAppState);
+    end_step(&mut sim);
+    assert!(matches!(sim.judge.step_outcome(0), StepOutcome::Failed(_)));
+    assert_only_finding(&sim.tear_down(), "expect/failure", Class::ExpectationFailed, None);
+}
+
+#[test]
+fn another_failure_of_the_same_node_counts_without_the_declared_one() {
+    let mut sim = drill(FindingCode::LivenessExit);
+    diverge(&mut sim);
+    end_step(&mut sim);
+    assert!(sim.judge.should_stop());
+    assert_finding(&sim.tear_down(), "safety/app-state", Class::SafetyViolated, Some(3));
+}
+
+#[test]
+fn a_declared_failure_hides_no_violation_of_safety_and_no_other_node() {
+    let mut sim = drill(FindingCode::LivenessLag);
+    diverge(&mut sim);
+    end_step(&mut sim);
+    assert_only_finding(&sim.tear_down(), "safety/app-state", Class::SafetyViolated, Some(3));
+
+    let mut sim = drill(FindingCode::SafetyAppState);
+    diverge(&mut sim);
+    sim.exited(1, false);
+    end_step(&mut sim);
+    assert_only_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+}
+
+#[test]
+fn a_stall_follows_from_a_declared_failure_only_if_the_failed_nodes_break_the_quorum() {
+    for (failed, is_explained) in [(&[3][..], false), (&[2, 3], true)] {
+        let mut sim = drill(FindingCode::LivenessExit);
+        for &i in failed {
+            sim.exited(i, false);
+            sim.mode[i] = Mode::Unreachable(RpcFailure::Refused);
+        }
+        sim.live = false;
+        end_step(&mut sim);
+        sim.run(4000);
+        assert_eq!(sim.findings.is_empty(), is_explained, "{:#?}", sim.findings);
+    }
+}
+
+#[test]
+fn a_node_that_is_not_repaired_fails_the_run() {
+    let mut plan = plan(4);
+    let step = plan.step(None, Action::Wait(Ms::secs(4)));
+    plan.steps[step].fails_with = Some(FindingCode::LivenessExit);
+    let mut sim = Sim::up(&plan);
+    sim.began(0);
+    sim.exited(3, false);
+    sim.mode[3] = Mode::Unreachable(RpcFailure::Refused);
+    end_step(&mut sim);
+    assert_only_finding(&sim.finish(), "liveness/not-recovered", Class::LivenessFailed, Some(3));
+}
+
+#[test]
+fn the_same_failure_counts_after_the_repair() {
+    let mut sim = drill(FindingCode::LivenessLag);
+    sim.mode[3] = Mode::Stalled;
+    end_step(&mut sim);
+    repair(&mut sim);
+    assert!(sim.findings.is_empty());
+    sim.mode[3] = Mode::Stalled;
+    sim.run(4000);
+    assert_only_finding(&sim.tear_down(), "liveness/lag", Class::LivenessFailed, Some(3));
+}
+
+#[test]
+fn a_regression_after_a_command_in_a_stopped_node_names_changes_data() {
+    let mut plan = plan(4);
+    plan.with_fault("down", sample::KILL, &[3], FaultDuration::UntilHealed);
+    let run = Run {
+        command: CommandLine::Text("node rollback".to_owned()),
+        env: BTreeMap::new(),
+        place: Place::Node {
+            node: "validator-3".to_owned(),
+            component: "node".to_owned(),
+        },
+        rpc_node: "validator-3".to_owned(),
+        timeout: Ms::secs(60),
+        exit_code: 0,
+        window: Window::Now,
+        changes_data: false,
+        operation: None,
+        optional: false,
+    };
+    plan.step(None, Action::Run(run));
+    let mut sim = Sim::up(&plan);
+    sim.run(1000);
+    sim.kill(0, 3);
+    sim.began(1);
+    sim.run(400);
+    sim.restart("down", 3);
+    sim.sample(3, 2);
+    assert!(
+        sim.findings[0]
+            .expected
+            .contains("if step 2 rolls it back, add `changes_data = true`")
+    );
+}

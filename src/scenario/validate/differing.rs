@@ -1,0 +1,200 @@
+//! Validates `differing`, and writes the steps that give its nodes another history. [`raw::add_differing_groups`] has
+//! added the nodes.
+
+use std::collections::BTreeSet;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use trialnet_model::capability::need;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::inputs::{Difference, OperationKind};
+use trialnet_model::{NodeName, Plan};
+
+use super::needs::require_of_network;
+use super::phase_results::CheckedNetwork;
+use super::reporter::Reporter;
+use super::steps::generated::can_generate;
+use crate::diag::Span;
+use crate::raw::{self, At, Differences, write_duration};
+
+/// How many blocks the restarted node must execute.
+const BLOCKS_AFTER_RESTART: u64 = 15;
+
+/// Returns the ways in which the nodes of the network differ.
+pub(super) fn validate_differences(
+    net: &CheckedNetwork,
+    scenario: &raw::Scenario,
+    key: &At<Differences>,
+    out: &mut Reporter<'_>,
+) -> Option<BTreeSet<Difference>> {
+    let can_read = can_generate(net, OperationKind::Read);
+    let is_possible = |difference: &Difference| match difference {
+        Difference::Reads => can_read,
+        Difference::Restart => net.plan.network_name.is_none(),
+        _ => (net.plan.network.nodes.iter()).any(|node| node.group == difference.group()),
+    };
+    let all = Difference::VARIANTS.iter().map(|(difference, _)| *difference);
+    let differences: BTreeSet<Difference> = match &key.value {
+        Differences::All(false) => return None,
+        Differences::All(true) => all.filter(is_possible).collect(),
+        Differences::Listed(list) => list.iter().map(|difference| difference.value).collect(),
+    };
+    require_of_network(net, need::INPUTS, "`differing`", &key.key, out)?;
+    let own = scenario
+        .explore
+        .as_ref()
+        .and_then(|explore| Some(explore.gossip.as_ref()?.value));
+    if own.or(net.plan.network.stored_definition()?.explore.gossip) != Some(true) {
+        let message = "the chain's definition does not say that a node can follow the chain without voting";
+        let help = "if one can, add `gossip = true` to the definition's `[explore]`";
+        return out.reject_on_chain(&key.key, message, help);
+    }
+    if differences.contains(&Difference::Reads) && !can_read {
+        let help = "add `[operations.NAME]` with `kind = \"read\"` to the chain's definition";
+        return out.reject_on_chain(&key.at, "trialnet cannot generate reads for this chain", help);
+    }
+    let network = &net.plan.network;
+    let is_differing = |group: &str| differences.iter().any(|difference| difference.group() == group);
+    if let Some(node) = network
+        .nodes
+        .iter()
+        .find(|node| node.power > 0 && is_differing(&node.group))
+    {
+        let message = format!("{} differs from the other nodes, so it cannot vote", node.name);
+        return out.reject(code::POWER, &key.key, message, "uses that group", "rename the group");
+    }
+    Some(differences)
+}
+
+/// Returns the steps that follow those of the scenario's `plan`, each with the location `span`. With `has_faults`,
+/// they first heal the active faults.
+pub(super) fn history_steps(plan: &Plan, has_faults: bool, span: &Span) -> Vec<At<raw::Step>> {
+    let nodes_of = |difference| -> Vec<&NodeName> {
+        let nodes = plan.network.differing_nodes(difference);
+        nodes.map(|node| &node.name).collect()
+    };
+    let within = write_duration(plan.timeouts.start);
+    let catch_up = |nodes: &[&NodeName], name: &str| {
+        let name = format!("{} {name}", nodes[0]);
+        format!("name = {name:?}\nexpect.lag = {{ nodes = {nodes:?}, at_most = 2, within = {within:?} }}")
+    };
+    let mut steps = Vec::new();
+    if let nodes @ [_, ..] = &nodes_of(Difference::Restart)[..] {
+        steps.push(format!("restart.nodes = {nodes:?}"));
+        if plan.network.stored_definition().is_none_or(|chain| !chain.on_demand) {
+            steps.push(format!("expect.progress.blocks = {BLOCKS_AFTER_RESTART}"));
+        }
+    }
+    if let nodes @ [_, ..] = &nodes_of(Difference::Replay)[..] {
+        steps.push(format!("start.nodes = {nodes:?}"));
+        for (_, upgrade) in plan.upgrades() {
+            if let Some(proposal) = &upgrade.proposal {
+                let (to, name) = (&upgrade.to, &proposal.plan);
+                let keys = format!("nodes = {nodes:?}, to = {to:?}, strategy = 'at-height', plan = {name:?}");
+                steps.push(format!("upgrade = {{ {keys} }}"));
+            }
+        }
+        steps.push(catch_up(nodes, "replays the chain from its genesis"));
+    }
+    if let nodes @ [_, ..] = &nodes_of(Difference::StateSync)[..] {
+        steps.push(format!("start.nodes = {nodes:?}"));
+        steps.push(catch_up(nodes, "catches up from a state snapshot"));
+    }
+    if has_faults && !steps.is_empty() {
+        steps.insert(0, "heal = 'all'".to_owned());
+    }
+    let parse = |text: &String| {
+        let mut keys = DeTable::parse(text).ok()?.into_inner();
+        relocate(&mut keys, span);
+        Some(At::new(span, raw::read(keys, &mut Vec::new())?))
+    };
+    steps.iter().filter_map(parse).collect()
+}
+
+/// Gives every key and value of `table` the location `span`.
+fn relocate(table: &mut DeTable<'_>, span: &Span) {
+    fn relocate_value<'i>(value: Spanned<DeValue<'i>>, span: &Span) -> Spanned<DeValue<'i>> {
+        let mut value = value.into_inner();
+        match &mut value {
+            DeValue::Table(table) => relocate(table, span),
+            DeValue::Array(list) => *list = list.iter().map(|item| relocate_value(item.clone(), span)).collect(),
+            _ => {}
+        }
+        Spanned::new(span.clone(), value)
+    }
+    for (key, value) in std::mem::take(table) {
+        table.insert(
+            Spanned::new(span.clone(), key.into_inner()),
+            relocate_value(value, span),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::Action;
+
+    use crate::validate::tests::load;
+
+    const WASMD: &str = "[versions]\nold.binary = 'a'\nnew = { binary = 'b', reported_version = '2' }\n\
+                         [network]\nchain = 'cosmos-sdk'\nversion = 'old'\nvalidators = 2\n";
+    const UPGRADE: &str = "[[steps]]\nupgrade = { to = 'new', strategy = 'at-height', height = '+20', plan = 'v2' }";
+
+    #[test]
+    fn late_nodes_follow_the_upgrades_of_the_scenario() {
+        let plan = load(&format!("{WASMD}differing = true\n{UPGRADE}")).unwrap();
+        let nodes = plan.network.nodes.iter().filter(|node| node.power == 0);
+        let nodes: Vec<_> = nodes.map(|node| (node.name.as_str(), node.version.as_str())).collect();
+        assert_eq!(
+            nodes,
+            [("differing-0", "old"), ("replayed-0", "old"), ("synced-0", "new")]
+        );
+        let (_, last) = plan.upgrades().last().unwrap();
+        assert_eq!(last.nodes().collect::<Vec<_>>(), ["replayed-0"]);
+    }
+
+    #[test]
+    fn active_faults_are_healed_before_the_history_differs() {
+        let plan = load(&format!(
+            "{WASMD}differing = ['restart']\n[[steps]]\nisolate.nodes = 'differing-0'"
+        ))
+        .unwrap();
+        assert!(matches!(plan.steps[1].action, Action::Heal { .. }));
+    }
+
+    #[test]
+    fn inputs_that_cannot_work_are_rejected() {
+        let wait = "[[steps]]\nwait = '1s'";
+        for (keys, expected) in [
+            (
+                format!("differing = ['replay']\n{UPGRADE}\ncontinue = true"),
+                "cannot repeat the upgrade",
+            ),
+            (
+                format!("differing = true\ngroups.differing.role = 'validator'\n{wait}"),
+                "cannot vote",
+            ),
+            (
+                format!("[load]\ngenerate = true\nchecked = true\n{wait}"),
+                "chooses its own transactions",
+            ),
+            (
+                "[[steps]]\nrun = { node = 'validator-0', operation = 'prune' }".to_owned(),
+                "no operation `prune`",
+            ),
+            (
+                "[[steps]]\nrun = { node = 'validator-0', operation = 'rollback' }".to_owned(),
+                "validator-0",
+            ),
+        ] {
+            let errors = load(&format!("{WASMD}{keys}")).unwrap_err();
+            assert!(
+                errors
+                    .problems()
+                    .iter()
+                    .any(|problem| problem.message.contains(expected)),
+                "{keys}: {errors}"
+            );
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Validates `data.convert`, with which the scenario's validator takes over the data of another network.
+
+use trialnet_chain::definition::conversion::conversion_variables;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::data::Conversion;
+use trialnet_model::{Action, Role, Start, Step, SyncMode};
+
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+
+/// Returns the name of the first group with `data.convert`, and that key.
+fn find_key(keys: &raw::Network) -> Option<(&str, &At<CommandLine>)> {
+    let mut groups = keys.groups.iter().flat_map(|groups| &groups.0);
+    groups.find_map(|(name, group)| Some((name.as_str(), group.data.as_ref()?.0.convert.as_ref()?)))
+}
+
+/// Adds the conversion to the plan, whose directories are known.
+pub(super) fn apply_conversion(net: &mut CheckedNetwork, keys: &raw::Network, out: &mut Reporter<'_>) -> Option<()> {
+    let ((group, args), chain) = find_key(keys).zip(net.chain)?;
+    let network = &net.plan.network;
+    let mut validators = network.nodes.iter().filter(|node| node.role == Role::Validator);
+    let only = validators.next().filter(|_| validators.next().is_none());
+    let Some(validator) = only.filter(|node| node.group == group && node.start == Start::Auto) else {
+        let message = "a conversion leaves one validator, which must be the only node of this group";
+        let help = "give the group `role = \"validator\"` and `count = 1`, and all other groups `role = \"full\"`";
+        return out.reject(code::DATA, &args.key, message, "needs a single validator", help);
+    };
+    let has_own_data = |name: &String| *name != validator.name && network.data.directories.contains_key(name);
+    let other = (network.nodes.iter()).find(|node| has_own_data(&node.name) || node.sync == SyncMode::State);
+    if let Some(node) = other {
+        let message = format!("{} must start from the converted data", node.name);
+        let help = "remove `data` and `sync` from its group";
+        return out.reject(code::DATA, &args.key, message, "applies to all nodes", help);
+    }
+    if network.nodes.len() > 1 && chain.definition(network).data_files.is_empty() {
+        let message = "the chain's definition does not say which files the other nodes need";
+        return out.reject(
+            code::DATA,
+            &args.key,
+            message,
+            "cannot be copied",
+            "add `data_files` to the definition",
+        );
+    }
+    let config = keys
+        .config
+        .iter()
+        .flat_map(|config| &config.value.0)
+        .map(|(key, _)| key);
+    let in_genesis = config.filter(|key| key.starts_with("genesis.")).map(|key| &key.at);
+    for span in in_genesis.chain(keys.genesis.as_ref().and_then(|genesis| genesis.set.key_span())) {
+        let message = "the converted data has its own state, so the nodes do not read the genesis";
+        out.report(code::NO_EFFECT, span, message, "no effect", "remove this key");
+    }
+    let node = validator.name.clone();
+    for variables in net.node_variables(|other| other.name == node) {
+        let variables = conversion_variables(chain, &net.plan, &node, variables);
+        check_template(&args.at, variables.render_args(args), out)?;
+    }
+    let args = args.value.clone();
+    net.plan.network.data.conversion = Some(Conversion { node, args });
+    Some(())
+}
+
+/// Reports the first step that a converted network cannot run.
+pub(super) fn check_steps(net: &CheckedNetwork, keys: &raw::Network, out: &mut Reporter<'_>) {
+    let Some((_, args)) = find_key(keys) else { return };
+    let find_reason = |step: &Step| match &step.action {
+        Action::Membership(_) => Some("changes voting powers, but the conversion chooses the validator's stake"),
+        Action::Fault(fault) if fault.wipe => Some("wipes a node, but no node can replay the conversion"),
+        _ => None,
+    };
+    if let Some((step, reason)) = (net.plan.steps.iter()).find_map(|step| Some((step, find_reason(step)?))) {
+        let message = format!("step {} {reason}", step.index + 1);
+        let help = "remove the step, or start from an export with `genesis.from`";
+        out.report(code::DATA, &args.key, message, "converts the data", help);
+    }
+}

@@ -1,0 +1,51 @@
+//! Validates `fails_with`.
+
+use trialnet_model::codes::{FindingCode, scenario as code};
+use trialnet_model::verdict::Class;
+use trialnet_model::{Action, Window};
+
+use super::context::StepContext;
+use crate::diag::nearest;
+use crate::raw::At;
+use crate::validate::reporter::Reporter;
+
+/// The actions after whose failure the run can continue.
+const ACTIONS: [&str; 5] = ["expect", "run", "upgrade", "rollback", "wait"];
+
+/// Returns the finding code that a step declares.
+pub(super) fn validate_fails_with(
+    ctx: &StepContext<'_>,
+    declared: &At<String>,
+    action: &Action,
+    out: &mut Reporter<'_>,
+) -> Option<FindingCode> {
+    if !ACTIONS.contains(&ctx.action) {
+        let message = format!("`fails_with` does not apply to `{}`", ctx.action);
+        let help = "declare the failure on a `wait` step with `background = true` before this step";
+        return out.reject(
+            code::NO_EFFECT,
+            &declared.key,
+            message,
+            "not supported for this action",
+            help,
+        );
+    }
+    if matches!(action, Action::Expect(expect) if expect.window == Window::Never) {
+        let message = "a `never` expectation is decided when the run ends, so no step can repair its failure";
+        let help = "remove `never` and `fails_with` to expect the condition";
+        return out.reject(code::NO_EFFECT, &declared.key, message, "cannot be declared", help);
+    }
+    let is_declarable =
+        |code: &FindingCode| code.class() < Class::Infrastructure && *code != FindingCode::ExpectFailure;
+    let declarable: Vec<FindingCode> = FindingCode::ALL.iter().copied().filter(is_declarable).collect();
+    let Some(found) = declarable.iter().find(|code| **code == declared.as_str()) else {
+        let known: Vec<&str> = declarable.iter().map(|code| code.as_str()).collect();
+        let help = nearest(declared, &known).map_or_else(
+            || "`trialnet explain` lists the codes, such as `upgrade/exited` and `safety/app-state`".to_owned(),
+            |near| format!("did you mean `{near}`?"),
+        );
+        let message = format!("\"{declared}\" is not the code of a failure of the chain");
+        return out.reject(code::UNKNOWN_VALUE, &declared.at, message, "cannot be declared", help);
+    };
+    Some(*found)
+}
