@@ -29,6 +29,8 @@ const EMPTY_BLOCK: &[u8] = br#"{"block":{"txs":[],"#;
 /// The committed blocks and the resulting application state.
 pub(crate) struct Ledger {
     file: File,
+    /// Whether a write has failed, so that the file may end with a part of a line.
+    has_torn_line: bool,
     /// The byte offset of each line in the block file, and finally the file's length.
     offsets: Vec<u64>,
     app: App,
@@ -47,6 +49,7 @@ impl Ledger {
         let file = open_append(&path)?;
         let mut ledger = Self {
             file,
+            has_torn_line: false,
             offsets: vec![0],
             app: App::new(genesis, validators),
             last: None,
@@ -122,7 +125,7 @@ impl Ledger {
     pub(crate) fn commit(&mut self, stored: &StoredBlock) -> io::Result<()> {
         let mut line = to_json(stored);
         line.push(b'\n');
-        self.file.write_all(&line)?;
+        append_line(&mut self.file, &mut self.has_torn_line, &line)?;
         self.offsets.push(self.end() + line.len() as u64);
         self.apply_block(stored.block.clone());
         Ok(())
@@ -194,6 +197,14 @@ fn parse_block(line: &[u8], height: usize) -> io::Result<Block> {
     Ok(stored.block)
 }
 
+/// Appends `line`, unless an earlier call has failed: a restart discards an incomplete line only at the end of a file.
+fn append_line(file: &mut impl Write, has_torn_line: &mut bool, line: &[u8]) -> io::Result<()> {
+    if *has_torn_line {
+        return Err(io::Error::other("an earlier write has failed"));
+    }
+    file.write_all(line).inspect_err(|_| *has_torn_line = true)
+}
+
 fn open_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).read(true).append(true).open(path)
 }
@@ -204,6 +215,8 @@ const MAX_WAL_BYTES: u64 = 1024 * 1024;
 /// The write-ahead log: the consensus inputs on disk, from which a restarted node resumes its unfinished height.
 pub(crate) struct Wal {
     file: File,
+    /// Whether a write has failed, so that the file may end with a part of a line.
+    has_torn_line: bool,
     /// The lines found in the log at startup. Replaying them must not append them a second time.
     replaying: HashSet<Vec<u8>>,
 }
@@ -231,7 +244,12 @@ impl Wal {
                 replaying.insert(line.to_vec());
             }
         }
-        Ok((Self { file, replaying }, inputs))
+        let wal = Self {
+            file,
+            has_torn_line: false,
+            replaying,
+        };
+        Ok((wal, inputs))
     }
 
     /// Appends an input, unless inputs of its kind are not logged or it is being replayed.
@@ -245,7 +263,7 @@ impl Wal {
         let mut line = to_json(&record);
         line.push(b'\n');
         if !self.replaying.contains(&line) {
-            self.file.write_all(&line)?;
+            append_line(&mut self.file, &mut self.has_torn_line, &line)?;
         }
         Ok(())
     }
@@ -353,6 +371,14 @@ mod tests {
             error.to_string().contains("line 2 holds the block of height 1"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn nothing_is_appended_to_a_torn_line() {
+        let (mut too_small, mut repaired, mut has_torn_line) = ([0; 2], Vec::new(), false);
+        append_line(&mut &mut too_small[..], &mut has_torn_line, b"long\n").unwrap_err();
+        append_line(&mut repaired, &mut has_torn_line, b"next\n").unwrap_err();
+        assert!(repaired.is_empty());
     }
 
     #[test]
