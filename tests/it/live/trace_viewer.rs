@@ -5,7 +5,8 @@ use std::fs;
 use super::browser::Browser;
 use super::trialnet;
 
-/// The proposal always arrives after its timeout.
+/// The proposal always arrives after its timeout. The delay begins after CometBFT's first three seconds, in which it
+/// dials its peers at random times and logs errors about duplicate connections.
 const STALL: &str = r#"
 [network]
 chain = "cometbft"
@@ -15,7 +16,7 @@ config = { "consensus.timeout_propose" = "400ms", "consensus.timeout_propose_del
 [invariants]
 max_stall = "3s"
 [[steps]]
-expect.height = { at_least = 4, within = "60s" }
+expect.height = { at_least = 9, within = "60s" }
 [[steps]]
 delay = { latency = "600ms" }
 [[steps]]
@@ -120,10 +121,8 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
         matches!(&lines[..], [(_, node, text)] if node == "<b>" && text.ends_with(HOSTILE)),
         "{lines:?}"
     );
-    assert_eq!(
-        browser.evaluate("document.querySelector('.notable button').textContent"),
-        HOSTILE
-    );
+    let notable = browser.evaluate("[...document.querySelectorAll('.notable button')].map((one) => one.textContent)");
+    assert!(notable.as_array().unwrap().contains(&HOSTILE.into()), "{notable}");
     assert_eq!(
         browser.evaluate("'injected' in window || document.images.length > 0"),
         false
