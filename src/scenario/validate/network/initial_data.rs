@@ -180,7 +180,10 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             "the `data` of its group would replace the data that {name} has"
         ));
     }
-    if own.blocks_need_txs() && !old.blocks_need_txs() && chain.capabilities().messages.is_some() {
+    let needs_accounts = |network: &Network| {
+        chain.capabilities().messages.is_some() && chain.configuration().disables_empty_blocks(network)
+    };
+    if needs_accounts(own) && !needs_accounts(old) {
         return Some("the genesis has no accounts for the transactions that replace empty blocks".to_owned());
     }
     // Only the scenario may name a file of this host.
@@ -362,6 +365,17 @@ mod tests {
         assert_eq!(find_difference(&plan, &saved, chain), None);
         saved.network.data.state_dir = Some("/state".into());
         assert!(find_difference(&plan, &saved, chain).unwrap().contains("would replace"));
+    }
+
+    #[test]
+    fn empty_blocks_can_be_turned_off_later_only_on_a_chain_without_accounts() {
+        for (name, has_accounts) in [("cometbft", false), ("cosmos-sdk", true)] {
+            let (saved, chain) = (crate::sample::plan(name, 1, 0), trialnet_chain::chain_by_name(name));
+            let mut plan = saved.clone();
+            let key = "consensus.create_empty_blocks".to_owned();
+            plan.network.config.insert(key, false.into());
+            assert_eq!(find_difference(&plan, &saved, chain).is_some(), has_accounts);
+        }
     }
 
     #[test]
