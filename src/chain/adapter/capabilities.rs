@@ -29,7 +29,7 @@ pub struct ChainCapabilities {
     pub contracts: Option<&'static dyn Contracts>,
     /// Builds the transactions of `tx` steps that give their messages as JSON.
     pub messages: Option<&'static dyn Messages>,
-    /// Generates transactions, reads and settings that nobody wrote by hand.
+    /// Generates random transactions, reads and node settings.
     pub inputs: Option<&'static dyn InputGenerator>,
     /// How the validator set can be changed while the chain runs.
     pub membership: Option<MembershipMethod>,

@@ -80,7 +80,7 @@ impl LastStates {
     }
 }
 
-/// Returns the function in which the last fatal panic in a Go program's `log` began, such as `keeper.Keeper.Tally`.
+/// Returns the function in which the last fatal panic in a Go program's `log` began, such as `store.Cache.Write`.
 fn find_first_frame(log: &str) -> Option<String> {
     let start = FATAL_TRACES.iter().filter_map(|mark| log.rfind(mark)).max()?;
     // A structured logger puts the trace on one line.
@@ -143,10 +143,10 @@ mod tests {
         assert_eq!(find_first_frame(recovered), None);
         let trace = "goroutine 1 [running]:\nruntime/debug.Stack()\n\t/s.go:1\nconsensus.receive.func2()\n\t/c.go:2\n\
                      panic({0x1, 0x2})\n\t/p.go:3\nruntime.goPanicIndex(0x1)\n\t/p.go:4\n\
-                     example.org/x/group/keeper.(*Keeper).Tally(0x1, {0x2})\n\t/t.go:5\nmain.main()\n\t/m.go:6\n";
+                     example.org/app/store.(*Cache).Write(0x1, {0x2})\n\t/t.go:5\nmain.main()\n\t/m.go:6\n";
         let on_one_line = format!("{recovered}ERR CONSENSUS FAILURE!!! stack={trace:?}\n");
-        for log in [on_one_line, format!("{recovered}panic: no tally\n\n{trace}")] {
-            assert_eq!(find_first_frame(&log).as_deref(), Some("keeper.Keeper.Tally"));
+        for log in [on_one_line, format!("{recovered}panic: closed\n\n{trace}")] {
+            assert_eq!(find_first_frame(&log).as_deref(), Some("store.Cache.Write"));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Generated inputs: the load that nobody wrote by hand, and the nodes that differ from the others.
+//! Generated inputs: random loads, and the nodes that differ from the others.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Sends reads and simulations to one node while it executes blocks.
 //!
 //! A read can corrupt a cache only if it meets the commit that changes its key, and reads that are spread over all
-//! queries hardly ever do. A scout therefore builds queries from the events of each block, and watches whose answers
-//! change. Several connections repeat two of these without pause, preferably ones whose values have been deleted.
+//! queries hardly ever do. `QuerySelector` therefore builds queries from the events of each block, and watches whose
+//! answers change. Several connections repeat two of these without pause, preferably ones with deleted values.
 //!
 //! All requests use the gRPC port, because CometBFT's `abci_query` waits for the execution of a block.
 
@@ -42,12 +42,12 @@ const QUERY_CONNECTIONS: usize = 3;
 const SUBJECTS: usize = 2;
 /// For how many blocks they do.
 const FOCUS_BLOCKS: u64 = 12;
-/// How many new queries the scout tries in each block, and how many it watches at most.
+/// How many new queries the selector tries in each block, and how many it watches at most.
 const NEW_QUERIES: usize = 25;
 const MAX_WATCHED: usize = 80;
-/// For how many blocks the scout watches a query whose answer has never changed.
+/// For how many blocks the selector watches a query whose answer has never changed.
 const PATIENCE: u64 = 7;
-/// The interval at which the scout looks for a new block.
+/// The interval at which the selector looks for a new block.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An encoded gRPC request.
@@ -57,7 +57,7 @@ struct Read {
     request: Vec<u8>,
 }
 
-/// A query whose answers the scout compares.
+/// A query whose answers the selector compares.
 struct Watched {
     method: MethodDescriptor,
     read: Arc<Read>,
@@ -78,7 +78,7 @@ struct Focus {
     responses: AtomicU64,
 }
 
-struct Scout<'a> {
+struct QuerySelector<'a> {
     target: InputTarget<'a>,
     focus: &'a Focus,
     search: Search,
@@ -94,7 +94,7 @@ pub(super) async fn send_reads(target: InputTarget<'_>) -> Result<Infallible, Rp
         .into_iter()
         .chain([&focus.simulation]);
     let connections = try_join_all(lists.map(|reads| repeat(rpc, reads, &focus.responses)));
-    let (never, _) = tokio::try_join!(run_scout(target, &focus), connections)?;
+    let (never, _) = tokio::try_join!(select_queries(target, &focus), connections)?;
     Ok(never)
 }
 
@@ -117,15 +117,15 @@ async fn repeat(rpc: &Rpc, reads: &Mutex<Vec<Arc<Read>>>, responses: &AtomicU64)
     }
 }
 
-async fn run_scout(target: InputTarget<'_>, focus: &Focus) -> Result<Infallible, RpcError> {
+async fn select_queries(target: InputTarget<'_>, focus: &Focus) -> Result<Infallible, RpcError> {
     let (plan, (name, rpc)) = (target.plan, &target.nodes[0]);
-    let mut scout: Option<Scout<'_>> = None;
+    let mut selector: Option<QuerySelector<'_>> = None;
     loop {
-        match Schema::read(rpc, scout.as_ref().map(|scout| &scout.search.schema)).await {
+        match Schema::read(rpc, selector.as_ref().map(|selector| &selector.search.schema)).await {
             Ok(schema) => {
-                let scout = scout.get_or_insert_with(|| {
+                let selector = selector.get_or_insert_with(|| {
                     let (rng, actor) = (SeededRng::new(plan.seed, name), Actor::new(plan, &operator(name)));
-                    Scout {
+                    QuerySelector {
                         search: Search::new(Arc::clone(&schema), rng, vec![actor], plan),
                         watched: Vec::new(),
                         subjects: (Vec::new(), 0),
@@ -133,8 +133,8 @@ async fn run_scout(target: InputTarget<'_>, focus: &Focus) -> Result<Infallible,
                         focus,
                     }
                 });
-                scout.search.schema = schema;
-                let Err(_lost) = scout.follow(rpc).await;
+                selector.search.schema = schema;
+                let Err(_lost) = selector.follow(rpc).await;
             }
             Err(error) if is_unknown_method(&error) => return Err(lacks_reflection()),
             Err(_) => {}
@@ -143,7 +143,7 @@ async fn run_scout(target: InputTarget<'_>, focus: &Focus) -> Result<Infallible,
     }
 }
 
-impl Scout<'_> {
+impl QuerySelector<'_> {
     /// Updates the focus after each block, until the node fails to respond.
     async fn follow(&mut self, rpc: &Rpc) -> Result<Infallible, RpcError> {
         let client = CometClient::new(rpc.connection());
