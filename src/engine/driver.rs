@@ -389,6 +389,9 @@ impl RunDriver {
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
         if let Some((converter, inputs)) = converter.zip(prepared.inputs.as_mut()) {
+            // The validator is stopped while its data is copied.
+            let renewals = renew_leases(Arc::clone(&ops.nodes), engine.clone());
+            let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));
             inputs.account_numbers = Box::pin(converter.convert(&ops, engine, &prepared.rendered.nodes)).await?;
             begun = self.clock.now();
         }

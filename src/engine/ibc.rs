@@ -155,7 +155,7 @@ pub(crate) async fn audit_escrows(network: &Network, environment: &Environment) 
         return;
     }
     let deadline = Instant::now() + plan.timeouts.settle.duration();
-    let is_settled = |escrow: &ChannelEscrow| escrow.pending.is_empty() && escrow.find_mismatch().is_none();
+    let is_settled = |escrow: &ChannelEscrow| escrow.pending.is_empty() && escrow.find_mismatch(&plan).is_none();
     for counterparty in plan.counterparties() {
         let channels = loop {
             let reading = async {

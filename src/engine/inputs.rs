@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use futures::future::{join, join_all, pending};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use futures::future::{join, join_all, join3, pending};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::InputTarget;
 use trialnet_chain::random::SeededRng;
@@ -22,6 +23,8 @@ use crate::steps::wait_for_load_end;
 
 /// The number of connections that send a definition's reads.
 const READ_CONNECTIONS: u64 = 4;
+/// How many of a definition's reads a generated load sends for each transaction.
+const READS_PER_TRANSACTION: f64 = 4.0;
 /// For how many block times a read keeps its arguments.
 const FOCUS_BLOCKS: u64 = 10;
 /// How long to wait after a node has failed to answer a read.
@@ -30,14 +33,18 @@ const RETRY_DELAY: Ms = Ms(200);
 /// Sends a generated load, until its duration is over or `steps_done` is cancelled.
 pub(crate) async fn send_generated_load(network: &Network, load: &Load, steps_done: &CancellationToken) {
     let planned_end = load.duration.map(|duration| Instant::now() + duration.duration());
-    let has_succeeded = CancellationToken::new();
+    let has_evidence = CancellationToken::new();
     let record = |record: Record| {
-        if let Record::Input {
-            event: InputEvent::Result { error: None, .. },
-            ..
-        } = record
-        {
-            has_succeeded.cancel();
+        match &record {
+            Record::Input {
+                event: InputEvent::Result { error: None, .. },
+                ..
+            } if load.generation == Some(Generation::Random) => has_evidence.cancel(),
+            Record::Input {
+                event: InputEvent::Replayed(_),
+                ..
+            } => has_evidence.cancel(),
+            _ => {}
         }
         network.engine.record(record);
     };
@@ -56,10 +63,11 @@ pub(crate) async fn send_generated_load(network: &Network, load: &Load, steps_do
     let end = async {
         wait_for_load_end(planned_end, steps_done).await;
         // The generator may need longer than a few short steps.
-        let _late = timeout(network.plan.timeouts.settle.duration(), has_succeeded.cancelled()).await;
+        let _late = timeout(network.plan.timeouts.settle.duration(), has_evidence.cancelled()).await;
     };
     let send = async {
-        join(from_generator, send_operations(network, target, load)).await;
+        let reads = join_all(load.nodes.iter().map(|node| send_paced_reads(network, node, load)));
+        join3(from_generator, send_operations(network, target, load), reads).await;
         pending::<()>().await;
     };
     tokio::select! {
@@ -88,19 +96,38 @@ async fn send_operations(network: &Network, target: InputTarget<'_>, load: &Load
     let send_to = async |(node, rpc): &(NodeName, Rpc)| {
         let mut rng = SeededRng::new(network.plan.seed, &format!("{} to {node}", load.id));
         let variables = operation_variables(network, node, &format!("arguments of {} to {node}", load.id));
-        let mut ticks = interval(std::time::Duration::from_secs_f64(
-            target.nodes.len() as f64 / load.rate,
-        ));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = ticks_of_node(load, 1.0);
         while let Some((name, operation)) = rng.choose(&operations) {
             ticks.tick().await;
             let variables = variables.clone().with("height", &network.quorum_height().await.into());
-            let error = rpc.connection().send(&operation.request, &variables).await.err();
+            let error = rpc.connection().send_operation(operation, &variables).await.err();
             let (kind, error) = ((*name).clone(), error.map(|error| error.to_string()));
             record(node, InputEvent::Result { kind, error });
         }
     };
     join_all(target.nodes.iter().map(send_to)).await;
+}
+
+/// Sends `node` its share of a generated load's reads. Their results do not matter.
+async fn send_paced_reads(network: &Network, node: &str, load: &Load) {
+    let definition = network.chain.definition(&network.plan.network);
+    let operations: Vec<_> = definition.operations_of(OperationKind::Read).collect();
+    let mut rng = SeededRng::new(network.plan.seed, &format!("reads of {} to {node}", load.id));
+    let variables = operation_variables(network, node, &format!("arguments of reads to {node}"));
+    let mut ticks = ticks_of_node(load, READS_PER_TRANSACTION);
+    while let Some((_, operation)) = rng.choose(&operations) {
+        ticks.tick().await;
+        let variables = variables.clone().with("height", &network.quorum_height().await.into());
+        let connection = network.rpc[node].connection();
+        drop(connection.send_operation(operation, &variables).await);
+    }
+}
+
+/// Returns the times at which one node of `load` gets a request, for `factor` times the load's rate.
+fn ticks_of_node(load: &Load, factor: f64) -> Interval {
+    let mut ticks = interval(Duration::from_secs_f64(load.nodes.len() as f64 / (load.rate * factor)));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }
 
 /// Records the settings of the nodes that differ by them, and sends reads to those that differ by reads. Never returns.
@@ -146,10 +173,10 @@ async fn send_reads(network: &Network, node: &NodeName) {
             let variables = base.clone().for_operation(SeededRng::new(seed, ""), &program, height);
             match network.rpc[node]
                 .connection()
-                .send(&operation.request, &variables)
+                .send_operation(operation, &variables)
                 .await
             {
-                Ok(_) => drop(responses.fetch_add(1, Ordering::Relaxed)),
+                Ok(()) => drop(responses.fetch_add(1, Ordering::Relaxed)),
                 Err(_) => sleep(RETRY_DELAY.duration()).await,
             }
         };
@@ -179,7 +206,7 @@ pub(crate) async fn run_operation(
     let variables = operation_variables(network, node, &format!("arguments of step {step}"));
     let variables = variables.with("height", &network.quorum_height().await.into());
     let connection = network.rpc[node].with_fresh_connections(limit).connection();
-    let result = connection.send(&operation.request, &variables).await.map(drop);
+    let result = connection.send_operation(operation, &variables).await;
     let (kind, error) = (name.to_owned(), result.as_ref().err().map(RpcError::to_string));
     let (node, event) = (node.clone(), InputEvent::Result { kind, error });
     network.engine.record(Record::Input { node, event });

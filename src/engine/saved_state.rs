@@ -182,6 +182,9 @@ pub(crate) async fn copy_files(
         }
         progress.advance(base64::decoded_len_estimate(length) as u64);
     }
+    drop(progress);
+    // An empty archive replaces the large one.
+    volumes.copy(from, &SnapshotOp::Pack { paths: Vec::new() }).await?;
     let unpack = SnapshotOp::Unpack { paths: paths.into() };
     try_join_all(to.iter().map(|node| volumes.copy(node, &unpack))).await?;
     Ok(())

@@ -218,7 +218,11 @@ impl Volumes for Local {
     }
 
     async fn copy(&self, node: &str, op: &SnapshotOp) -> Result<(), InfraError> {
-        self.volume_request(node, SupervisorRequest::Copy(op.clone())).await
+        let (request, timeout) = (
+            SupervisorRequest::Copy(op.clone()),
+            SLOW_REQUEST_TIMEOUT + op.extra_time(),
+        );
+        self.node_request(node, None, request, timeout).await
     }
 
     async fn read(&self, node: &str, file: &str) -> Result<String, InfraError> {

@@ -754,7 +754,7 @@ pub enum NodeEvent {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
-    /// Trialnet deleted the node's data, so the node may start again from height 0.
+    /// A step has deleted, replaced or changed the node's data, so the node may start again from any height.
     Wiped,
     /// Trialnet corrupted a file of the stopped node. The node may then report a lower height, or fail to start.
     Damaged {

@@ -131,6 +131,15 @@ impl<P: Platform> Supervisor<P> {
                 node.processes.iter_mut().for_each(|process| process.leased = true);
                 to.respond(node.start(platform));
             }
+            SupervisorRequest::Copy(op) if !op.extra_time().is_zero() && !node.is_running() => {
+                // The supervisor must answer the renewals of the lease meanwhile.
+                let (name, volume) = (name.to_owned(), data_volume(&node.def).map(Path::to_owned));
+                std::thread::spawn(move || {
+                    let copied = volume.and_then(|volume| snapshots::copy(&volume, &op));
+                    to.respond(copied.map_err(|error| error.on_node(&name)));
+                });
+                return;
+            }
             SupervisorRequest::Copy(op @ SnapshotOp::Pack { .. }) => {
                 let packed = node.while_paused(platform, |node| snapshots::copy(data_volume(&node.def)?, &op));
                 to.respond(packed.map_err(|error| error.on_node(name)));

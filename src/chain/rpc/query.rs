@@ -128,11 +128,8 @@ impl QueryClient {
     /// Submits a transaction that is built from one more template variable, and returns its hash.
     async fn submit(&self, send: &SendTxQuery, (name, value): (&str, Value)) -> Result<String, RpcError> {
         let decode = |response: &Value| {
-            let code = send.code.as_ref().map(|code| number(find(response, code)?));
-            match code.unwrap_or(Ok(0))? {
-                0 => text(find(response, &send.query.pointer)?),
-                code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
-            }
+            check_code(response, send.code.as_deref())?;
+            text(find(response, &send.query.pointer)?)
         };
         let variables = self.variables.clone().with(name, &value);
         self.connection.send_with(&send.query.request, &variables, decode).await
@@ -462,6 +459,14 @@ fn parse_validators(query: &ValidatorsQuery, found: &Value) -> Result<Vec<Valida
     };
     let list = list.ok_or_else(|| RpcError::invalid_value(found, "a list"))?;
     list.iter().map(parse).collect()
+}
+
+/// Fails unless the number that the JSON `pointer` locates in `response`, if there is a pointer, is 0.
+pub(super) fn check_code(response: &Value, pointer: Option<&str>) -> Result<(), RpcError> {
+    match pointer.map_or(Ok(0), |pointer| number(find(response, pointer)?))? {
+        0 => Ok(()),
+        code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
+    }
 }
 
 fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {

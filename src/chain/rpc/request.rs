@@ -5,6 +5,7 @@ use serde_json::Value;
 use trialnet_model::definition::query::{Operation, Request, Tls};
 use trialnet_model::number::{significant_digits, would_round};
 use trialnet_model::plan::command::{Exec, Exit};
+use trialnet_model::plan::inputs;
 use trialnet_model::record::RpcFailure;
 
 use super::connection::Received;
@@ -107,6 +108,15 @@ impl Connection {
     /// trialnet could not send the request. Another [`RpcError::Failed`] if the node gives no valid response.
     pub async fn send(&self, request: &Request, variables: &Variables) -> Result<Value, RpcError> {
         self.send_with(request, variables, |value| Ok(value.clone())).await
+    }
+
+    /// Sends an operation of a chain definition.
+    ///
+    /// # Errors
+    /// As [`Self::send`], and [`RpcError::Refused`] if the operation's `code` is not 0.
+    pub async fn send_operation(&self, operation: &inputs::Operation, variables: &Variables) -> Result<(), RpcError> {
+        let check = |response: &Value| super::query::check_code(response, operation.code.as_deref());
+        self.send_with(&operation.request, variables, check).await
     }
 
     /// Sends a request and returns the unparsed body of its response.

@@ -26,6 +26,8 @@ const MAX_WORDS: usize = 20;
 
 /// The beginnings of the Go stack traces that end a process or its consensus. Others belong to recovered panics.
 const FATAL_TRACES: [&str; 3] = ["\npanic: ", "\nfatal error: ", "CONSENSUS FAILURE"];
+/// The Go packages that panic on behalf of their caller.
+const LOGGERS: [&str; 5] = ["log", "logrus", "zap", "zapcore", "zerolog"];
 /// How many of a log's last lines are searched for a repeated error, and how often it must occur in all logs.
 const ERROR_LINES: usize = 300;
 const MIN_REPEATS: usize = 3;
@@ -93,11 +95,15 @@ fn find_first_frame(log: &str) -> Option<String> {
     let frames = lines.filter(|line| !line.starts_with('\t')).collect_vec();
     // The frames above a `panic` are those of deferred functions.
     let origin = frames.rsplit(|frame| frame.starts_with("panic(")).next()?;
-    let frame = origin
+    let to_function = |frame: &&str| {
+        let (function, _arguments) = frame.rsplit_once('(')?;
+        Some(function.rsplit('/').next()?.replace(['(', '*', ')'], ""))
+    };
+    let is_logger = |function: &str| LOGGERS.contains(&function.split('.').next().unwrap_or_default());
+    let own = origin
         .iter()
-        .find(|frame| !frame.starts_with("runtime") && !frame.starts_with("internal/"))?;
-    let (function, _arguments) = frame.rsplit_once('(')?;
-    Some(function.rsplit('/').next()?.replace(['(', '*', ')'], ""))
+        .filter(|frame| !frame.starts_with("runtime") && !frame.starts_with("internal/"));
+    own.filter_map(to_function).find(|function| !is_logger(function))
 }
 
 /// Returns the most frequent error at the end of the `logs`, masked, unless it is rare or about the network.
@@ -143,6 +149,7 @@ mod tests {
         assert_eq!(find_first_frame(recovered), None);
         let trace = "goroutine 1 [running]:\nruntime/debug.Stack()\n\t/s.go:1\nconsensus.receive.func2()\n\t/c.go:2\n\
                      panic({0x1, 0x2})\n\t/p.go:3\nruntime.goPanicIndex(0x1)\n\t/p.go:4\n\
+                     go.uber.org/zap.(*Logger).Panic(0x1)\n\t/l.go:4\n\
                      example.org/app/store.(*Cache).Write(0x1, {0x2})\n\t/t.go:5\nmain.main()\n\t/m.go:6\n";
         let on_one_line = format!("{recovered}ERR CONSENSUS FAILURE!!! stack={trace:?}\n");
         for log in [on_one_line, format!("{recovered}panic: closed\n\n{trace}")] {

@@ -8,7 +8,7 @@ pub(crate) mod saved;
 mod skipped;
 pub(crate) mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
@@ -18,6 +18,7 @@ use trialnet_model::{Invariant, Ms};
 use crate::check::{Check, CheckId};
 use crate::checks::agreement::audit::{Audit, first_height};
 use crate::checks::agreement::conflicts::Conflicts;
+use crate::declared_failures::DeclaredFailure;
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
@@ -179,13 +180,14 @@ impl Check for Agreement {
 }
 
 impl Agreement {
-    /// Discards what `nodes` have reported from the first disputed height on. They must report those heights again.
-    pub(crate) fn await_repair(&mut self, view: &View, nodes: &BTreeSet<NodeId>) {
+    /// Discards what the failed nodes have reported from the first disputed height on. They must report those heights
+    /// again.
+    pub(crate) fn await_repair(&mut self, view: &View, failure: &DeclaredFailure) {
         let Some(height) = self.conflicts.lowest_disputed_height() else {
             return;
         };
-        for &node in nodes {
-            self.conflicts.forget(node, height);
+        for &node in &failure.nodes {
+            self.conflicts.forget(node, height, failure.code);
             self.audit.mark_unread(node, height);
             self.pending_headers.remove(&node);
             self.pending_states.remove(&node);

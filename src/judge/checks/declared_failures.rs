@@ -78,7 +78,7 @@ impl Declarations {
         if let Some(first) = found.first() {
             let failure = DeclaredFailure::new(view, code, &found);
             if conflicts.iter().any(|entry| entry.draft.code == code) {
-                agreement.await_repair(view, &failure.nodes);
+                agreement.await_repair(view, &failure);
             }
             ledger.declare(view, step, began, failure);
             if !has_finding(ledger, step) {

@@ -30,7 +30,7 @@ impl Check for Escrow {
                 denom,
                 escrowed,
                 minted,
-            }) = escrow.find_mismatch()
+            }) = escrow.find_mismatch(view.run.plan())
             {
                 let expected = format!("the escrow of {} equals its vouchers on {counterparty}", escrow.channel);
                 let observed = format!("{escrowed}{denom} escrowed, but {minted} minted");
@@ -55,7 +55,7 @@ impl Check for Escrow {
                     observed,
                 );
                 ledger.report(view, ESCROW, draft.after_timeout(timeout));
-            } else if escrow.find_mismatch().is_none() {
+            } else if escrow.find_mismatch(view.run.plan()).is_none() {
                 ledger.record(view, ESCROW, None, Evaluation::Fine);
             }
         }

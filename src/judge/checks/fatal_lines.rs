@@ -43,7 +43,15 @@ impl Check for FatalLines {
             Some(_) => matches!(record, Record::Phase(_) | Record::End),
         };
         self.pending.retain(|node, lines| {
-            let is_due = |(at, _): &mut (Ms, String)| is_over || view.nodes[*node].polls().grew() > *at + MAX_GAP;
+            // After its repair, a declared failure no longer accounts for the lines that it has caused.
+            let mut declared = ledger.declared_failures().iter();
+            let failed = declared.find(|(_, failure)| failure.awaits_repair(view, *node));
+            let failed_since = failed.and_then(|(step, _)| view.steps[*step].began());
+            let is_due = |(at, _): &mut (Ms, String)| {
+                is_over
+                    || view.nodes[*node].polls().grew() > *at + MAX_GAP
+                    || failed_since.is_some_and(|since| since <= *at)
+            };
             let due: Vec<_> = lines.extract_if(.., is_due).collect();
             // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
             let halts = due

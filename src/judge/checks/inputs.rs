@@ -1,11 +1,13 @@
-//! `inputs`: each generated load has had a success, and each node that differs by reads has answered some.
+//! `inputs`: each generated load has had a success, each replayed load is complete, and each node that differs by
+//! reads has answered some.
 //!
 //! Trialnet makes these inputs up, so the chain is not blamed for rejecting all of them. But then they prove nothing.
 
 use std::collections::BTreeSet;
 
+use trialnet_model::Load;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::plan::inputs::Difference;
+use trialnet_model::plan::inputs::{Difference, Generation, OperationKind};
 use trialnet_model::record::Record;
 use trialnet_model::record::input::InputEvent;
 
@@ -20,7 +22,7 @@ const INPUTS: CheckId = CheckId::Mandatory("inputs");
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inputs {
-    /// The indices of the generated loads during which an input has succeeded.
+    /// The indices of the generated loads during which a transaction has succeeded, or whose replay is complete.
     successful_loads: BTreeSet<usize>,
     last_error: Option<String>,
     read_nodes: BTreeSet<NodeId>,
@@ -30,10 +32,17 @@ impl Check for Inputs {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Input { node, event } = record else { return };
         match event {
-            InputEvent::Result { error: None, .. } => {
-                let loads = view.run.plan().generated_loads().map(|(step, _)| step.index);
+            InputEvent::Result { kind, error: None } if is_transaction(view, kind) => {
+                let is_random = |load: &Load| load.generation == Some(Generation::Random);
+                let loads = view.run.plan().generated_loads().filter(|(_, load)| is_random(load));
+                let steps = loads.map(|(step, _)| step.index);
                 self.successful_loads
-                    .extend(loads.filter(|step| view.steps[*step].is_running()));
+                    .extend(steps.filter(|step| view.steps[*step].is_running()));
+                ledger.record(view, INPUTS, None, Evaluation::Fine);
+            }
+            InputEvent::Replayed(id) => {
+                let loads = view.run.plan().generated_loads().filter(|(_, load)| load.id == *id);
+                self.successful_loads.extend(loads.map(|(step, _)| step.index));
                 ledger.record(view, INPUTS, None, Evaluation::Fine);
             }
             InputEvent::Result {
@@ -53,17 +62,20 @@ impl Check for Inputs {
             DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed)
         };
         let mut list = Vec::new();
-        for (step, _) in view.run.plan().generated_loads() {
-            let observed = match &self.last_error {
-                _ if self.successful_loads.contains(&step.index) => {
-                    list.push((None, Obligation::Evaluated));
-                    continue;
-                }
-                Some(error) => format!("none succeeded; the last error is from {error}"),
-                None => "none had a result".to_owned(),
+        for (step, load) in view.run.plan().generated_loads() {
+            let (expected, problem) = match load.generation {
+                Some(Generation::Replay(_)) => ("all recorded transactions are sent", "some were not"),
+                _ => ("a generated transaction succeeds", "none succeeded"),
             };
-            let draft = missing("a generated transaction succeeds", observed).in_step(step.index);
-            list.push((None, Obligation::unchecked(draft)));
+            let observed = match &self.last_error {
+                Some(error) => format!("{problem}; the last error is from {error}"),
+                None => problem.to_owned(),
+            };
+            let obligation = match self.successful_loads.contains(&step.index) {
+                true => Obligation::Evaluated,
+                false => Obligation::unchecked(missing(expected, observed).in_step(step.index)),
+            };
+            list.push((None, obligation));
         }
         let differing = view.run.plan().network.differing_nodes(Difference::Reads);
         for node in differing.filter_map(|node| view.nodes.id_of(&node.name)) {
@@ -79,4 +91,11 @@ impl Check for Inputs {
         let has_inputs = !list.is_empty();
         has_inputs.then(|| Obligations::new(INPUTS, list)).into_iter().collect()
     }
+}
+
+/// Returns whether `kind` names a message type or a transaction, and not another operation that a step has run.
+fn is_transaction(view: &View, kind: &str) -> bool {
+    let definition = view.run.plan().network.stored_definition();
+    let operation = definition.and_then(|definition| definition.operations.get(kind));
+    operation.is_none_or(|operation| operation.kind == OperationKind::Transaction)
 }

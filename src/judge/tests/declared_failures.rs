@@ -61,6 +61,31 @@ fn a_declared_divergence_passes_if_the_repaired_node_agrees() {
 }
 
 #[test]
+fn a_declared_failure_accounts_only_for_the_fatal_lines_before_the_repair() {
+    let mut sim = drill(FindingCode::SafetyAppState);
+    diverge(&mut sim);
+    log_line(&mut sim, 3, "panic: ", "panic: wrong app hash");
+    end_step(&mut sim);
+    repair(&mut sim);
+    assert_passed(&sim.clone().finish());
+    log_line(&mut sim, 3, "panic: ", "panic: another bug");
+    assert_only_finding(&sim.finish(), "liveness/fatal-error", Class::LivenessFailed, Some(3));
+}
+
+#[test]
+fn a_declared_divergence_of_the_state_hides_no_fork() {
+    let mut sim = drill(FindingCode::SafetyAppState);
+    let height = diverge(&mut sim);
+    sim.run(BLOCK);
+    sim.wrong_hashes.insert((3, height + 1), "other".to_owned());
+    sim.headers(3, height + 1, height + 1);
+    sim.wrong_hashes.clear();
+    end_step(&mut sim);
+    repair(&mut sim);
+    assert_finding(&sim.finish(), "safety/fork", Class::SafetyViolated, Some(3));
+}
+
+#[test]
 fn the_repaired_node_must_report_the_disputed_height_again() {
     let mut sim = drill(FindingCode::SafetyAppState);
     let height = diverge(&mut sim);

@@ -730,3 +730,20 @@ fn before_the_first_block_there_is_no_fork() {
     sim.push(Record::Tick);
     assert_eq!(sim.codes(), [""; 0]);
 }
+
+#[test]
+fn a_cut_link_that_disconnects_no_node_does_not_shorten_an_earlier_recovery() {
+    let mut plan = plan(4);
+    let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
+    let cut = plan.with_split("cut", &[&[2], &[3]]);
+    let mut sim = Sim::up(&plan);
+    sim.inject(split);
+    sim.mode[3] = Mode::Stalled;
+    sim.run(10 * BLOCK);
+    sim.revert("split");
+    sim.inject(cut);
+    sim.run(SETTLE - BLOCK);
+    assert_eq!(sim.codes(), [""; 0]);
+    sim.run(2 * SETTLE);
+    assert_eq!(sim.codes(), ["liveness/lag"]);
+}

@@ -6,13 +6,14 @@ use trialnet_model::record::input::InputEvent;
 use super::*;
 
 /// Returns a network in which `validator-3` gets reads, during a generated load.
-fn with_inputs() -> Sim {
+fn with_inputs(generation: Generation) -> Sim {
     let mut plan = plan(4);
     let step = plan.with_load(1.0, &[0], 1000);
     let Action::Load(load) = &mut plan.steps[step].action else {
         unreachable!("the step is a load")
     };
-    load.generation = Some(Generation::Random);
+    load.generation = Some(generation);
+    load.id = "inputs".to_owned();
     plan.network.differences = [Difference::Reads].into();
     plan.network.nodes[3].group = Difference::Reads.group().to_owned();
     let mut sim = Sim::up(&plan);
@@ -37,7 +38,7 @@ fn a_pass_needs_a_successful_transaction_and_an_answered_read() {
         (Some("unauthorized"), 5, Verdict::Inconclusive),
         (None, 0, Verdict::Inconclusive),
     ] {
-        let mut sim = with_inputs();
+        let mut sim = with_inputs(Generation::Random);
         let (kind, error) = ("MsgSend".to_owned(), error.map(str::to_owned));
         record(&mut sim, 0, InputEvent::Result { kind, error });
         answer_reads(&mut sim, reads);
@@ -48,8 +49,24 @@ fn a_pass_needs_a_successful_transaction_and_an_answered_read() {
 }
 
 #[test]
+fn a_replay_must_be_complete_even_if_a_transaction_has_succeeded() {
+    let (kind, error) = ("MsgSend".to_owned(), None);
+    for (event, verdict) in [
+        (InputEvent::Replayed("inputs".to_owned()), Verdict::Passed),
+        (InputEvent::Result { kind, error }, Verdict::Inconclusive),
+    ] {
+        let mut sim = with_inputs(Generation::Replay(Vec::new()));
+        record(&mut sim, 0, event);
+        answer_reads(&mut sim, 5);
+        sim.run(1000);
+        sim.ended(0);
+        assert_eq!(sim.finish().verdict, verdict);
+    }
+}
+
+#[test]
 fn a_divergence_names_the_block_and_the_difference() {
-    let mut sim = with_inputs();
+    let mut sim = with_inputs(Generation::Random);
     answer_reads(&mut sim, 5);
     sim.states = false;
     sim.run(BLOCK);
@@ -65,4 +82,26 @@ fn a_divergence_names_the_block_and_the_difference() {
         diagnosis,
         [&block, "it differs by 5 reads", "the last reads were Balance(fees)"]
     );
+}
+
+#[test]
+fn a_replay_of_the_chain_may_take_longer_than_a_late_start() {
+    for (differences, codes) in [(vec![Difference::Replay], vec![]), (vec![], vec!["liveness/lag"])] {
+        let mut plan = plan(5);
+        plan.network.differences = differences.into_iter().collect();
+        plan.network.nodes[4].group = Difference::Replay.group().to_owned();
+        plan.network.nodes[4].start = Start::Manual;
+        let start = plan.step(None, Action::Start { nodes: names(&[4]) });
+        let mut sim = Sim::up(&plan);
+        sim.run(20 * BLOCK);
+        sim.began(start);
+        sim.started(4, 1);
+        sim.ended(start);
+        sim.mode[4] = Mode::Unpolled;
+        for height in 1..=3 * plan.timeouts.settle.0 / BLOCK {
+            sim.run(BLOCK);
+            sim.sample(4, height);
+        }
+        assert_eq!(sim.codes(), codes);
+    }
 }

@@ -54,6 +54,7 @@ impl Inputs {
                 *total += count;
                 last.clone_from(subjects);
             }
+            InputEvent::Replayed(_) => {}
             InputEvent::Settings(settings) => drop(self.settings.insert(node, settings.clone())),
             InputEvent::DisputedBlock { height, txs } => drop(self.disputed_blocks.insert(*height, txs.clone())),
         }

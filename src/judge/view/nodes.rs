@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Index;
 
 use trialnet_model::record::{Query, Record, RpcFailure, Sample};
-use trialnet_model::{Invariant, Ms, NodeName, Plan, Start};
+use trialnet_model::{Invariant, Ms, Node, NodeName, Plan, Start};
 
 use crate::text::join_list;
 use crate::view::nodes::answers::Answers;
@@ -265,11 +265,18 @@ impl Nodes {
         self.tracks[node.0].answers = answers;
     }
 
-    /// Gives `node_id` the time `timeouts.settle` from now on to catch up.
+    /// Gives `node_id` the time `timeouts.settle` from now on to catch up. A node that starts late in order to differ
+    /// may have to execute the whole chain, so only the step that waits for it limits its time.
     pub(super) fn begin_joining(&mut self, run: &Run, node_id: NodeId) {
+        let (network, timeouts) = (&run.plan().network, &run.plan().timeouts);
+        let is_late = |node: &Node| node.start == Start::Manual && network.is_differing(node);
+        let time = match network.nodes.get(node_id.0).is_some_and(is_late) {
+            true => timeouts.run,
+            false => timeouts.settle,
+        };
         let node = &mut self.tracks[node_id.0];
         node.started = true;
-        node.join_by = Some(run.now() + run.plan().timeouts.settle);
+        node.join_by = Some(run.now() + time);
     }
 
     pub(super) fn end_joining(&mut self, node: NodeId) {

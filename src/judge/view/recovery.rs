@@ -51,12 +51,16 @@ impl RecoveryStatus<'_> {
         // A batch still waits for nodes that are only slowed down.
         let batch = tracked.impact().upgrades;
         let takes_out = |impact: &Impact| impact.cuts_links || impact.explains_exit || impact.pauses;
+        // While the chain is live, a partition holds down only the nodes that it disconnects.
+        let depends_on_side =
+            |impact: &Impact| impact.partitions && !batch && self.quorum.liveness().live_since.is_some();
         let is_held_down = |node: &NodeId| {
             // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
             // fault that only slows nodes down.
             let counts = |tracked: &FaultTrack| {
                 tracked.failed().is_none()
                     && !tracked.impact().only_degrades()
+                    && !depends_on_side(tracked.impact())
                     && (!batch || takes_out(tracked.impact()))
             };
             let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);

@@ -85,6 +85,7 @@ impl Supervisor {
         let timeout = match &request {
             SupervisorRequest::State | SupervisorRequest::Volume | SupervisorRequest::MeasureStress(_) => QUERY_TIMEOUT,
             SupervisorRequest::Stop(grace) => grace.duration() + REQUEST_TIMEOUT,
+            SupervisorRequest::Copy(op) => op.extra_time() + REQUEST_TIMEOUT,
             SupervisorRequest::Probe { options, .. } => options.timeout.duration() + REQUEST_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };

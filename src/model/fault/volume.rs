@@ -86,6 +86,15 @@ impl SnapshotOp {
     /// The file that holds the size of that archive in bytes, in decimal.
     pub const ARCHIVE_SIZE: &str = ".trialnet-snapshots/archive/size";
 
+    /// Returns how long the operation may take beyond an ordinary request. An archive may hold a mainnet's database.
+    #[must_use]
+    pub const fn extra_time(&self) -> std::time::Duration {
+        match self {
+            Self::Pack { .. } | Self::Unpack { .. } => std::time::Duration::from_hours(2),
+            Self::Save { .. } | Self::Restore { .. } | Self::Write { .. } => std::time::Duration::ZERO,
+        }
+    }
+
     /// Returns the path of a part of the archive. The parts are text files that each fit into one request. They are
     /// numbered from 0, and the last one is empty.
     #[must_use]

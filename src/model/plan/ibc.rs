@@ -62,12 +62,14 @@ pub struct EscrowedToken {
 }
 
 impl ChannelEscrow {
-    /// Returns a token whose totals disagree. While packets are pending, more may be escrowed than is minted.
+    /// Returns a token whose totals disagree. While packets are pending, more may be escrowed than is minted. So it may
+    /// with a generated load in `plan`, which can send tokens to any address.
     #[must_use]
-    pub fn find_mismatch(&self) -> Option<&EscrowedToken> {
+    pub fn find_mismatch(&self, plan: &crate::Plan) -> Option<&EscrowedToken> {
+        let is_exact = self.pending.is_empty() && plan.generated_loads().next().is_none();
         self.tokens.iter().find(|EscrowedToken { escrowed, minted, .. }| {
             let order = (minted.len(), minted).cmp(&(escrowed.len(), escrowed));
-            order.is_gt() || order.is_lt() && self.pending.is_empty()
+            order.is_gt() || order.is_lt() && is_exact
         })
     }
 }

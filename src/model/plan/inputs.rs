@@ -24,7 +24,7 @@ crate::keywords! {
     pub enum OperationKind {
         /// Submits a transaction. A load with `generate = true` sends these.
         Transaction = "transaction",
-        /// Changes nothing. A differing node gets these without pause.
+        /// Changes nothing. A generated load sends these too, and a differing node gets them without pause.
         Read = "read",
         /// Maintains a running node, as a compaction does.
         Online = "online",
@@ -34,6 +34,12 @@ crate::keywords! {
 }
 
 impl Difference {
+    /// Returns whether the node gets another history, by steps that follow those of the scenario.
+    #[must_use]
+    pub const fn is_history(self) -> bool {
+        !matches!(self, Self::Reads | Self::Settings)
+    }
+
     /// Returns the name of the group whose nodes differ in this way.
     #[must_use]
     pub const fn group(self) -> &'static str {
@@ -68,6 +74,9 @@ pub struct Operation {
     pub kind: OperationKind,
     /// The request to send to a node.
     pub request: Request,
+    /// A JSON pointer into the response, to a number that is 0 if the operation has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
 }
 
 /// The source of a generated load.

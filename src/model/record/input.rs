@@ -24,6 +24,8 @@ pub enum InputEvent {
         /// Why it has failed; `None` if it has succeeded.
         error: Option<String>,
     },
+    /// The load with this ID has submitted all of its recorded transactions, and none is pending.
+    Replayed(String),
     /// The node has answered reads and simulations since the last such event.
     Reads {
         /// The number of responses.

@@ -41,16 +41,16 @@ pub(super) fn add_settings(builder: &mut Builder<'_>, features: &Features) {
 
 /// Gives half of the candidates a generated load, and most of them a node that differs.
 fn add_inputs(builder: &mut Builder<'_>, features: &Features) {
-    if features.has(GENERATED_LOAD) && builder.rng.one_in(2) {
-        try_set(builder, GENERATED_LOAD, "load", json!({ "generate": true }));
-    }
+    let has_load = features.has(GENERATED_LOAD)
+        && builder.rng.one_in(2)
+        && try_set(builder, GENERATED_LOAD, "load", json!({ "generate": true }));
     for (difference, _) in Difference::VARIANTS {
         let name = name_difference(*difference);
-        // The other ways need a further node, or further steps.
-        let odds = if matches!(difference, Difference::Reads | Difference::Settings) {
-            2
-        } else {
-            2 * ODDS
+        let odds = match difference {
+            // Reads follow the state that transactions change, and test the caches that other settings may turn off.
+            Difference::Reads if has_load => 1,
+            Difference::Settings if !has_load => 2,
+            _ => 2 * ODDS,
         };
         if features.has(&name) && builder.rng.one_in(odds) {
             try_set(builder, &name, "differing", json!([difference.as_str()]));

@@ -116,6 +116,8 @@ tables! {
     Operation "an operation" {
         /// What the operation does, which decides when it runs.
         kind: OperationKind = required,
+        /// JSON pointer into the response, to a number that is 0 if the operation has succeeded.
+        code: String,
         ..query: QueryKeys,
     }
 

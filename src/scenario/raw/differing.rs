@@ -43,7 +43,7 @@ pub(crate) fn add_differing_groups(root: &mut DeTable<'_>, out: &mut Vec<Problem
 /// Returns the keys of the group for `difference`, or why the `scenario` cannot have it.
 fn describe_group(scenario: &serde_json::Value, difference: Difference) -> Result<Vec<(&'static str, String)>, String> {
     let mut keys = vec![("role", "full".to_owned())];
-    if matches!(difference, Difference::Reads | Difference::Settings) {
+    if !difference.is_history() {
         return Ok(keys);
     }
     let network = scenario.get("network").ok_or("the scenario has several networks")?;

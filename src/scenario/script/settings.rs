@@ -6,7 +6,7 @@ use trialnet_model::{Ms, Plan};
 
 use super::step_text::StepText;
 use crate::LoadedScenario;
-use crate::document::{Document, own_path};
+use crate::document::{Document, network_path, own_path};
 
 /// The number of accounts that a session funds unless its scenario says otherwise. Each `load` step uses 64.
 const SESSION_SENDERS: i64 = 400;
@@ -101,6 +101,12 @@ impl Settings {
         for key in ["chaos", "load", "outcome"] {
             self.0.remove(&[key]);
             self.0.remove(&own_path(plan, &[key]));
+        }
+        if !plan.network.differences.is_empty() {
+            // A session has no last step, after which a node could get another history.
+            let lasting = plan.network.differences.iter().filter(|way| !way.is_history());
+            let names: Vec<&str> = lasting.map(|way| way.as_str()).collect();
+            self.0.set(&network_path(plan, &["differing"]), names);
         }
         self.0.unshare(plan, "prepare");
         let path = |key| own_path(plan, &["prepare", key]);

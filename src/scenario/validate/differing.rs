@@ -5,15 +5,19 @@ use std::collections::BTreeSet;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use trialnet_chain::definition::differing::has_local_settings;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::inputs::{Difference, OperationKind};
-use trialnet_model::{NodeName, Plan};
+use trialnet_model::{Action, Chaos, FaultDuration, Ms, NodeName, Plan, ScheduledFault, Step, Window};
 
 use super::needs::require_of_network;
 use super::phase_results::CheckedNetwork;
 use super::reporter::Reporter;
+use super::steps::context::StepContext;
 use super::steps::generated::can_generate;
+use super::steps::is_healable;
+use super::steps::timeline::Timeline;
 use crate::diag::Span;
 use crate::raw::{self, At, Differences, write_duration};
 
@@ -28,8 +32,10 @@ pub(super) fn validate_differences(
     out: &mut Reporter<'_>,
 ) -> Option<BTreeSet<Difference>> {
     let can_read = can_generate(net, OperationKind::Read);
+    let has_settings = has_local_settings(net.chain?, &net.plan.network);
     let is_possible = |difference: &Difference| match difference {
         Difference::Reads => can_read,
+        Difference::Settings => has_settings,
         Difference::Restart => net.plan.network_name.is_none(),
         _ => (net.plan.network.nodes.iter()).any(|node| node.group == difference.group()),
     };
@@ -53,6 +59,10 @@ pub(super) fn validate_differences(
         let help = "add `[operations.NAME]` with `kind = \"read\"` to the chain's definition";
         return out.reject_on_chain(&key.at, "trialnet cannot generate reads for this chain", help);
     }
+    if differences.contains(&Difference::Settings) && !has_settings {
+        let help = "list values in the `[explore.vary]` of the chain's definition, for keys that the scenario omits";
+        return out.reject_on_chain(&key.at, "trialnet knows no setting in which a node could differ", help);
+    }
     let network = &net.plan.network;
     let is_differing = |group: &str| differences.iter().any(|difference| difference.group() == group);
     if let Some(node) = network
@@ -66,19 +76,58 @@ pub(super) fn validate_differences(
     Some(differences)
 }
 
-/// Returns the steps that follow those of the scenario's `plan`, each with the location `span`. With `has_faults`,
-/// they first heal the active faults.
-pub(super) fn history_steps(plan: &Plan, has_faults: bool, span: &Span) -> Vec<At<raw::Step>> {
+/// Returns the steps that wait for the background steps and the `chaos`, and heal the active faults, so that another
+/// history covers all of them. `key` is the span of `differing`.
+pub(super) fn closing_steps(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    chaos: Option<&Chaos>,
+    key: &Span,
+    out: &mut Reporter<'_>,
+) -> Vec<String> {
+    let ends_by_itself = |step: &&Step| match &step.action {
+        Action::Load(load) => load.duration.is_some(),
+        Action::Expect(expect) => expect.window != Window::Never,
+        _ => true,
+    };
+    let mut steps = Vec::new();
+    for step in ctx.unjoined_steps().filter(ends_by_itself) {
+        if let Some(id) = &step.id {
+            steps.push(format!("join.id = {id:?}"));
+        } else {
+            let message = format!("the nodes get another history after step {} has ended", step.index + 1);
+            out.report(code::BACKGROUND, key, message, "waits for it", "give that step an `id`");
+        }
+    }
+    let scheduled = chaos.iter().flat_map(|chaos| &chaos.schedule);
+    let end_of = |scheduled: &ScheduledFault| match scheduled.fault.duration {
+        FaultDuration::For(time) => scheduled.at + time,
+        _ => scheduled.at,
+    };
+    if let Some(end) = scheduled.map(end_of).max().filter(|end| *end > timeline.elapsed) {
+        let time = write_duration(end.since(timeline.elapsed));
+        steps.push(format!("name = 'wait for the end of the chaos'\nwait = {time:?}"));
+    }
+    if timeline.unhealed_faults().any(is_healable) {
+        steps.push("heal = 'all'".to_owned());
+    }
+    steps
+}
+
+/// Returns the steps that follow those of the scenario's `plan`, each with the location `span`. They begin with the
+/// steps `first`. The scenario's steps take at least the time `elapsed`.
+pub(super) fn history_steps(plan: &Plan, first: Vec<String>, elapsed: Ms, span: &Span) -> Vec<At<raw::Step>> {
     let nodes_of = |difference| -> Vec<&NodeName> {
         let nodes = plan.network.differing_nodes(difference);
         nodes.map(|node| &node.name).collect()
     };
-    let within = write_duration(plan.timeouts.start);
+    // A node executes blocks faster than the chain has made them.
+    let within = write_duration(plan.timeouts.start + elapsed.min(plan.timeouts.run.since(elapsed)));
     let catch_up = |nodes: &[&NodeName], name: &str| {
         let name = format!("{} {name}", nodes[0]);
         format!("name = {name:?}\nexpect.lag = {{ nodes = {nodes:?}, at_most = 2, within = {within:?} }}")
     };
-    let mut steps = Vec::new();
+    let mut steps = first;
     if let nodes @ [_, ..] = &nodes_of(Difference::Restart)[..] {
         steps.push(format!("restart.nodes = {nodes:?}"));
         if plan.network.stored_definition().is_none_or(|chain| !chain.on_demand) {
@@ -91,7 +140,7 @@ pub(super) fn history_steps(plan: &Plan, has_faults: bool, span: &Span) -> Vec<A
             if let Some(proposal) = &upgrade.proposal {
                 let (to, name) = (&upgrade.to, &proposal.plan);
                 let keys = format!("nodes = {nodes:?}, to = {to:?}, strategy = 'at-height', plan = {name:?}");
-                steps.push(format!("upgrade = {{ {keys} }}"));
+                steps.push(format!("upgrade = {{ {keys}, gate.within = {within:?} }}"));
             }
         }
         steps.push(catch_up(nodes, "replays the chain from its genesis"));
@@ -99,9 +148,6 @@ pub(super) fn history_steps(plan: &Plan, has_faults: bool, span: &Span) -> Vec<A
     if let nodes @ [_, ..] = &nodes_of(Difference::StateSync)[..] {
         steps.push(format!("start.nodes = {nodes:?}"));
         steps.push(catch_up(nodes, "catches up from a state snapshot"));
-    }
-    if has_faults && !steps.is_empty() {
-        steps.insert(0, "heal = 'all'".to_owned());
     }
     let parse = |text: &String| {
         let mut keys = DeTable::parse(text).ok()?.into_inner();
@@ -163,6 +209,18 @@ mod tests {
     }
 
     #[test]
+    fn the_history_differs_after_the_background_steps_and_the_chaos() {
+        let plan = load(&format!(
+            "{WASMD}differing = ['restart']\n[chaos]\nduration = '2m'\nnodes = 'differing-0'\n\
+             [[steps]]\nid = 'long'\nbackground = true\nwait = '1m'"
+        ))
+        .unwrap();
+        assert!(matches!(plan.steps[1].action, Action::Join { .. }));
+        let last_fault = plan.chaos.as_ref().unwrap().schedule.last().unwrap().at;
+        assert!(matches!(plan.steps[2].action, Action::Wait(time) if time >= last_fault));
+    }
+
+    #[test]
     fn inputs_that_cannot_work_are_rejected() {
         let wait = "[[steps]]\nwait = '1s'";
         for (keys, expected) in [
@@ -173,6 +231,10 @@ mod tests {
             (
                 format!("differing = true\ngroups.differing.role = 'validator'\n{wait}"),
                 "cannot vote",
+            ),
+            (
+                format!("differing = ['restart']\n{wait}\nbackground = true"),
+                "after step 1 has ended",
             ),
             (
                 format!("[load]\ngenerate = true\nchecked = true\n{wait}"),

@@ -176,6 +176,12 @@ fn apply_network_keys(
     let version = net.plan.network.version.clone();
     require_config_defaults(net, config, out);
     let settings = check_config(net.chain, config, &version, out);
+    if let Some(definition) = &mut net.plan.network.definition {
+        // A value that the scenario sets is deliberate, and the plan does not tell it from the definition's default.
+        for key in settings.keys() {
+            definition.explore.vary.remove(&format!("config.{key}"));
+        }
+    }
     net.plan.network.config.extend(settings);
     check_attached_ports(net, attach.as_ref(), out);
     apply_genesis_settings(net, network, out);

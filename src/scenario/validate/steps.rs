@@ -42,7 +42,8 @@ use self::scale::{validate_scale, validate_start};
 use self::timeline::Timeline;
 use self::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
 use self::upgrade::{validate_rollback, validate_upgrade};
-use super::differing::history_steps;
+use super::chaos::validate_chaos;
+use super::differing::{closing_steps, history_steps};
 use super::needs::{require_of_network, require_of_nodes};
 use super::network::kubernetes::validate_api_outage;
 use super::network::step_prerequisites::{prepare_for_step, prepare_for_upgrades};
@@ -79,9 +80,14 @@ pub(super) fn validate_steps<'a>(
         add_step(&mut steps, &mut timeline, (index, table), has_parse_error, out);
     }
     let differing = raw.network.as_ref().and_then(|network| network.differing.as_ref());
-    if let Some(key) = differing.filter(|_| steps.rejected_actions.is_empty()) {
-        let has_faults = timeline.unhealed_faults().any(is_healable);
-        for (index, table) in (tables.len()..).zip(history_steps(&steps.net.plan, has_faults, &key.key)) {
+    let has_history = steps.net.plan.network.differences.iter().any(|way| way.is_history());
+    if let Some(key) = differing.filter(|_| has_history && steps.rejected_actions.is_empty()) {
+        // The chaos phase reports the errors.
+        let mut ignored = Reporter::new(out.source, out.options);
+        let chaos = (raw.chaos.as_ref()).and_then(|chaos| validate_chaos(&steps, chaos, &mut ignored));
+        let ctx = steps.context(tables.len(), "differing", &key.key);
+        let first = closing_steps(&ctx, &timeline, chaos.as_ref(), &key.key, out);
+        for (index, table) in (tables.len()..).zip(history_steps(&steps.net.plan, first, timeline.elapsed, &key.key)) {
             add_step(&mut steps, &mut timeline, (index, &table), false, out);
         }
     }
@@ -393,7 +399,7 @@ fn validate_heal(
     Some(action)
 }
 
-fn is_healable(fault: &Fault) -> bool {
+pub(super) fn is_healable(fault: &Fault) -> bool {
     FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient)
 }
 

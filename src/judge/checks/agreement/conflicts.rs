@@ -76,11 +76,14 @@ impl Conflicts {
             .min()
     }
 
-    /// Discards the hashes that `node` has reported from `height` on.
-    pub(super) fn forget(&mut self, node: NodeId, height: u64) {
-        self.blocks.forget(node, height);
+    /// Discards the hashes that `node` has reported from `height` on, as far as a finding with `code` explains them.
+    /// Another block leads to another state, but another state justifies no other block.
+    pub(super) fn forget(&mut self, node: NodeId, height: u64, code: FindingCode) {
         self.states.forget(node, height);
-        self.mismatches.retain(|link| link.node != node);
+        if code != FindingCode::SafetyAppState {
+            self.blocks.forget(node, height);
+            self.mismatches.retain(|link| link.node != node);
+        }
     }
 
     /// Checks the block hash that `node` reported for `height` against the other nodes and the node's earlier

@@ -9,7 +9,7 @@ use trialnet_model::Capability;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::inputs::{Operation, OperationKind};
 
-use super::query::{RequestScope, validate_query};
+use super::query::{RequestScope, validate_pointer, validate_query};
 use crate::raw::{self, OptionalKey as _};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -41,14 +41,20 @@ pub(super) fn validate_operations(
         };
         if let Some(span) = table.query.pointer.key_span().or(table.query.transform.key_span()) {
             let message = "trialnet reads only whether an operation has succeeded";
-            out.report(code::NO_EFFECT, span, message, "no effect", "remove this key");
+            out.report(
+                code::NO_EFFECT,
+                span,
+                message,
+                "no effect",
+                "remove this key, or use `code`",
+            );
         }
         if kind == OperationKind::Offline && (table.query.request.command.is_none() || table.query.with.is_some()) {
             let message = "a node that is down answers no request";
             out.report(code::QUERY, &table.at, message, "is `offline`", "use one `command`");
         }
-        let request = query.request;
-        operations.insert(name.value.clone(), Operation { kind, request });
+        let (request, code) = (query.request, validate_pointer(table.code.as_ref(), out));
+        operations.insert(name.value.clone(), Operation { kind, request, code });
     }
     operations
 }

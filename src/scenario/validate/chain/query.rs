@@ -553,7 +553,7 @@ fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<
 }
 
 /// Returns the text if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.
-fn validate_pointer(text: Option<&At<String>>, out: &mut Reporter<'_>) -> Option<String> {
+pub(super) fn validate_pointer(text: Option<&At<String>>, out: &mut Reporter<'_>) -> Option<String> {
     let text = text?;
     if text.is_empty() || text.starts_with('/') {
         return Some(text.value.clone());

@@ -11,6 +11,14 @@ use crate::validate::reporter::Reporter;
 
 /// The actions after whose failure the run can continue.
 const ACTIONS: [&str; 5] = ["expect", "run", "upgrade", "rollback", "wait"];
+/// The codes that arise only after the end of the step that would declare them.
+const LATE_CODES: [FindingCode; 5] = [
+    FindingCode::ExpectFailure,
+    FindingCode::LivenessNotRecovered,
+    FindingCode::LivenessPacket,
+    FindingCode::LivenessShutdown,
+    FindingCode::SafetyEscrow,
+];
 
 /// Returns the finding code that a step declares.
 pub(super) fn validate_fails_with(
@@ -21,7 +29,7 @@ pub(super) fn validate_fails_with(
 ) -> Option<FindingCode> {
     if !ACTIONS.contains(&ctx.action) {
         let message = format!("`fails_with` does not apply to `{}`", ctx.action);
-        let help = "declare the failure on a `wait` step with `background = true` before this step";
+        let help = "declare a failure of the nodes on a `wait` step with `background = true` before this step";
         return out.reject(
             code::NO_EFFECT,
             &declared.key,
@@ -35,8 +43,7 @@ pub(super) fn validate_fails_with(
         let help = "remove `never` and `fails_with` to expect the condition";
         return out.reject(code::NO_EFFECT, &declared.key, message, "cannot be declared", help);
     }
-    let is_declarable =
-        |code: &FindingCode| code.class() < Class::Infrastructure && *code != FindingCode::ExpectFailure;
+    let is_declarable = |code: &FindingCode| code.class() < Class::Infrastructure && !LATE_CODES.contains(code);
     let declarable: Vec<FindingCode> = FindingCode::ALL.iter().copied().filter(is_declarable).collect();
     let Some(found) = declarable.iter().find(|code| **code == declared.as_str()) else {
         let known: Vec<&str> = declarable.iter().map(|code| code.as_str()).collect();
@@ -44,7 +51,7 @@ pub(super) fn validate_fails_with(
             || "`trialnet explain` lists the codes, such as `upgrade/exited` and `safety/app-state`".to_owned(),
             |near| format!("did you mean `{near}`?"),
         );
-        let message = format!("\"{declared}\" is not the code of a failure of the chain");
+        let message = format!("\"{declared}\" is not the code of a failure that the chain can have during a step");
         return out.reject(code::UNKNOWN_VALUE, &declared.at, message, "cannot be declared", help);
     };
     Some(*found)

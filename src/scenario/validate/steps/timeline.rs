@@ -20,7 +20,7 @@ pub(crate) struct Timeline {
     /// The target indices of the services that have been started at least once.
     pub(crate) services: Nodes,
     /// A lower bound on the time from when the network is ready until the current step.
-    pub(super) elapsed: Ms,
+    pub(crate) elapsed: Ms,
     /// The lifetimes of the faults of all steps validated so far.
     lifetimes: FaultTimeline,
     /// The faults that no step has certainly ended, in step order.
@@ -101,7 +101,7 @@ impl Timeline {
     }
 
     /// Returns the faults that no step has certainly ended, even if they have expired.
-    pub(super) fn unhealed_faults(&self) -> impl Iterator<Item = &Fault> {
+    pub(crate) fn unhealed_faults(&self) -> impl Iterator<Item = &Fault> {
         self.faults.iter().map(|tracked| &tracked.fault)
     }
 

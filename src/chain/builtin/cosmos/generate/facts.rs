@@ -48,6 +48,13 @@ impl Fact {
         }
     }
 
+    pub(super) fn longest_value(&self) -> Option<&str> {
+        self.0
+            .iter()
+            .map(|(_, text)| text.as_str())
+            .max_by_key(|text| text.len())
+    }
+
     /// Adds the values of `earlier` whose names this fact lacks.
     pub(super) fn inherit(&mut self, earlier: &Self) {
         let own = self.0.len();

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use prost::Message as _;
 use serde_json::Value;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use trialnet_model::plan::inputs::{GeneratedTx, Generation};
 use trialnet_model::record::Record;
 use trialnet_model::record::input::InputEvent;
@@ -21,7 +21,6 @@ use super::schema::Schema;
 use super::search::{Attempt, Search, name_of, shorten_error};
 use crate::builtin::cosmos::accounts::denom;
 use crate::builtin::cosmos::fee::{GasPrices, with_market_price};
-use crate::builtin::cosmos::query::is_unknown_method;
 use crate::builtin::cosmos::{expected_sequence, proto};
 use crate::random::SeededRng;
 use crate::rpc::{CometClient, Rpc, RpcError};
@@ -38,7 +37,7 @@ const EXTRA_GAS: u64 = 60_000;
 /// The price that is paid voluntarily on a chain without fees, in the staking token.
 const VOLUNTARY_PRICE: &str = "0.001";
 /// For how many blocks in a row transactions pay, or do not pay, a voluntary fee.
-const FEE_PHASE_BLOCKS: u64 = 3;
+const FEE_PHASE_BLOCKS: u64 = 2;
 /// After how many blocks a transaction counts as dropped.
 const PENDING_BLOCKS: u64 = 10;
 /// The most transactions that wait for a block, as during a halt.
@@ -58,6 +57,8 @@ struct Sender<'a> {
     symbols: Symbols,
     /// The transactions that are still to be replayed; `None` if they are generated.
     replay: Option<&'a [GeneratedTx]>,
+    /// Whether a transaction could not be encoded for the node's version.
+    has_skipped: bool,
     /// By hash.
     pending: BTreeMap<String, Pending>,
     /// The highest block whose results have been read.
@@ -80,23 +81,16 @@ pub(super) async fn send_transactions(target: InputTarget<'_>, load: &Load) -> R
     let mut sender: Option<Sender<'_>> = None;
     for (name, rpc) in target.nodes.iter().cycle() {
         // A node that has failed to respond may return with another version.
-        match Schema::read(rpc, sender.as_ref().map(|sender| &sender.search.schema)).await {
-            Ok(schema) => {
-                let sender = sender.get_or_insert_with(|| Sender::new(target, load, &schema));
-                sender.search.schema = schema;
-                let client = CometClient::new(rpc.connection());
-                let Err(_lost) = sender.send_to(&Recipient { name, rpc, client }).await;
-            }
-            Err(error) if is_unknown_method(&error) => return Err(lacks_reflection()),
-            Err(_) => {}
+        let known = sender.as_ref().map(|sender| &sender.search.schema);
+        if let Some(schema) = Schema::try_read(rpc, known).await? {
+            let sender = sender.get_or_insert_with(|| Sender::new(target, load, &schema));
+            sender.search.schema = schema;
+            let client = CometClient::new(rpc.connection());
+            drop(sender.send_to(&Recipient { name, rpc, client }).await);
         }
         sleep(RETRY_DELAY).await;
     }
     Err(RpcError::invalid_response("the load has no node"))
-}
-
-pub(super) fn lacks_reflection() -> RpcError {
-    RpcError::invalid_response("the node lacks the service `cosmos.reflection.v1`, which exists since Cosmos SDK 0.47")
 }
 
 impl<'a> Sender<'a> {
@@ -110,6 +104,7 @@ impl<'a> Sender<'a> {
                 Some(Generation::Replay(txs)) => Some(txs),
                 _ => None,
             },
+            has_skipped: false,
             pending: BTreeMap::new(),
             read_height: 0,
             prices: GasPrices::of(plan),
@@ -120,8 +115,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Sends transactions to `node` until it fails to respond.
-    async fn send_to(&mut self, node: &Recipient<'_>) -> Result<Infallible, RpcError> {
+    /// Sends transactions to `node` until it fails to respond, or gets no further blocks.
+    async fn send_to(&mut self, node: &Recipient<'_>) -> Result<(), RpcError> {
         let schema = std::sync::Arc::clone(&self.search.schema);
         if self.replay.is_none() {
             let names = schema.messages.iter().map(|kind| kind.full_name().to_owned());
@@ -135,15 +130,25 @@ impl<'a> Sender<'a> {
         }
         let mut ticks = interval(Duration::from_secs_f64(1.0 / self.load.rate));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
+        let patience = (self.target.plan.network.block_time * PENDING_BLOCKS).duration();
+        let mut last_block = (self.search.height, Instant::now());
+        while last_block.1.elapsed() < patience {
             ticks.tick().await;
             self.read_blocks(node).await?;
+            if self.search.height != last_block.0 {
+                last_block = (self.search.height, Instant::now());
+            }
             match self.replay {
+                Some([]) if self.pending.is_empty() && !self.has_skipped => {
+                    self.record(node, InputEvent::Replayed(self.load.id.clone()));
+                    return std::future::pending().await;
+                }
                 Some(txs) => self.replay_due(node, txs).await?,
                 None if self.pending.len() < MAX_PENDING => self.generate(node).await?,
                 None => {}
             }
         }
+        Ok(())
     }
 
     async fn replay_due(&mut self, node: &Recipient<'_>, txs: &'a [GeneratedTx]) -> Result<(), RpcError> {
@@ -227,8 +232,14 @@ impl<'a> Sender<'a> {
     /// Signs and sends `tx`, whose addresses are those of this run.
     async fn send(&mut self, node: &Recipient<'_>, tx: GeneratedTx, fact: Fact) -> Result<(), RpcError> {
         let encoded = tx.messages.iter().map(|message| self.search.schema.encode_any(message));
-        let Ok(encoded) = encoded.collect::<Result<Vec<_>, _>>() else {
-            return Ok(());
+        let kind = tx.messages.last().map(name_of).unwrap_or_default();
+        let encoded = match encoded.collect::<Result<Vec<_>, _>>() {
+            Ok(encoded) => encoded,
+            Err(error) => {
+                self.has_skipped = true;
+                self.record_result(node, kind, Some(format!("trialnet cannot encode it: {error}")));
+                return Ok(());
+            }
         };
         let voluntary = GasPrices::parse(&format!("{VOLUNTARY_PRICE}{}", denom(self.target.plan)));
         let pays_voluntarily = tx.fee && self.prices == GasPrices::default();
@@ -247,7 +258,6 @@ impl<'a> Sender<'a> {
         let hash = match sent {
             Ok(hash) => hash,
             Err(RpcError::Refused { message, .. }) => {
-                let kind = tx.messages.last().map(name_of).unwrap_or_default();
                 self.record_result(node, kind, Some(shorten_error(&message)));
                 return Ok(());
             }

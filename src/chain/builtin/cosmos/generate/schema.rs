@@ -11,7 +11,7 @@ use prost_reflect::{
 use serde_json::Value;
 
 use crate::builtin::cosmos::proto::{self, FieldOptions};
-use crate::builtin::cosmos::query::query;
+use crate::builtin::cosmos::query::{is_unknown_method, query};
 use crate::rpc::{Rpc, RpcError};
 
 /// The interface that the messages of transactions implement.
@@ -59,8 +59,18 @@ pub(super) fn module_of(descriptor: &MessageDescriptor) -> String {
 }
 
 impl Schema {
-    /// Reads the types of the node behind `rpc`. Returns `known` if they are the same.
-    pub(super) async fn read(rpc: &Rpc, known: Option<&Arc<Self>>) -> Result<Arc<Self>, RpcError> {
+    /// Reads the types of the node behind `rpc`. Returns `known` if they are the same, and `None` if the node does
+    /// not respond.
+    pub(super) async fn try_read(rpc: &Rpc, known: Option<&Arc<Self>>) -> Result<Option<Arc<Self>>, RpcError> {
+        match Self::read(rpc, known).await {
+            Err(error) if is_unknown_method(&error) => Err(RpcError::invalid_response(
+                "the node lacks the service `cosmos.reflection.v1`, which exists since Cosmos SDK 0.47",
+            )),
+            result => Ok(result.ok()),
+        }
+    }
+
+    async fn read(rpc: &Rpc, known: Option<&Arc<Self>>) -> Result<Arc<Self>, RpcError> {
         let method = "/cosmos.reflection.v1.ReflectionService/FileDescriptors";
         let proto::FileDescriptorsResponse { mut files } = query(rpc, method, &()).await?;
         files.sort_unstable();

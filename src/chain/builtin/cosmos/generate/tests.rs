@@ -11,6 +11,7 @@ use trialnet_model::{Tx, TxBody};
 use super::actors::{Actor, Symbols, list_foreign_addresses};
 use super::facts::Fact;
 use super::list_flags;
+use super::reads::list_lost_elements;
 use super::schema::{Schema, module_of};
 use super::search::{Search, shorten_error};
 use crate::random::SeededRng;
@@ -126,5 +127,15 @@ fn no_differing_setting_starts_or_stops_a_server() {
     assert_eq!(
         flags,
         [("app.api.swagger".to_owned(), false), ("app.cache".to_owned(), true)]
+    );
+}
+
+#[test]
+fn an_element_whose_amount_changes_is_not_lost() {
+    let before = json!({ "members": [{ "owner": "alice", "share": "1" }, { "owner": "carol", "share": "2" }] });
+    let lost = list_lost_elements(&before, &json!({ "members": [{ "owner": "alice", "share": "3" }] }));
+    assert_eq!(
+        lost.iter().map(Fact::longest_value).collect::<Vec<_>>(),
+        [Some("carol")]
     );
 }
