@@ -76,6 +76,8 @@ impl Check for Shutdown {
                     Some(SIGKILL) | None => return,
                     Some(SIGTERM) => Evaluation::Fine,
                     _ if code.is_some_and(|code| is_clean(view, code)) => Evaluation::Fine,
+                    // A node that replays the chain exits at an upgrade, and the SIGTERM for its log line may come first.
+                    _ if cause.iter().any(|line| view.upgrade_halts().is_planned_halt(line)) => return,
                     _ => {
                         let observed =
                             describe_exit(component, *code, *signal) + &crash::explanation(cause.as_deref(), tail);

@@ -600,6 +600,29 @@ fn a_batch_keeps_all_its_nodes_while_some_of_them_restart() {
 }
 
 #[test]
+fn an_exit_for_the_halt_is_no_failure_of_the_shutdown() {
+    for (cause, codes) in [
+        ("FAILURE: halt at 12.", vec![]),
+        ("FAILURE: closed", vec!["liveness/shutdown"]),
+    ] {
+        let mut sim = at_halt_height();
+        sim.fault("roll.1", FaultState::Planned);
+        let exit = NodeEvent::Exited {
+            component: "node".to_owned(),
+            pid: 101,
+            generation: 1,
+            code: Some(2),
+            signal: None,
+            requested: true,
+            tail: Vec::new(),
+            cause: Some(cause.to_owned()),
+        };
+        sim.node(0, exit);
+        assert_eq!(sim.codes(), codes);
+    }
+}
+
+#[test]
 fn a_running_node_has_halted_once_it_logs_the_halt_height() {
     for (line, status, codes) in [
         ("FAILURE: halt at 12.", HaltStatus::Halted, vec![]),
