@@ -50,9 +50,15 @@ impl Document {
         value.decorated("", "").to_string().parse().ok()
     }
 
-    /// Sets the value at `path`, and creates the tables that lead to it.
+    /// Sets the value at `path`, and creates the tables that lead to it. Each table in a list gets its own line.
     pub fn set(&mut self, path: &[&str], value: impl Into<toml::Value>) {
-        let text = value.into().to_string();
+        let text = match value.into() {
+            toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => {
+                let lines: Vec<_> = list.iter().map(toml::Value::to_string).collect();
+                format!("[\n    {},\n]", lines.join(",\n    "))
+            }
+            value => value.to_string(),
+        };
         self.insert(path, text.parse().expect("the text is a TOML value"));
     }
 

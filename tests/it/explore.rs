@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::support::{self, exe, with_hang_guards};
 
@@ -14,6 +14,12 @@ const NODE: &str = r#"#!/bin/sh
 printf '{"antithesis_assert": {"assert_type": "always", "hit": true, "must_hit": true, %s}}\n' \
     "\"condition\": $first, \"message\": \"the home is new\"" >"$ANTITHESIS_SDK_LOCAL_OUTPUT"
 exec "$TRIALNET" "$@"
+"#;
+
+/// A wasmd with a bug: it logs a panic when it has executed a transaction.
+const WASMD: &str = r#"#!/bin/bash
+[ "$1" = start ] || exec wasmd-0.60.11 "$@"
+exec wasmd-0.60.11 "$@" --log_no_color > >(trap '' TERM; sed -u '/num_txs_res=[1-9]/a panic: planted') 2>&1
 "#;
 
 #[track_caller]
@@ -33,13 +39,30 @@ fn append(path: &Path, text: &str) {
         .unwrap();
 }
 
+fn write_node(dir: &Path, script: &str) {
+    fs::write(dir.join("node"), script).unwrap();
+    fs::set_permissions(dir.join("node"), fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+/// Returns the names of the features that `explore` can use on `base.toml`.
+fn list_features(dir: &Path) -> Vec<String> {
+    let printed = run_command(dir, "explore base.toml --list", 0);
+    let names = printed.lines().filter_map(|line| line.split_whitespace().nth(1));
+    names.map(str::to_owned).collect()
+}
+
+/// Returns the path of the scenario that reproduces the only failure in `results`.
+fn find_reproducer(dir: &Path) -> PathBuf {
+    let mut files = fs::read_dir(dir.join("results/failures")).unwrap();
+    files.next().unwrap().unwrap().path()
+}
+
 #[test]
 #[ignore = "starts node processes"]
 fn a_bug_is_found_shrunk_and_then_known() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    fs::write(dir.join("node"), NODE).unwrap();
-    fs::set_permissions(dir.join("node"), fs::Permissions::from_mode(0o755)).unwrap();
+    write_node(dir, NODE);
     let base = format!(
         "format = 2\nname = 'base'\n\
          [versions.buggy]\nbinary = './node'\nenv.TRIALNET = {:?}\n\
@@ -48,11 +71,7 @@ fn a_bug_is_found_shrunk_and_then_known() {
     );
     let base = with_hang_guards(&base).replace("[invariants]", "[invariants]\nassertions = true");
     fs::write(dir.join("base.toml"), &base).unwrap();
-    let features = run_command(dir, "explore base.toml --list", 0);
-    let mut others: Vec<_> = features
-        .lines()
-        .filter_map(|line| line.split_whitespace().nth(1))
-        .collect();
+    let mut others = list_features(dir);
 
     // Runs of the base alone are no evidence.
     fs::write(
@@ -65,7 +84,7 @@ fn a_bug_is_found_shrunk_and_then_known() {
     append(&dir.join("idle.toml"), "known = ['no progress']\n");
     assert!(run_command(dir, "explore idle.toml", 94).contains("not the ID of a signature"));
 
-    others.retain(|name| *name != "restart");
+    others.retain(|name| name != "restart");
     append(&dir.join("base.toml"), &format!("\n[explore]\nexclude = {others:?}\n"));
 
     let explore = "explore base.toml --dir results --seed 1 --candidates 1";
@@ -74,12 +93,7 @@ fn a_bug_is_found_shrunk_and_then_known() {
         printed.contains("safety/assertion: the home is new") && printed.contains("5 of 5 reruns"),
         "{printed}"
     );
-    let file = fs::read_dir(dir.join("results/failures"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .path();
+    let file = find_reproducer(dir);
     assert_eq!(fs::read_to_string(&file).unwrap().matches("restart = ").count(), 1);
     let printed = run_command(dir, &format!("run {}", file.display()), 0);
     assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
@@ -93,4 +107,32 @@ fn a_bug_is_found_shrunk_and_then_known() {
 
     append(&dir.join("base.toml"), "[load]\nrate = 1\n");
     assert!(run_command(dir, explore, 2).contains("another base"));
+}
+
+#[test]
+#[ignore = "needs wasmd-0.60.11"]
+fn generated_transactions_are_replayed_before_a_failure_is_shrunk() {
+    support::require_binary("wasmd-0.60.11");
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    write_node(dir, WASMD);
+    let base = with_hang_guards(
+        "versions.buggy.binary = './node'\n\
+         [network]\nchain = 'cosmos-sdk'\nversion = 'buggy'\nblock_time = '500ms'\nvalidators = 1\n",
+    );
+    fs::write(dir.join("base.toml"), base).unwrap();
+    let mut others = list_features(dir);
+    others.retain(|name| name != "load.generate" && name != "restart");
+    append(&dir.join("base.toml"), &format!("\n[explore]\nexclude = {others:?}\n"));
+
+    run_command(
+        dir,
+        "explore base.toml --dir results --seed 1 --jobs 1 --candidates 3 --shrink-runs 1",
+        100,
+    );
+    let file = find_reproducer(dir);
+    let text = fs::read_to_string(&file).unwrap();
+    assert!(text.contains("replay = [\n") && !text.contains("generate"), "{text}");
+    let printed = run_command(dir, &format!("run {}", file.display()), 0);
+    assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
 }

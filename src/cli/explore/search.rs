@@ -232,39 +232,41 @@ impl<'a> Search<'a> {
         Ok(rate)
     }
 
-    /// Returns the failure of the smallest candidate that was found with the same signature. Once the candidate is
-    /// minimal, the transactions of its generated load are replayed, and then reduced in the same way.
+    /// Returns the failure of a candidate that replays the transactions of `failure`, if it has the same signature. A
+    /// generated load sends other transactions in each run, so it may never repeat the one that caused a failure.
+    async fn reproduce_with_replay(&self, failure: &Failure) -> Result<Option<Failure>> {
+        let replaying = failure.candidate.with_replay(&failure.transactions);
+        match replaying.filter(|candidate| self.runner.generator.base().check(candidate).is_ok()) {
+            Some(candidate) => self.reproduce(&candidate, &failure.id).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the failure of the smallest candidate that was found with the same signature.
     async fn shrink(&self, mut failure: Failure, budget: Budget) -> Result<Failure> {
-        let (id, base) = (failure.id.clone(), self.runner.generator.base());
+        let (id, candidate) = (failure.id.clone(), failure.candidate.clone());
         let mut trials = Trials::new(budget, &self.runner.options.cancel);
         // With one job, only the interruption of the whole exploration stops a run.
         let reproduce = async |candidate: &Candidate, _| match self.is_over() {
             true => Ok(None),
             false => self.reproduce(candidate, &id).await,
         };
-        loop {
-            let candidate = failure.candidate.clone();
-            let find_failing = async |candidates: &[Candidate]| {
-                let found = trials.find_failing(candidates, &reproduce).await?;
-                Ok(found.map(|(index, smaller)| {
-                    failure = smaller;
-                    index
-                }))
-            };
-            minimize(base, candidate, find_failing).await?;
-            let replaying = failure.candidate.with_replay(&failure.transactions);
-            let replaying = replaying.filter(|candidate| base.check(candidate).is_ok());
-            match trials.find_failing(replaying.as_slice(), &reproduce).await? {
-                Some((_, replayed)) => failure = replayed,
-                None => return Ok(failure),
-            }
-        }
+        let find_failing = async |candidates: &[Candidate]| {
+            let found = trials.find_failing(candidates, &reproduce).await?;
+            Ok(found.map(|(index, smaller)| {
+                failure = smaller;
+                index
+            }))
+        };
+        minimize(self.runner.generator.base(), candidate, find_failing).await?;
+        Ok(failure)
     }
 
     /// Measures the rate of a failure, shrinks it, and stores the result.
     async fn shrink_failure(&self, mut failure: Failure) -> Result<()> {
         let id = failure.id.clone();
         self.store.print_progress(&format!("rerunning and shrinking {id}"));
+        failure = self.reproduce_with_replay(&failure).await?.unwrap_or(failure);
         let mut best = self.measure_rate(failure.clone()).await?;
         if best.reproduced > 0 {
             let budget = Budget {

@@ -78,3 +78,15 @@ fn a_seed_of_any_size_replaces_the_old_one() {
         assert_eq!(plan.seed, seed);
     }
 }
+
+#[test]
+fn each_table_in_a_list_has_its_own_line() {
+    let table = |height| toml::Table::from_iter([("height".to_owned(), toml::Value::Integer(height))]);
+    let edited = edit("[load]\n", |document| {
+        document.set(&["load", "replay"], vec![table(1), table(2)])
+    });
+    assert_eq!(
+        edited,
+        "[load]\nreplay = [\n    { height = 1 },\n    { height = 2 },\n]\n"
+    );
+}
