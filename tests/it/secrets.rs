@@ -1,0 +1,1 @@
+//! A planted secret reaches no file and no output.

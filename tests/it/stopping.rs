@@ -1,0 +1,1 @@
+//! How nodes and sessions stop, and what happens to their data.
