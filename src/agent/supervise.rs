@@ -10,12 +10,14 @@
 //! The shared code gives a fault the same meaning on both backends. Without a supervisor, the kubelet would restart a
 //! killed process on its own schedule, and a crash would become a restart loop instead of a finding.
 
+mod activity;
 mod children;
 pub mod container;
 pub mod local;
 mod node;
 pub mod probe;
 pub mod protocol;
+mod shutdown;
 mod supervisor;
 
 use std::io;

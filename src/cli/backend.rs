@@ -43,6 +43,7 @@ pub(crate) fn create_deployer(
             if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
                 let with_home = |name: &NodeName| (name.clone(), homes.join(name));
                 local.lasting_homes = plan.lasting_names().map(with_home).collect();
+                local.orphan_limits = plan.timeouts.stop_limits();
                 local.address_seed = Some(plan.seed.wrapping_add(position as u64));
             }
             Arc::new(Local::new(local, records))

@@ -27,7 +27,7 @@ use trialnet_model::kubernetes::objects::{Change, ComponentImage};
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
-use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, Stress};
+use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, StopLimits, Stress};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed. Only `reserve`,
 /// `run_job`, `apply` and `destroy` are required.
@@ -80,6 +80,17 @@ pub trait Deployer: Send + Sync {
     /// Creates the nodes, and returns the operations on them. Writes their files and, in parallel, starts those with
     /// `started = true`, without waiting for them to respond. After an error, `destroy` removes what was started.
     fn apply<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<NodeOps, InfraError>>;
+
+    /// Arranges that the nodes with these `specs` are saved in `state_dir` if trialnet dies. Nodes that run in that
+    /// directory need nothing.
+    fn protect_state<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _specs: &'a [NodeSpec],
+        _state_dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
+        Box::pin(async move { Ok(()) })
+    }
 
     /// Prepares for the last step of `plan`, which was sent during the run, and checks that the backend can inject its
     /// faults. `apply` has done so for the steps of the `initial` plan.
@@ -321,9 +332,9 @@ pub enum ProcessOp<'a> {
     /// The spec must have the same name, volumes and components as the old one, and must have been passed to
     /// [`Deployer::prepare_replacements`]. If a component is named, the node's files must be the same too.
     Replace(&'a NodeSpec, Option<&'a str>),
-    /// Sends SIGTERM to all components, or the named one, then SIGKILL after this grace period, and prevents a restart.
-    /// A paused node is resumed first.
-    Stop(Ms, Option<&'a str>),
+    /// Sends SIGTERM to all components, or the named one, then SIGKILL at these limits, and prevents a restart. A
+    /// paused node is resumed first. If SIGKILL was needed, fails with `infra/stop-timeout` once the processes are gone.
+    Stop(StopLimits, Option<&'a str>),
     /// Kills all components, or the named one, with SIGKILL and prevents their restart.
     Kill(Option<&'a str>),
     /// Kills all components, or the named one, as if they had crashed. On Kubernetes the kubelet then restarts the

@@ -10,9 +10,8 @@ use trialnet_chain::observe::history::Auditor;
 use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::record::{AuditRequest, Phase, Record};
-use trialnet_model::{Ms, NodeName, STOP_GRACE};
+use trialnet_model::{Ms, NodeName, StopLimits};
 
-use crate::backend::ProcessOp;
 use crate::follow::recheck::recheck_commits;
 use crate::network::Network;
 use crate::prepare::validators;
@@ -109,8 +108,8 @@ impl<'a> ClosingAudit<'a> {
 
 /// Stops the nodes with SIGTERM, and then the services that they may need, so that the judge sees their exit
 /// codes and their last log lines.
-pub(crate) async fn shut_down(network: &Network) {
-    stop_all(network, &network.engine.query(Judge::awaited_shutdowns).await).await;
+pub(crate) async fn shut_down(network: &Network, limits: StopLimits) {
+    stop_all(network, &network.engine.query(Judge::awaited_shutdowns).await, limits).await;
     network
         .engine
         .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
@@ -129,13 +128,13 @@ pub(crate) async fn shut_down(network: &Network) {
             .filter(|name| !judge.view().has_exited(name))
             .collect::<Vec<_>>()
     };
-    stop_all(network, &network.engine.query(running).await).await;
+    stop_all(network, &network.engine.query(running).await, limits).await;
 }
 
-async fn stop_all(network: &Network, names: &[NodeName]) {
+async fn stop_all(network: &Network, names: &[NodeName], limits: StopLimits) {
     let stops = names
         .iter()
-        .map(|name| network.ops.nodes.control(name, ProcessOp::Stop(STOP_GRACE, None)));
+        .map(|name| network.faults.injector.stopper.stop(name, None, limits));
     for error in join_all(stops).await.into_iter().filter_map(Result::err) {
         tracing::warn!("cannot stop a process: {error}");
     }

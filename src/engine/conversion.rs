@@ -27,8 +27,8 @@ use crate::saved_state::copy_files;
 
 /// How many blocks the validator must add. A block is stored before it is executed.
 const BLOCKS: u64 = 2;
-/// How long the validator may take to shut down.
-const STOP_GRACE: Ms = Ms::secs(60);
+/// How long the validator may take to shut down without visible progress, unless `timeouts.stop` is set.
+const STOP_IDLE_LIMIT: Ms = Ms::secs(60);
 
 /// A conversion that is about to run.
 pub(crate) struct Converter<'a> {
@@ -86,7 +86,10 @@ impl<'a> Converter<'a> {
             let funded = timeout(limit.duration(), accounts.fund(&self.plan, node, &rpc)).await;
             numbers = (funded.context(InfraCode::SavedState, failure)?).context(InfraCode::SavedState, failure)?;
         }
-        ops.nodes.control(node, ProcessOp::Stop(STOP_GRACE, None)).await?;
+        let mut limits = self.plan.timeouts.stop_limits();
+        limits.idle = limits.idle.max(STOP_IDLE_LIMIT);
+        // The data of a killed validator may lack the conversion, so that is an error.
+        ops.nodes.control(node, ProcessOp::Stop(limits, None)).await?;
 
         let others = self
             .plan

@@ -26,7 +26,7 @@ use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Ms, Plan, StopLimits};
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::{mine_first_block, no_blocks, start_block_requests, warm_up};
@@ -45,8 +45,9 @@ use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::saved_state;
-use crate::state_dir::{StateKeeper, read_versions};
+use crate::state_dir::{StateKeeper, read_versions, stop_network};
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
+use crate::stopping::record_earlier_kills;
 use crate::{Cancel, Control, Inspector, Keep, diagnostics, usage};
 use trialnet_chain::saved_state::Session;
 
@@ -382,6 +383,7 @@ impl RunDriver {
         }
 
         engine.record(Record::Phase(Phase::Starting));
+        record_earlier_kills(&self.plan, engine);
         let mut begun = self.clock.now();
         let in_cluster = observer(&self.plan, self.chain, &prepared.rendered);
         let dialer = in_cluster
@@ -389,6 +391,9 @@ impl RunDriver {
             .transpose()?;
         let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
+        if let Some(path) = &self.plan.network.data.state_dir {
+            deployer.protect_state(&self.plan, &specs, path).await?;
+        }
         if let Some((converter, inputs)) = converter.zip(prepared.inputs.as_mut()) {
             // The validator is stopped while its data is copied.
             let renewals = renew_leases(Arc::clone(&ops.nodes), engine.clone());
@@ -520,11 +525,11 @@ impl RunDriver {
         kill.run_until_cancelled(self.coordinator.synchronize(Stage::Closed))
             .await;
         self.over.cancel();
-        let state = self.state_keeper();
-        if let Some(state) = state.as_ref().filter(|_| !self.was_ready.load(Ordering::Relaxed)) {
-            state.abandon();
+        let mut state = self.state_keeper();
+        if let Some(unready) = state.take_if(|_| !self.was_ready.load(Ordering::Relaxed)) {
+            kill.run_until_cancelled(Box::pin(self.stop_unready_network())).await;
+            unready.abandon();
         }
-        let state = state.filter(|_| self.was_ready.load(Ordering::Relaxed));
         if let Some(network) = self.network.get() {
             let versions = read_versions(network).await;
             if should_hold || self.coordinator.is_any_held() {
@@ -542,7 +547,8 @@ impl RunDriver {
             let release = timeout((RELEASE_TIMEOUT + TEARDOWN_GRACE).duration(), network.faults.release());
             kill.run_until_cancelled(release).await;
             if is_complete {
-                kill.run_until_cancelled(Box::pin(shut_down(network))).await;
+                kill.run_until_cancelled(Box::pin(shut_down(network, self.shutdown_limits())))
+                    .await;
                 kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
                 let saved = kill.run_until_cancelled(Box::pin(self.save_state(network))).await;
                 self.record_save_failure(saved.or_else(|| self.plan.network.data.save.is_none().then_some(Ok(()))));
@@ -568,6 +574,27 @@ impl RunDriver {
         match kill.run_until_cancelled(self.destroy(TEARDOWN_GRACE, keep_homes)).await {
             Some(leftovers) => leftovers,
             None => self.destroy(Ms(0), keep_homes).await,
+        }
+    }
+
+    /// Returns the limits for stopping the nodes at the end of a complete run.
+    fn shutdown_limits(&self) -> StopLimits {
+        let data = &self.plan.network.data;
+        if data.save.is_some() || data.state_dir.is_some() || self.keep == Keep::Always {
+            return self.plan.timeouts.stop_limits();
+        }
+        self.plan.timeouts.discard_limits()
+    }
+
+    /// Lets the nodes of a session that has not become ready shut down, if they run on an earlier session's data.
+    async fn stop_unready_network(&self) {
+        if let Some(network) = self.network.get()
+            && self.deployer.runs_in_state_dir()
+            && self.plan.saved_plan().is_some()
+        {
+            let renewals = renew_leases(Arc::clone(&network.ops.nodes), self.engine.clone());
+            let _renewals = AbortOnDropHandle::new(tasks::spawn(renewals));
+            stop_network(network).await;
         }
     }
 

@@ -97,7 +97,7 @@ impl FaultController {
         let state = State::new(Arc::clone(&plan));
         let prober = Arc::new(prober);
         Arc::new(Self {
-            injector: Injector::new(Arc::clone(&prober), engine.clone()),
+            injector: Injector::new(Arc::clone(&prober), engine.clone(), plan.timeouts.stop_limits()),
             state: Mutex::new(state),
             key_files,
             plan,

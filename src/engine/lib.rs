@@ -36,6 +36,7 @@ mod publish;
 mod saved_state;
 mod state_dir;
 mod steps;
+mod stopping;
 mod tx_results;
 mod usage;
 
@@ -48,7 +49,7 @@ use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::tasks::{self, join_all};
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::Report;
-use trialnet_model::{FORMAT, Ms, Plan};
+use trialnet_model::{Ms, Plan, STORED_FORMAT};
 
 use crate::backend::Deployer;
 pub use crate::control::{AcceptedStep, Control, ControlOptions};
@@ -160,7 +161,7 @@ async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
     let (engine, inbox) = dispatcher::channel(setup.records, setup.events);
     let mut dispatcher = Dispatcher::new(&plan, clock, setup.sink, abort.clone());
     dispatcher.process_now(Record::Begin {
-        format: FORMAT,
+        format: STORED_FORMAT,
         trialnet: env!("CARGO_PKG_VERSION").to_owned(),
         run: setup.run.clone(),
         scenario: plan.title(),

@@ -22,6 +22,7 @@ use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::files::archive::Selection;
 use trialnet_model::files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
+use trialnet_model::stored::Versioned;
 
 use crate::backend::Volumes;
 use crate::network::Network;
@@ -68,6 +69,7 @@ async fn describe_state(network: &Network) -> Option<Manifest> {
     let started = network.faults.started_nodes();
     let mut manifest = describe_setup(network, |name| started.contains(name))?;
     add_history(network, &mut manifest).await;
+    manifest.mark_killed(network.faults.injector.stopper.killed());
     Some(manifest)
 }
 
@@ -87,7 +89,10 @@ pub(crate) async fn save_manifest(network: &Network, run_dir: &Path) -> Result<(
     let Some(manifest) = describe_state(network).await else {
         return Ok(());
     };
-    let write = || create_private(&run_dir.join("homes").join(MANIFEST))?.write_all(&serde_json::to_vec(&manifest)?);
+    let write = || {
+        create_private(&run_dir.join("homes").join(MANIFEST))?
+            .write_all(&serde_json::to_vec(&Versioned::new(&manifest))?)
+    };
     write().context(InfraCode::SavedState, "cannot describe the kept data")
 }
 
@@ -101,7 +106,7 @@ pub(crate) async fn save_archive(network: &Network, to: &Path) -> Result<(), Inf
         // An interrupted run must leave no incomplete archive. A complete one has been renamed by then.
         let partial = DropGuard::new(partial, |path| drop(std::fs::remove_file(path)));
         let mut archive = tar::Builder::new(create_private(&partial)?);
-        let json = serde_json::to_vec(&manifest)?;
+        let json = serde_json::to_vec(&Versioned::new(&manifest))?;
         archive.append_data(&mut file_header(json.len() as u64), MANIFEST, &json[..])?;
         for name in manifest.heights.keys() {
             let size = pack_files(network, name).await?;

@@ -13,9 +13,8 @@ use trialnet_chain::saved_state::{Manifest, Session, StateDir};
 use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::files::archive;
-use trialnet_model::{Ms, NodeName, STOP_GRACE};
+use trialnet_model::{Ms, NodeName};
 
-use crate::backend::ProcessOp;
 use crate::network::Network;
 use crate::prepare::run_blocking;
 use crate::saved_state::{add_history, describe_setup, download, pack_files};
@@ -76,6 +75,9 @@ impl StateKeeper {
     }
 
     fn write_checkpoint(&self, network: &Network, versions: Versions) -> Result<(), InfraError> {
+        if self.dir.is_deleted() {
+            return Ok(());
+        }
         let write = || Ok::<_, BoxError>(self.dir.write_checkpoint(&describe(network, versions)?)?);
         run_blocking(write).context(InfraCode::SavedState, self.describe_failure())
     }
@@ -83,6 +85,9 @@ impl StateKeeper {
     /// Stops the nodes and services that still run, and saves the network. Only if the run `has_passed` must the next
     /// one find the same heights and hashes, because a node may have lost blocks otherwise.
     pub(crate) async fn save(&self, network: &Network, versions: Versions, has_passed: bool) -> Result<(), InfraError> {
+        if self.dir.is_deleted() {
+            return Ok(());
+        }
         let save = async {
             let mut manifest = describe(network, versions)?;
             if has_passed && !network.plan.network.may_lose_blocks() {
@@ -90,15 +95,11 @@ impl StateKeeper {
             }
             let mut started = network.faults.started_nodes();
             started.retain(|name| manifest.heights.contains_key(name));
-            // A node may need a service in order to shut down.
-            let (services, nodes): (Vec<_>, Vec<_>) =
-                started.iter().partition(|name| network.plan.service(name).is_some());
-            for names in [nodes, services] {
-                join_all(names.into_iter().map(|name| stop(network, name))).await;
-            }
+            stop_network(network).await;
             for name in started.iter().filter(|_| !self.is_in_place) {
                 self.download_with_retries(network, name).await?;
             }
+            manifest.mark_killed(network.faults.injector.stopper.killed());
             Ok::<_, BoxError>(run_blocking(|| self.dir.save(&manifest).and_then(|()| self.dir.end()))?)
         };
         save.await.context(InfraCode::SavedState, self.describe_failure())
@@ -150,9 +151,20 @@ fn describe(network: &Network, versions: Versions) -> Result<Manifest, BoxError>
     Ok(Manifest { versions, ..manifest })
 }
 
+/// Stops the nodes, and then the services that they may need in order to shut down.
+pub(crate) async fn stop_network(network: &Network) {
+    let started = network.faults.started_nodes();
+    let lasting = network.plan.lasting_names().filter(|name| started.contains(*name));
+    let (services, nodes): (Vec<_>, Vec<_>) = lasting.partition(|name| network.plan.service(name).is_some());
+    for names in [nodes, services] {
+        join_all(names.into_iter().map(|name| stop(network, name))).await;
+    }
+}
+
 async fn stop(network: &Network, name: &str) {
+    let limits = network.plan.timeouts.stop_limits();
     // It may be down already.
-    if let Err(error) = network.ops.nodes.control(name, ProcessOp::Stop(STOP_GRACE, None)).await {
+    if let Err(error) = network.faults.injector.stopper.stop(name, None, limits).await {
         tracing::debug!("cannot stop {name}: {error}");
     }
 }

@@ -12,9 +12,9 @@ mod restarts;
 pub(crate) mod starvation;
 
 use trialnet_model::Ms;
-use trialnet_model::codes::{Dependency, InfraCode};
+use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
 use trialnet_model::record::exhaustion::is_exhaustion;
-use trialnet_model::record::{FaultState, Record};
+use trialnet_model::record::{FaultState, Record, Sample};
 use trialnet_model::verdict::Class;
 
 use crate::excuses::restarts::find_late_restart;
@@ -47,6 +47,8 @@ pub(crate) enum Cause {
     LateRestart,
     /// Trialnet's file system held a node's sync for a trigger.
     HeldSync,
+    /// Trialnet has killed a node before it had shut down. The condition ends when the node has a block again.
+    ForcedKill,
     /// A service has exited.
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
@@ -74,6 +76,7 @@ impl Excuse {
             Cause::Starvation
             | Cause::LateRestart
             | Cause::HeldSync
+            | Cause::ForcedKill
             | Cause::UnreadSigners
             | Cause::UndecidedBranch => Class::Inconclusive,
             Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
@@ -133,6 +136,15 @@ impl Excuse {
             Cause::ServiceExit => {
                 dependency == Dependency::Services && draft.symptom != Symptom::WrongValue && is_concurrent
             }
+            Cause::ForcedKill if draft.detected < self.from => false,
+            Cause::ForcedKill => match draft.code {
+                FindingCode::SafetyTxLost => draft.node.is_none_or(|node| self.nodes.contains(&node)),
+                FindingCode::LivenessExit => {
+                    draft.node.is_some_and(|node| self.nodes.contains(&node))
+                        && self.until.is_none_or(|until| draft.detected <= until)
+                }
+                _ => false,
+            },
             Cause::UndecidedBranch => is_recovery,
             Cause::UnreadSigners => {
                 is_recovery
@@ -177,6 +189,14 @@ impl Excuses {
                 from: view.run.now().since(DISCONNECTION_DELAY),
                 until: None,
             }),
+            Record::ForcedKill { node } => self.listed.push(Excuse {
+                cause: Cause::ForcedKill,
+                description: format!("trialnet killed {node} before it had shut down, so it may have lost data"),
+                nodes: view.nodes.id_of(node).into_iter().collect(),
+                from: view.run.now(),
+                until: None,
+            }),
+            Record::Sample(sample) if sample.height > 0 => self.end_forced_kills(view, sample),
             Record::Fault { id, state, .. } => {
                 let Some(fault) = view.faults.id_of(id) else { return };
                 if matches!(
@@ -206,6 +226,20 @@ impl Excuses {
                 from: view.run.now(),
                 until: None,
             });
+        }
+    }
+
+    fn end_forced_kills(&mut self, view: &View, sample: &Sample) {
+        for excuse in &mut self.listed {
+            if excuse.cause == Cause::ForcedKill
+                && excuse.from < sample.sent
+                && view
+                    .nodes
+                    .id_of(&sample.node)
+                    .is_some_and(|node| excuse.nodes.contains(&node))
+            {
+                excuse.until.get_or_insert(view.run.now());
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use trialnet_model::verdict::{
     CheckReport, FaultReport, FinalityReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport,
     Verdict,
 };
-use trialnet_model::{Action, Condition, FORMAT, Ms, Step};
+use trialnet_model::{Action, Condition, Ms, STORED_FORMAT, Step};
 
 use crate::Judge;
 use crate::checks::steps::step_title;
@@ -50,7 +50,7 @@ impl Judge {
         let starvation = self.ledger.findings().starvation();
         let load = LoadView::all_periods(view, starvation);
         Report {
-            format: FORMAT,
+            format: STORED_FORMAT,
             verdict: derive_verdict(view, &findings, &checks),
             scenario: view.run.plan().title(),
             seed: view.run.plan().seed,

@@ -50,6 +50,7 @@ mod saved_state;
 mod series;
 mod services;
 mod starvation;
+mod stopping;
 mod topology;
 mod twins;
 mod upgrades;
@@ -134,7 +135,7 @@ fn plan(nodes: usize) -> Plan {
     };
     Plan {
         explore: trialnet_model::plan::explore::SearchSpace::default(),
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: "test".to_owned(),
         description: None,
         seed: 7,
@@ -164,6 +165,7 @@ fn plan(nodes: usize) -> Plan {
             start: Ms::secs(30),
             run: Ms::secs(600),
             settle: Ms::secs(5),
+            stop: None,
         },
         invariants: Invariants {
             assertions: false,
@@ -336,7 +338,7 @@ impl Sim {
             findings: Vec::new(),
         };
         sim.push(Record::Begin {
-            format: FORMAT,
+            format: STORED_FORMAT,
             trialnet: "0".to_owned(),
             run: "r".to_owned(),
             scenario: plan.scenario.clone(),

@@ -7,6 +7,7 @@ pub mod kube_nodes;
 pub(crate) mod lease;
 pub mod node_agents;
 pub mod reaper;
+pub(crate) mod rescue;
 pub mod teardown;
 
 use trialnet_agent::registry::GcReport;

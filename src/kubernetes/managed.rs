@@ -45,6 +45,7 @@ use crate::api::watch::NamespaceView;
 use crate::attach::AttachedNetwork;
 use crate::faults::control::ConnectionWatch;
 use crate::lifecycle::kube_nodes::check_outage_supported;
+use crate::lifecycle::rescue::{Rescue, RescuedPod};
 use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
 use crate::objects::{self, Image, ReservedKubeNodes, network_policy, observer};
@@ -270,6 +271,34 @@ impl Deployer for Kubernetes {
             let ops = network.start(env).await?;
             self.0.run.record_milestone(Milestone::ContainersStarted);
             Ok(groups::add_to(ops, env, attached))
+        })
+    }
+
+    fn protect_state<'a>(
+        &'a self,
+        plan: &'a Plan,
+        specs: &'a [NodeSpec],
+        state_dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
+        Box::pin(async move {
+            let env = self.environment().await?;
+            let lasting = specs
+                .iter()
+                .filter(|spec| plan.lasting_names().any(|name| *name == spec.name));
+            let pods = lasting.map(|spec| RescuedPod {
+                node: spec.name.clone(),
+                name: env.scope.pod_name(&spec.name),
+                components: spec.components.len(),
+                is_service: plan.service(&spec.name).is_some(),
+            });
+            let rescue = Rescue {
+                state_dir: state_dir.to_owned(),
+                namespace: env.scope.namespace.clone(),
+                token: env.control_token.clone(),
+                limits: plan.timeouts.stop_limits(),
+                pods: pods.collect(),
+            };
+            env.reaper.arrange_rescue(rescue).await
         })
     }
 

@@ -45,7 +45,7 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::process::ProcessUsage;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StopLimits};
 
 pub use self::mechanism::describe_mechanism;
 
@@ -81,6 +81,9 @@ pub struct LocalOptions {
     /// Selects the loopback range to try first, for nodes whose data may contain their addresses. Equal values select
     /// the same range.
     pub address_seed: Option<u64>,
+    /// The limits for stopping the nodes after trialnet has been killed. The default of one second suits only data that
+    /// is deleted afterwards.
+    pub orphan_limits: StopLimits,
 }
 
 impl LocalOptions {
@@ -97,6 +100,7 @@ impl LocalOptions {
             fuse_nodes: BTreeSet::new(),
             lasting_homes: BTreeMap::new(),
             address_seed: None,
+            orphan_limits: StopLimits::fixed(Ms::secs(1)),
         }
     }
 
@@ -231,6 +235,7 @@ impl Local {
             run_dir: options.run_dir.clone(),
             state_dir,
             lease: options.lease,
+            orphan_limits: options.orphan_limits,
         });
         supervisor.request::<()>(setup, REQUEST_TIMEOUT).await?;
         Ok(supervisor)

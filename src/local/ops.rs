@@ -72,10 +72,10 @@ impl Nodes for Local {
                     self.install(std::slice::from_ref(spec)).await?;
                     SupervisorRequest::Start
                 }
-                ProcessOp::Stop(grace, target) => {
+                ProcessOp::Stop(limits, target) => {
                     component = target;
-                    timeout += grace.duration();
-                    SupervisorRequest::Stop(grace)
+                    timeout += limits.total.duration();
+                    SupervisorRequest::Stop(limits)
                 }
                 // Only trialnet restarts local processes, so a crash is the same as a kill.
                 ProcessOp::Kill(target) | ProcessOp::Crash(target) => {

@@ -20,6 +20,7 @@ pub mod record;
 #[doc(hidden)]
 pub mod sample;
 pub mod series;
+pub mod stored;
 pub mod sync;
 pub mod verdict;
 
@@ -43,10 +44,12 @@ pub use plan::keys::{KeySecret, KeySeed};
 pub use plan::network::*;
 pub use plan::networks::ScenarioPlan;
 pub use plan::step::*;
+pub use plan::stop::{STOP_GRACE, StopLimits};
 pub use plan::{
     BLOCKED_DRAIN_TIME, DRAIN_TIMEOUT, FORMAT, LEADER_TIMEOUT, MAX_API_OUTAGE, OUTAGE_TIMEOUT, Outcome,
-    PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, STOP_GRACE, StepQuorum, TWIN_SYNC_TIMEOUT, Timeouts,
+    PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, StepQuorum, TWIN_SYNC_TIMEOUT, Timeouts,
 };
+pub use stored::STORED_FORMAT;
 
 /// Formats a number with its noun, pluralized as needed: `1 step`, `0 steps`.
 #[must_use]

@@ -16,6 +16,7 @@ pub mod secrets;
 pub mod sent;
 pub mod service;
 pub(crate) mod step;
+pub(crate) mod stop;
 pub mod topology;
 pub mod trigger;
 pub mod upgrade;
@@ -32,7 +33,7 @@ use crate::{
     Version, VolumeCondition, verdict,
 };
 
-/// The version of the scenario language, of `plan.json`, `records.jsonl` and `verdict.json`.
+/// The version of the scenario language. Stored files have their own, [`STORED_FORMAT`](crate::STORED_FORMAT).
 pub const FORMAT: u32 = 2;
 
 /// The longest allowed `api_outage`. Trialnet gives up on the in-cluster observer after 60 s of silence, and the
@@ -41,9 +42,12 @@ pub const MAX_API_OUTAGE: Ms = Ms::secs(45);
 
 /// One network of a validated scenario, with its targets resolved, its defaults filled in, and the results of the
 /// quorum analysis.
+///
+/// Deserializing a plan migrates it from any earlier format; see [`crate::stored`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Plan {
-    /// The format version of the plan; always [`FORMAT`].
+    /// The format version of the plan; always [`STORED_FORMAT`](crate::STORED_FORMAT).
     pub format: u32,
     /// The scenario's `name`.
     pub scenario: String,
@@ -112,6 +116,9 @@ pub struct Timeouts {
     pub run: Ms,
     /// The time limit for a started node to catch up, and for the network to recover after the last step.
     pub settle: Ms,
+    /// The time between SIGTERM and SIGKILL; `None` for the defaults of [`Self::stop_limits`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<Ms>,
 }
 
 /// The scenario's `outcome` table: the verdict and the finding that a test runner expects of the run.
@@ -132,8 +139,6 @@ pub struct Outcome {
     pub allowed_codes: Option<Vec<String>>,
 }
 
-/// How long a node has between SIGTERM and SIGKILL in a `stop` or `restart`.
-pub const STOP_GRACE: Ms = Ms::secs(10);
 /// The time that a pod's removal is expected to take at most, in addition to its grace period.
 pub const REMOVAL_TIME: Ms = Ms::secs(15);
 /// How long trialnet keeps trying to open a port-forward on a busy cluster.

@@ -69,7 +69,7 @@ pub struct TimedRecord {
 pub enum Record {
     /// The first record.
     Begin {
-        /// The format version of the records: [`crate::FORMAT`].
+        /// The format version of the records: [`crate::STORED_FORMAT`].
         format: u32,
         /// The version of trialnet.
         trialnet: String,
@@ -121,6 +121,12 @@ pub enum Record {
         node: NodeName,
         /// What happened to the node.
         event: NodeEvent,
+    },
+    /// Trialnet has killed a node that had not shut down in time, so the node may have lost data. Follows the exit, or
+    /// precedes the first start if the run that saved the node's data has killed it.
+    ForcedKill {
+        /// The node or service that was killed.
+        node: NodeName,
     },
     /// A node responded to the status request.
     Sample(Sample),
@@ -600,6 +606,7 @@ impl Record {
             | Self::Warning(_)
             | Self::Input { .. }
             | Self::Node { .. }
+            | Self::ForcedKill { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }
             | Self::Branch { .. }

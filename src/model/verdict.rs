@@ -140,7 +140,7 @@ pub struct ObligationReport {
 /// The content of `verdict.json`. All points in time are milliseconds since the network became ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The format version of the report; always [`super::FORMAT`].
+    /// The format version of the report; always [`crate::STORED_FORMAT`] when it is written.
     pub format: u32,
     /// The worst of all findings.
     pub verdict: Verdict,

@@ -12,16 +12,20 @@
 //! | `diagnostics/` | if the chain failed: the responses to its diagnostic requests, as `<node>/<name>` |
 //! | `networks/<name>/` | for a scenario with `[networks]`: each network's run directory, with its records and logs |
 
+mod record_writer;
+
 use std::collections::BTreeSet;
-use std::io::{Error, Write};
+use std::io::Error;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fs_err as fs;
 use sha2::{Digest, Sha256};
 use trialnet_model::record::{Event, json_line};
-use trialnet_model::{FORMAT, Plan, ScenarioPlan};
+use trialnet_model::stored::UnknownFormat;
+use trialnet_model::{Plan, ScenarioPlan};
 
+use self::record_writer::{RecordWriter, reserve_space};
 use crate::logs::TimesWriter;
 use crate::stored_run::StoredRun;
 use crate::{junit, page};
@@ -84,13 +88,13 @@ pub enum RunDirError {
         /// The JSON parse error.
         source: serde_json::Error,
     },
-    /// A file in the run directory was written by an incompatible version of trialnet.
-    #[error("{} has format {found}, but this version of trialnet reads format {FORMAT}", .path.display())]
+    /// A file in the run directory was written by a later release of trialnet.
+    #[error("cannot read {}: {found}", .path.display())]
     Format {
         /// The path of the rejected file.
         path: PathBuf,
         /// The format version that the file declares.
-        found: u64,
+        found: UnknownFormat,
     },
     /// An I/O error; the source names the file.
     #[error("cannot access the run directory")]
@@ -124,7 +128,9 @@ impl RunDirError {
 #[derive(Debug)]
 pub struct RunDir {
     path: PathBuf,
-    records: fs::File,
+    records: RecordWriter<fs::File>,
+    /// The disk space that is freed for the end of the run.
+    reserved_space: Option<fs::File>,
     /// Runs until the verdict is written. The directory of several networks has no logs of its own.
     log_times: Option<TimesWriter>,
 }
@@ -171,7 +177,9 @@ impl RunDir {
         }
         Ok(Self {
             path: path.to_owned(),
-            records,
+            records: RecordWriter::new(records),
+            // A run must start on a disk that has less space.
+            reserved_space: reserve_space(path).ok(),
             log_times: None,
         })
     }
@@ -188,12 +196,13 @@ impl RunDir {
     /// On an I/O error.
     pub fn event(&mut self, event: &Event) -> Result<(), RunDirError> {
         match event {
-            // Unbuffered: one write per line costs microseconds, and a SIGKILL can truncate only the current line.
-            Event::Record(record) => self.records.write_all(&json_line(record).map_err(Error::other)?)?,
+            Event::Record(record) => self.records.append(&json_line(record).map_err(Error::other)?)?,
             // These follow from the records; the report holds them.
             Event::Finding(_) | Event::Step(_) => {}
             Event::Done(report) => {
                 self.log_times = None;
+                self.reserved_space = None;
+                self.records.write_backlog()?;
                 write_json(&self.path.join(VERDICT), report)?;
                 let plan = StoredRun::open(&self.path)?.plan;
                 let xml = junit::xml(junit::suites(&plan, report)).map_err(Error::other)?;
@@ -338,12 +347,19 @@ fn write_json(path: &Path, value: &impl serde::Serialize) -> std::io::Result<()>
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
-    fs::write(&new, bytes)?;
-    fs::rename(&new, path)
+    let written = fs::write(&new, bytes).and_then(|()| fs::rename(&new, path));
+    if written.is_err() {
+        // The file may not exist.
+        drop(fs::remove_file(&new));
+    }
+    written
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
+    use trialnet_model::STORED_FORMAT;
     use trialnet_model::record::{Record, TimedRecord};
 
     use super::*;
@@ -514,15 +530,19 @@ mod tests {
     fn other_formats_are_rejected() {
         let (_temp, path) = written();
         let text = fs::read_to_string(path.join(RECORDS)).unwrap();
-        fs::write(path.join(RECORDS), text.replacen("\"format\":2", "\"format\":3", 1)).unwrap();
+        fs::write(
+            path.join(RECORDS),
+            text.replacen(&format!("\"format\":{STORED_FORMAT}"), "\"format\":99", 1),
+        )
+        .unwrap();
         assert_eq!(records(&path).unwrap_err().code(), "run-dir/format");
-        fs::write(path.join(PLAN), "{\"format\": 9, \"new\": true}").unwrap();
+        fs::write(path.join(PLAN), "{\"format\": 99, \"new\": true}").unwrap();
         let error = records(&path).unwrap_err();
         assert_eq!(error.code(), "run-dir/format");
         assert!(
             error
                 .to_string()
-                .ends_with("has format 9, but this version of trialnet reads format 2"),
+                .contains("plan.json: format 99 is unknown to this release"),
             "{error}"
         );
     }

@@ -43,7 +43,7 @@ pub fn plan() -> Plan {
     };
     Plan {
         explore: trialnet_model::plan::explore::SearchSpace::default(),
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: "kill-one".into(),
         description: Some(
             "One of four validators is killed for five seconds; the others continue, and it catches up.".into(),
@@ -81,6 +81,7 @@ pub fn plan() -> Plan {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
+            stop: None,
         },
         invariants: Invariants {
             assertions: false,
@@ -281,7 +282,7 @@ pub fn step(step: usize, state: StepState) -> Record {
 /// Returns the records of a run that forks and is then interrupted.
 pub fn records() -> Vec<TimedRecord> {
     let begin = Record::Begin {
-        format: FORMAT,
+        format: STORED_FORMAT,
         trialnet: "0.1.0".into(),
         run: "a1b2c3d4".into(),
         scenario: "kill-one".into(),
@@ -411,7 +412,7 @@ pub fn passed() -> Report {
         skipped: None,
     };
     Report {
-        format: FORMAT,
+        format: STORED_FORMAT,
         verdict: Verdict::Passed,
         scenario: "kill-one".into(),
         seed: 42,

@@ -4,12 +4,13 @@ use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-use serde::de::Error as _;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 use trialnet_judge::Judge;
-use trialnet_model::record::{Record, TimedRecord};
+use trialnet_model::record::TimedRecord;
+use trialnet_model::stored::{self, Format, ReadError};
 use trialnet_model::verdict::Report;
-use trialnet_model::{FORMAT, Plan, ScenarioPlan, json};
+use trialnet_model::{Plan, ScenarioPlan, json};
 
 use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT, network_path};
 
@@ -39,6 +40,10 @@ pub struct StoredRun {
     /// The bytes read so far of a record line that the run has not finished writing.
     line: Vec<u8>,
     lines_read: usize,
+    /// The format that the first record states.
+    format: Format,
+    /// The second record of a line that had two.
+    next: Option<TimedRecord>,
 }
 
 impl StoredRun {
@@ -61,6 +66,8 @@ impl StoredRun {
             records: BufReader::with_capacity(256 * 1024, records),
             line: Vec::new(),
             lines_read: 0,
+            format: Format::CURRENT,
+            next: None,
         })
     }
 
@@ -77,7 +84,7 @@ impl StoredRun {
     /// # Errors
     /// If the file exists but cannot be read.
     pub fn stored_report(&self) -> Result<Option<Report>, RunDirError> {
-        read_json(&self.path.join(VERDICT), json::parse_report)
+        read_json(&self.path.join(VERDICT), stored::parse_report)
     }
 
     /// Opens the run directory of each of [`ScenarioPlan::networks`], at its first record.
@@ -131,18 +138,25 @@ impl StoredRun {
             consume(record);
         }
         // A record that lacks only its newline is complete.
-        if let Ok(last) = json::parse_record(&std::mem::take(&mut self.line)) {
-            consume(self.check_format(last)?);
+        self.read_format()?;
+        if let Ok(last) = self.format.parse_record(&std::mem::take(&mut self.line)) {
+            consume(last);
         }
         Ok(())
     }
 
     /// Returns the next record of a run that may still be writing; `None` if there is none yet.
     pub(crate) fn read_next(&mut self) -> Result<Option<TimedRecord>, RunDirError> {
+        if let Some(record) = self.next.take() {
+            return Ok(Some(record));
+        }
         let room = (MAX_LINE_BYTES - self.line.len()) as u64;
         (&mut self.records).take(room).read_until(b'\n', &mut self.line)?;
         let parsed = match (self.line.ends_with(b"\n"), self.line.len()) {
-            (true, _) => json::parse_record(&self.line),
+            (true, _) => {
+                self.read_format()?;
+                self.parse_line()
+            }
             (false, MAX_LINE_BYTES) => Err(serde_json::Error::custom("line too long")),
             (false, _) => return Ok(None),
         };
@@ -153,18 +167,31 @@ impl StoredRun {
             source,
         })?;
         self.line.clear();
-        self.check_format(record).map(Some)
+        Ok(Some(record))
     }
 
-    /// Rejects a `Begin` record with an unsupported format; passes other records through.
-    fn check_format(&self, timed: TimedRecord) -> Result<TimedRecord, RunDirError> {
-        match timed.record {
-            Record::Begin { format, .. } if format != FORMAT => Err(RunDirError::Format {
-                path: self.path.join(RECORDS),
-                found: format.into(),
-            }),
-            _ => Ok(timed),
+    /// Reads the format of the records if the current line is the first.
+    fn read_format(&mut self) -> Result<(), RunDirError> {
+        if self.lines_read > 0 {
+            return Ok(());
         }
+        let stated = Format::of_records(&self.line).map_err(|found| RunDirError::Format {
+            path: self.path.join(RECORDS),
+            found,
+        })?;
+        self.format = stated.unwrap_or(Format::CURRENT);
+        Ok(())
+    }
+
+    fn parse_line(&mut self) -> serde_json::Result<TimedRecord> {
+        let parsed = self.format.parse_record(&self.line);
+        if parsed.is_err()
+            && let Some([first, second]) = self.format.recover_records(&self.line)
+        {
+            self.next = Some(second);
+            return Ok(first);
+        }
+        parsed
     }
 }
 
@@ -181,11 +208,14 @@ fn read_plan(run_dir: &Path) -> Result<ScenarioPlan, RunDirError> {
         path: path.clone(),
         source: serde_json::Error::custom(reason),
     };
-    let plan = match read_json(&path, json::parse::<Combined>)?.ok_or_else(missing)?.networks {
+    let plan = match read_json(&path, parse_document::<Combined>)?
+        .ok_or_else(missing)?
+        .networks
+    {
         Some(networks) => {
             ScenarioPlan::combine(networks).ok_or_else(|| invalid("`networks` must list named networks"))?
         }
-        None => ScenarioPlan::from(read_json(&path, json::parse_plan)?.ok_or_else(missing)?),
+        None => ScenarioPlan::from(read_json(&path, parse_document::<Plan>)?.ok_or_else(missing)?),
     };
     for network in plan.networks() {
         // The judge uses a step's index as its position.
@@ -199,29 +229,23 @@ fn read_plan(run_dir: &Path) -> Result<ScenarioPlan, RunDirError> {
     Ok(plan)
 }
 
-/// Reads a JSON file that has a `format` key; `None` if it does not exist.
-fn read_json<T>(path: &Path, parse: fn(&[u8]) -> serde_json::Result<T>) -> Result<Option<T>, RunDirError> {
-    #[derive(Deserialize)]
-    struct Head {
-        format: u64,
-    }
+/// Parses a document that consists of plans, which migrate themselves.
+fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ReadError> {
+    Format::of_document(bytes)?;
+    Ok(json::parse(bytes)?)
+}
 
+/// Reads a JSON file; `None` if it does not exist.
+fn read_json<T>(path: &Path, parse: fn(&[u8]) -> Result<T, ReadError>) -> Result<Option<T>, RunDirError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let bad = |source| RunDirError::BadPlan {
-        path: path.to_owned(),
-        source,
-    };
-    // Check the format first: another version may differ in any other field.
-    let Head { format } = json::parse(&bytes).map_err(bad)?;
-    if format != u64::from(FORMAT) {
-        return Err(RunDirError::Format {
-            path: path.to_owned(),
-            found: format,
-        });
+    let path = path.to_owned();
+    match parse(&bytes) {
+        Ok(value) => Ok(Some(value)),
+        Err(ReadError::Format(found)) => Err(RunDirError::Format { path, found }),
+        Err(ReadError::Invalid(source)) => Err(RunDirError::BadPlan { path, source }),
     }
-    parse(&bytes).map(Some).map_err(bad)
 }

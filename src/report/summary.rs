@@ -3,7 +3,7 @@
 //! A run that did not pass shows its most severe finding with the evidence, and the command to reproduce it. A brief
 //! summary follows the lines of the steps, and fits on a screen. A full one also has the checks, steps and faults.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use itertools::Itertools;
@@ -25,7 +25,7 @@ use crate::describe::{
 };
 use crate::logs::quotes::Quotes;
 use crate::outcome::check_outcome;
-use crate::run_dir::{RECORDS, REPLAY, network_path, short_path};
+use crate::run_dir::{PLAN, RECORDS, REPLAY, network_path, short_path};
 use crate::step_lines::{describe_overlap, label};
 use crate::ui::{MAX_WIDTH, Ui, paint};
 use crate::{checks, finding, load, page, series_lines};
@@ -55,6 +55,8 @@ pub struct Layout {
     /// For a brief summary, the number of lines that log lines and the nodes' states may fill it up to. `None` for a
     /// full summary.
     pub(crate) lines: Option<usize>,
+    /// Whether paths may be shortened to ones that are valid only in the current directory.
+    pub(crate) shortens_paths: bool,
 }
 
 impl Layout {
@@ -62,6 +64,13 @@ impl Layout {
     pub const FULL: Self = Self {
         width: MAX_WIDTH,
         lines: None,
+        shortens_paths: true,
+    };
+
+    /// The full summary for a reader in another process, whose current directory may differ.
+    pub const REMOTE: Self = Self {
+        shortens_paths: false,
+        ..Self::FULL
     };
 
     /// Returns the layout of a full summary on `ui`.
@@ -69,7 +78,7 @@ impl Layout {
     pub const fn full(ui: &Ui) -> Self {
         Self {
             width: ui.width(),
-            lines: None,
+            ..Self::FULL
         }
     }
 
@@ -79,6 +88,15 @@ impl Layout {
         Self {
             width: ui.width(),
             lines: Some(SCREEN_LINES),
+            shortens_paths: true,
+        }
+    }
+
+    fn path(self, path: &Path) -> PathBuf {
+        if self.shortens_paths {
+            short_path(path)
+        } else {
+            path.to_owned()
         }
     }
 }
@@ -87,13 +105,22 @@ impl Layout {
 #[must_use]
 pub fn summary(report: &Report, plan: &ScenarioPlan, file: &Path, run_dir: &Path, layout: Layout) -> String {
     let verdict = verdict_lines(report, plan, layout.width);
-    let page = format!("report  {}", short_path(run_dir).join(page::FILE).display());
+    let page = report_line(&layout.path(run_dir));
     let lines = layout.lines.map(|lines| lines.saturating_sub(verdict.len() + 2));
     let mut text = details(report, plan, file, run_dir, Layout { lines, ..layout });
     if !text.is_empty() {
         text.push(String::new());
     }
     text.into_iter().chain(verdict).chain([page]).join("\n")
+}
+
+/// Returns the path of the HTML report or, if the run could not write it, the command that does.
+fn report_line(run_dir: &Path) -> String {
+    let page = run_dir.join(page::FILE);
+    if run_dir.join(PLAN).exists() && !page.exists() {
+        return format!("report  not written; run `trialnet report {}`", run_dir.display());
+    }
+    format!("report  {}", page.display())
 }
 
 /// Returns the lines of a summary that precede the verdict. With several networks, each that has findings or has passed
@@ -112,7 +139,7 @@ pub(crate) fn details(
         let Some(own) = report.of_network(network) else {
             continue;
         };
-        let run_dir = short_path(&network_path(run_dir, network));
+        let run_dir = layout.path(&network_path(run_dir, network));
         let saves = usize::from(network.network.data.save.is_some());
         let lines_left = layout.lines.map(|lines| lines.saturating_sub(saves));
         let layout = Layout {
@@ -130,7 +157,7 @@ pub(crate) fn details(
             lines.push(format!("network {}: {}", paint::bold(name), own.verdict));
         }
         lines.extend(section);
-        if let Some(path) = network.network.data.save.as_deref().map(short_path) {
+        if let Some(path) = network.network.data.save.as_deref().map(|path| layout.path(path)) {
             lines.push(match report.verdict {
                 Verdict::Passed => format!("  {:<LABEL$}  {}", "saved", path.display()),
                 _ => format!(
@@ -698,6 +725,7 @@ mod tests {
     const BRIEF: Layout = Layout {
         width: 80,
         lines: Some(SCREEN_LINES),
+        ..Layout::FULL
     };
 
     const LOG: &[&str] = &[

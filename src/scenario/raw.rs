@@ -73,7 +73,7 @@ tables! {
         versions: Named<Version>,
         /// Processes or pods that are not nodes, such as relayers, remote signers and indexers, by name.
         services: Named<Service>,
-        /// Timeouts for starting the network, running the steps and letting nodes catch up.
+        /// Timeouts for starting the network, running the steps, letting nodes catch up and stopping them.
         timeouts: Timeouts,
         /// Settings for the checks that run throughout every run, such as those for forks and stalls. All have
         /// defaults.
@@ -208,6 +208,9 @@ tables! {
         /// Timeout for a started node to catch up, and for all nodes to recover after the last step. Default: 30s,
         /// or 12 epochs with proof of stake.
         settle: Ms,
+        /// Time that a node has between SIGTERM and SIGKILL, up to 1h. Default: until it has made no progress for 30s,
+        /// up to 5m; or 10s at the end of a run that keeps no data.
+        stop: Ms,
     }
 
     /// Invariants that are checked throughout the run.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_chain::{Chain, chain_by_name};
 use trialnet_model::{
-    BackendKind, FORMAT, Invariants, Keys, Ms, Network, Node, Persistence, Plan, Resources, Role, Start, SyncMode,
-    Timeouts,
+    BackendKind, Invariants, Keys, Ms, Network, Node, Persistence, Plan, Resources, Role, STORED_FORMAT, Start,
+    SyncMode, Timeouts,
 };
 
 use crate::options::Options;
@@ -63,7 +63,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         .flat_map(|(group, role, count, power)| (0..*count).map(move |index| node(group, *role, index, *power)))
         .collect();
     Plan {
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: "a-test".into(),
         seed: 0x00c0_ffee,
         backend: BackendKind::Local,
@@ -79,6 +79,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
+            stop: None,
         },
         invariants: Invariants {
             assertions: false,

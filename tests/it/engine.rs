@@ -76,7 +76,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
     };
     Plan {
         explore: trialnet_model::plan::explore::SearchSpace::default(),
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: "double".to_owned(),
         description: None,
         seed: 7,
@@ -104,6 +104,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             start: Ms::secs(5),
             run: Ms::secs(30),
             settle: Ms::secs(5),
+            stop: None,
         },
         invariants: Invariants {
             assertions: false,

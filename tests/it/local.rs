@@ -20,6 +20,7 @@ use trialnet_agent::registry::RunEntry;
 use trialnet_engine::backend::{Deployer, LinkState, Links, Nodes, ProcessOp, Teardown};
 use trialnet_local::{Local, LocalOptions};
 use trialnet_model::Ms;
+use trialnet_model::StopLimits;
 use trialnet_model::definition::spec::{
     Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy,
 };
@@ -346,7 +347,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     ops.nodes
         .control(
             "n-0",
-            ProcessOp::Stop(Ms(TIMEOUT.as_millis().try_into().unwrap()), None),
+            ProcessOp::Stop(StopLimits::fixed(Ms(TIMEOUT.as_millis().try_into().unwrap())), None),
         )
         .await
         .unwrap();
@@ -514,7 +515,11 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
     })
     .await;
     let start = Instant::now();
-    net.local.control("n-0", ProcessOp::Stop(Ms(150), None)).await.unwrap();
+    let stopped = net
+        .local
+        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms(150)), None))
+        .await;
+    assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
     assert!(start.elapsed() >= Duration::from_millis(150));
     assert_eq!(net.run_state(0).await, ExecutionState::Gone);
     // This includes the child that left the process group and the session.
@@ -531,7 +536,7 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     let count = |text: &str| net.log(0).matches(text).count();
     wait_until("the children", async || count("listening") == 2).await;
     net.local
-        .control("n-0", ProcessOp::Stop(Ms::secs(30), None))
+        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
         .await
         .unwrap();
     assert_eq!(count("closed"), 2, "stop");
@@ -561,7 +566,7 @@ async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
         .unwrap();
     wait_until("the children", async || net.log(0).matches("listening").count() == 2).await;
     net.local
-        .control("n-0", ProcessOp::Stop(Ms::secs(30), None))
+        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
         .await
         .unwrap();
     let exited = net.wait_for_record("the exit", |record| match record {
@@ -577,6 +582,35 @@ async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
         keep_homes: false,
     };
     assert_eq!(net.local.destroy(teardown).await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "starts node processes; depends on the wall clock"]
+async fn only_a_node_that_writes_or_computes_outlasts_the_idle_limit() {
+    let limits = StopLimits {
+        idle: Ms::secs(2),
+        total: Ms::secs(60),
+    };
+    for (work, is_progress) in [
+        ("date >> db; sleep 0.1", true),
+        (":", true),
+        ("echo still here; sleep 0.5", false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let net = Net::up(dir.path(), NetConfig::default()).await;
+        let flush = format!("SECONDS=0; while [ $SECONDS -lt 6 ]; do {work}; done; exit");
+        let script = format!("exec bash -c 'trap \"$0\" TERM; echo listening; sleep 600 & wait' '{flush}'");
+        let node = NodeSpec {
+            volumes: vec!["data".to_owned()],
+            ..shell_node(&script)
+        };
+        net.local.apply(&[node]).await.unwrap();
+        wait_until("the trap", async || net.log(0).contains("listening")).await;
+        let stopped = net.local.control("n-0", ProcessOp::Stop(limits, None)).await;
+        let expected = if is_progress { Ok(()) } else { Err("infra/stop-timeout") };
+        assert_eq!(stopped.map_err(|error| error.code().as_str()), expected, "{work}");
+        net.down().await;
+    }
 }
 
 /// Returns a node that runs a shell script.
@@ -615,7 +649,7 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
     let launcher = process_table::group_of(child).unwrap();
     let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != ExecutionState::Gone);
     tokio::select! {
-        stopped = net.local.control("n-0", ProcessOp::Stop(Ms::secs(300), None)) => panic!("{stopped:?}"),
+        stopped = net.local.control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(300)), None)) => panic!("{stopped:?}"),
         () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
     }
     let brief = Teardown {

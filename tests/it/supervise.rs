@@ -28,6 +28,7 @@ use trialnet_agent::supervise::protocol::{
 use trialnet_agent::wire::{self, Call, Message, Response, VERSION};
 use trialnet_agent::{INSTALL, SUPERVISE};
 use trialnet_model::Ms;
+use trialnet_model::StopLimits;
 use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkShape};
@@ -381,7 +382,9 @@ async fn a_process_is_started_killed_paused_and_stopped() {
     wait_until("the node listens again", is_reachable).await;
     client.request_ok(SupervisorRequest::Pause).await;
     client.wait_for_state(ExecutionState::Paused).await;
-    client.request_ok(SupervisorRequest::Stop(Ms::secs(60))).await;
+    client
+        .request_ok(SupervisorRequest::Stop(StopLimits::fixed(Ms::secs(60))))
+        .await;
     let exit = client.expect_exited().await;
     assert_eq!(
         (exit.generation, exit.status, exit.requested),
@@ -409,7 +412,8 @@ async fn signals_reach_children_that_left_the_process_group() {
     wait_until("the escaped child", async || supervisor.process_count() == 2).await;
     wait_until("the node listens", async || TcpStream::connect(address).await.is_ok()).await;
     let start = Instant::now();
-    client.request_ok(SupervisorRequest::Stop(Ms(150))).await;
+    let stop = SupervisorRequest::Stop(StopLimits::fixed(Ms(150)));
+    assert_eq!(client.error_code(stop).await, "infra/stop-timeout");
     assert!(start.elapsed() >= Duration::from_millis(150));
     // This includes the child that left the process group and the session. The prober is not counted.
     assert_eq!(supervisor.process_count(), 0);
@@ -441,7 +445,9 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     let mut client = supervisor.connect(0).await;
     let count = |supervisor: &Supervisor, text: &str| supervisor.log().matches(text).count();
     wait_until("the children", async || count(&supervisor, "listening") == 2).await;
-    client.request_ok(SupervisorRequest::Stop(Ms::secs(30))).await;
+    client
+        .request_ok(SupervisorRequest::Stop(StopLimits::fixed(Ms::secs(30))))
+        .await;
     wait_until("a clean stop", async || count(&supervisor, "closed") == 2).await;
 
     client.request_ok(SupervisorRequest::Start).await;

@@ -26,6 +26,7 @@ use trialnet_chain::tasks;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
 use trialnet_model::record::crash::ExitLog;
+use trialnet_model::{Ms, StopLimits};
 
 use self::platform::Container;
 use super::node::{Exit, Node};
@@ -58,7 +59,7 @@ pub struct InstallArgs {
 
 /// The grace period that the supervisor gives the node when the container is stopped. It is practically unlimited,
 /// because the kubelet enforces the pod's termination grace period.
-const UNLIMITED_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
+const UNLIMITED_GRACE: StopLimits = StopLimits::fixed(Ms::secs(365 * 24 * 3600));
 /// The exit code if the supervisor itself fails.
 const CANNOT_RUN: u8 = 125;
 /// The exit code that a shell reports for SIGKILL.

@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex};
 use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
-use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
+use trialnet_model::{Ms, StopLimits};
 
 use self::protocol::{LocalRequest, Setup};
 use super::children::Children;
@@ -32,8 +32,6 @@ use crate::process::shim;
 use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder};
 
-/// The nodes' time between SIGTERM and SIGKILL when the local supervisor cleans up without a teardown request.
-const ORPHAN_GRACE: Ms = Ms(1000);
 /// How many refused connections to advertised addresses a run reports.
 const MAX_REPORTED_REFUSALS: usize = 2;
 
@@ -115,8 +113,10 @@ impl LocalSupervisor {
             }
         };
         match teardown {
-            Some((grace, keep_homes, responder)) => responder.respond(Ok(self.tear_down(grace, keep_homes).await)),
-            None => drop(self.tear_down(ORPHAN_GRACE, false).await),
+            Some((grace, keep_homes, responder)) => {
+                responder.respond(Ok(self.tear_down(StopLimits::fixed(grace), keep_homes).await))
+            }
+            None => drop(self.tear_down(self.core.platform.setup.orphan_limits, false).await),
         }
     }
 
@@ -168,10 +168,10 @@ impl LocalSupervisor {
 
     /// Reverts faults, terminates all processes, and removes the nodes' home directories and the registry entry.
     /// Returns a description of each process or directory that could not be removed.
-    async fn tear_down(&mut self, grace: Ms, keep_homes: bool) -> Vec<String> {
+    async fn tear_down(&mut self, limits: StopLimits, keep_homes: bool) -> Vec<String> {
         let core = &mut self.core;
         core.links.clear_faults();
-        core.terminate_all((grace > Ms(0)).then_some(grace.duration()));
+        core.terminate_all((limits.total > Ms(0)).then_some(limits));
         let all_exited = async {
             while core.is_running() {
                 if core.wait().await == Wakeup::Poll {
@@ -179,7 +179,7 @@ impl LocalSupervisor {
                 }
             }
         };
-        drop(tokio::time::timeout(grace.duration() + KILL_TIMEOUT, all_exited).await);
+        drop(tokio::time::timeout(limits.total.duration() + KILL_TIMEOUT, all_exited).await);
         core.links.close();
         let homes = (!keep_homes).then_some(self.entry.homes.as_path());
         let left = registry::clean_up(Some(&self.core.platform.setup.state_dir), &self.entry.run, homes);

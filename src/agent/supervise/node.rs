@@ -9,14 +9,16 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::record::process::START_MARKER;
+use trialnet_model::{Ms, StopLimits};
 
+use super::activity::Activity;
 use super::protocol::{ComponentDef, NodeDef};
+use super::shutdown::Shutdown;
 use super::supervisor::Platform;
 use crate::process::process_table::{self, Member, ProcessId};
 use crate::wire::Responder;
@@ -73,7 +75,7 @@ pub(super) struct Process {
     pub(super) leased: bool,
     /// When the process gets SIGKILL if it has not exited after SIGTERM; `None` if it is not being stopped.
     #[serde(skip)]
-    pub(super) grace_end: Option<Instant>,
+    pub(super) shutdown: Option<Shutdown>,
     /// How and when the main process exited, while the component's other processes are still exiting; otherwise `None`.
     #[serde(skip)]
     pub(super) leader_exit: Option<(Exit, Instant)>,
@@ -102,7 +104,7 @@ impl Process {
         if let Some(group) = self.group() {
             process_table::signal_group(group, Signal::SIGKILL);
         }
-        if self.grace_end.take().is_some() && self.leader_exit.is_some() {
+        if self.shutdown.take().is_some() && self.leader_exit.is_some() {
             // The leader's exit code would hide that the other processes were killed.
             self.leader_exit = Some((Exit::KILLED, Instant::now()));
         }
@@ -117,10 +119,21 @@ pub(super) struct Node {
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
     pub(super) clock: ClockSkew,
-    /// The requests that wait for a component to exit, each with that component's index; `None` waits for all.
-    exit_waiters: Vec<(Responder, Option<usize>)>,
+    exit_waiters: Vec<ExitWaiter>,
+    /// The activity of each component that is shutting down, by index.
+    activities: BTreeMap<usize, Activity>,
     /// The processes other than the main ones that got SIGTERM and have not been reaped: the component's index, by PID.
     stopping: BTreeMap<u32, usize>,
+}
+
+/// A request that waits for components to exit.
+#[derive(Debug)]
+struct ExitWaiter {
+    responder: Responder,
+    /// The index of the component; `None` for all.
+    which: Option<usize>,
+    /// The error to respond with, because one of the components was killed at its stop limits.
+    timeout: Option<InfraError>,
 }
 
 impl Node {
@@ -135,6 +148,7 @@ impl Node {
             paused: false,
             clock: previous.map(|node| node.clock).unwrap_or_default(),
             exit_waiters: Vec::new(),
+            activities: BTreeMap::new(),
             stopping: BTreeMap::new(),
         }
     }
@@ -309,26 +323,26 @@ impl Node {
     pub(super) fn stop(
         &mut self,
         which: Option<usize>,
-        grace: Duration,
+        limits: StopLimits,
         members: &[Member],
         platform: &mut impl Platform,
     ) {
         self.expect_exit(which, platform);
-        let end = Instant::now() + grace;
         // An earlier grace period may still be running for the children of a leader that has exited.
-        let is_alive = |process: &&mut Process| process.has_live_leader() || process.grace_end.is_some();
+        let is_alive = |process: &&mut Process| process.has_live_leader() || process.shutdown.is_some();
         for process in self.selected(which).iter_mut().filter(is_alive) {
-            process.grace_end = Some(process.grace_end.map_or(end, |earlier| earlier.min(end)));
+            process.shutdown = Some(Shutdown::begin(limits, process.shutdown));
         }
         for (index, process) in self
             .processes
             .iter()
             .enumerate()
-            .filter(|(_, process)| process.grace_end.is_some())
+            .filter(|(_, process)| process.shutdown.is_some())
         {
             let children = members
                 .iter()
                 .filter(|member| Some(member.group) == process.group() && member.pid != member.group);
+            self.activities.entry(index).or_insert_with(Activity::new);
             self.stopping.extend(children.map(|member| (member.pid, index)));
         }
         // Only in a node with one component is it clear which component a detached process belongs to.
@@ -345,18 +359,45 @@ impl Node {
         self.resume(members);
     }
 
+    /// Kills the components that have reached their stop limits.
+    pub(super) fn kill_overdue(&mut self, members: &[Member]) {
+        for (&index, activity) in &mut self.activities {
+            let process = &mut self.processes[index];
+            let (Some(group), Some(shutdown)) = (process.group(), &mut process.shutdown) else {
+                continue;
+            };
+            let Some(reason) = shutdown.check(|| activity.check(group, members, &self.def.volumes)) else {
+                continue;
+            };
+            process.kill();
+            let message = format!("{} {reason}, and was killed", self.def.components[index].name);
+            let timeout = InfraError::new(InfraCode::StopTimeout, message).on_node(&self.def.name);
+            for waiter in &mut self.exit_waiters {
+                if waiter.which.is_none_or(|which| which == index) {
+                    waiter.timeout = Some(timeout.clone());
+                }
+            }
+        }
+    }
+
     /// Responds through `responder` once the component with index `which` has exited, or all components if `None`.
     pub(super) fn respond_after_exit(&mut self, which: Option<usize>, responder: Responder) {
-        self.exit_waiters.push((responder, which));
+        self.exit_waiters.push(ExitWaiter {
+            responder,
+            which,
+            timeout: None,
+        });
         self.answer_exit_waiters(&Ok(()));
     }
 
     fn answer_exit_waiters(&mut self, result: &Result<(), InfraError>) {
-        for (responder, which) in std::mem::take(&mut self.exit_waiters) {
-            if self.selected(which).iter().any(|process| process.running) {
-                self.exit_waiters.push((responder, which));
+        for waiter in std::mem::take(&mut self.exit_waiters) {
+            if self.selected(waiter.which).iter().any(|process| process.running) {
+                self.exit_waiters.push(waiter);
             } else {
-                responder.respond(result.clone());
+                waiter
+                    .responder
+                    .respond(result.clone().and(waiter.timeout.map_or(Ok(()), Err)));
             }
         }
     }
@@ -371,7 +412,7 @@ impl Node {
         for process in self.processes.iter_mut().filter(|process| process.group() == Some(pid)) {
             // A launcher script may exit on SIGTERM while its child is still shutting down. In any other case, a
             // surviving child would keep the component's ports and files open.
-            if process.grace_end.is_none() || exit == Exit::KILLED {
+            if process.shutdown.is_none() || exit == Exit::KILLED {
                 process.kill();
             }
             process.leader_exit = Some((exit, Instant::now()));
@@ -395,7 +436,7 @@ impl Node {
             }
             // `members` lacks the zombies, whose exit codes are still to be read.
             let is_unreaped = |(pid, of): (&u32, &usize)| *of == index && process_table::process_status(*pid).is_some();
-            if process.grace_end.is_some() && (!left.is_empty() || self.stopping.iter().any(is_unreaped)) {
+            if process.shutdown.is_some() && (!left.is_empty() || self.stopping.iter().any(is_unreaped)) {
                 continue;
             }
             let mut result = Ok(());
@@ -428,8 +469,9 @@ impl Node {
     pub(super) fn report_exit(&mut self, index: usize, exit: Exit, log: &ExitLog, platform: &mut impl Platform) {
         let process = &mut self.processes[index];
         let Some(pid) = process.group() else { return };
-        (process.running, process.grace_end, process.leader_exit) = (false, None, None);
+        (process.running, process.shutdown, process.leader_exit) = (false, None, None);
         self.stopping.retain(|_, of| *of != index);
+        self.activities.remove(&index);
         let event = NodeEvent::Exited {
             component: self.def.components[index].name.clone(),
             pid,

@@ -20,7 +20,7 @@ use trialnet_model::plan::command::Exec;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Socket;
-use trialnet_model::{Ms, NodeName, Stress};
+use trialnet_model::{Ms, NodeName, StopLimits, Stress};
 
 use crate::net::udp_probe::UdpProbe;
 use crate::wire::Outbox;
@@ -183,9 +183,9 @@ pub enum SupervisorRequest {
     /// Sends SIGKILL to the node, which stays down until it is started or the fault lease expires. Responds when all
     /// its processes have exited.
     Kill,
-    /// Sends SIGTERM to the node, then SIGKILL after this grace period. The node stays down until it is started or the
-    /// fault lease expires. Responds when all its processes have exited.
-    Stop(Ms),
+    /// Sends SIGTERM to the node, then SIGKILL at these limits. The node stays down until it is started or the fault
+    /// lease expires. Responds when all its processes have exited: with `infra/stop-timeout` if they were killed.
+    Stop(StopLimits),
     /// Pauses the node's processes with SIGSTOP, until they are resumed or the fault lease expires.
     Pause,
     /// Resumes the node's paused processes with SIGCONT.

@@ -13,7 +13,7 @@ use trialnet_model::fault::link::LinkShape;
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StopLimits};
 
 use super::node::{Exit, Node, Process};
 use super::protocol::{ComponentDef, NodeDef, SupervisorRequest};
@@ -60,7 +60,7 @@ pub(super) trait Platform {
 /// The reason why [`Supervisor::wait`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// A child has exited or a grace period has ended, so the caller must call [`Supervisor::poll_processes`].
+    /// A child has exited or a shutdown must be checked, so the caller must call [`Supervisor::poll_processes`].
     Poll,
     /// The fault lease has expired. The caller must call [`Supervisor::revert_faults`] and
     /// [`Supervisor::restart_held`].
@@ -153,9 +153,9 @@ impl<P: Platform> Supervisor<P> {
                     .iter_mut()
                     .for_each(|process| process.held_down = true);
                 match request {
-                    SupervisorRequest::Stop(grace) => {
+                    SupervisorRequest::Stop(limits) => {
                         let members = platform.members(&node.groups().collect::<Vec<_>>());
-                        node.stop(which, grace.duration(), &members, platform);
+                        node.stop(which, limits, &members, platform);
                     }
                     _ => node.kill(which, platform),
                 }
@@ -187,13 +187,13 @@ impl<P: Platform> Supervisor<P> {
         Ok(())
     }
 
-    /// Terminates all nodes because the supervisor is about to exit. Sends SIGTERM and, after `grace`, SIGKILL; or
-    /// SIGKILL at once if `grace` is `None`.
-    pub(super) fn terminate_all(&mut self, grace: Option<Duration>) {
+    /// Terminates all nodes because the supervisor is about to exit. Sends SIGTERM and, at the `limits`, SIGKILL; or
+    /// SIGKILL at once without any.
+    pub(super) fn terminate_all(&mut self, limits: Option<StopLimits>) {
         let members = self.platform.members(&[]);
         for node in self.nodes.values_mut() {
-            match grace {
-                Some(grace) => node.stop(None, grace, &members, &mut self.platform),
+            match limits {
+                Some(limits) => node.stop(None, limits, &members, &mut self.platform),
                 None => node.kill(None, &mut self.platform),
             }
         }
@@ -211,8 +211,10 @@ impl<P: Platform> Supervisor<P> {
     /// Waits until [`Self::poll_processes`] is due or the fault lease expires. Cancel safe.
     pub(super) async fn wait(&mut self) -> Wakeup {
         loop {
-            let grace_ends = self.processes().filter_map(|process| process.grace_end);
-            let due = grace_ends.chain(self.next_poll).min();
+            let checks = self
+                .processes()
+                .filter_map(|process| Some(process.shutdown?.next_check()));
+            let due = checks.chain(self.next_poll).min();
             tokio::select! {
                 // Collect all exits first, so that one read of the process table serves them all.
                 biased;
@@ -232,8 +234,7 @@ impl<P: Platform> Supervisor<P> {
         let members = self.platform.members(&groups);
         for node in self.nodes.values_mut() {
             node.report_exits(&members, &mut self.platform).await;
-            let is_overdue = |process: &&mut Process| process.grace_end.is_some_and(|end| end <= Instant::now());
-            node.processes.iter_mut().filter(is_overdue).for_each(Process::kill);
+            node.kill_overdue(&members);
         }
         let is_exiting = self.processes().any(|process| process.leader_exit.is_some());
         self.next_poll = is_exiting.then(|| Instant::now() + POLL_INTERVAL);

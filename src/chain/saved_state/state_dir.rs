@@ -9,8 +9,10 @@
 //! incomplete         exists until a new network has a manifest in `homes`
 //! ```
 //!
-//! Each change is atomic, so [`StateDir::recover`] finds a usable state after a crash at any point.
+//! Each change is atomic, so [`StateDir::recover`] finds a usable state after a crash at any point. Each JSON file
+//! states its [format](trialnet_model::stored), and a directory with a later one cannot be locked.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -18,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::stored::{Format, ReadError, Versioned};
 
 use super::{MANIFEST, Manifest};
 use crate::HOME;
@@ -36,6 +40,20 @@ pub struct Session {
     pub run: String,
     /// Whether the nodes run in the directory. Otherwise their data is saved only at the end of the run.
     pub is_in_place: bool,
+}
+
+impl Manifest {
+    /// Notes the nodes and services that were `killed` before they had shut down. The next run then does not require
+    /// the blocks that they may have lost.
+    pub fn mark_killed(&mut self, mut killed: BTreeSet<String>) {
+        killed.retain(|name| self.heights.contains_key(name));
+        for name in &killed {
+            self.heights.insert(name.clone(), 0);
+            // The nodes may replace lost blocks with others.
+            self.hashes = SavedHashes::default();
+        }
+        self.plan.network.data.killed = killed;
+    }
 }
 
 /// Exclusive access to a state directory, until this is dropped or the process exits.
@@ -66,6 +84,32 @@ impl StateDir {
         Self::homes(path).join(MANIFEST).exists() || is_in_place && path.join(CHECKPOINT).exists()
     }
 
+    /// Returns whether the directory at `path` lacks any trace of a session, as after the user has deleted it.
+    #[must_use]
+    pub fn is_unused(path: &Path) -> bool {
+        let traces = [
+            Self::homes(path).join(MANIFEST),
+            path.join(SESSION),
+            path.join(INCOMPLETE),
+        ];
+        !traces.iter().any(|trace| trace.exists())
+    }
+
+    /// Checks that this release can read the directory at `path`.
+    ///
+    /// # Errors
+    /// `Unsupported` if a file has an unknown format.
+    pub fn check_format(path: &Path) -> io::Result<()> {
+        let manifests = [HOMES, DOWNLOAD].map(|homes| path.join(homes).join(MANIFEST));
+        for file in [path.join(SESSION), path.join(CHECKPOINT)].iter().chain(&manifests) {
+            // A file that is missing or invalid is reported when it is needed.
+            if let Err(ReadError::Format(unknown)) = Format::of_document(&std::fs::read(file).unwrap_or_default()) {
+                return Err(io::Error::new(io::ErrorKind::Unsupported, unknown));
+            }
+        }
+        Ok(())
+    }
+
     /// Makes `to` a state directory without homes, with the current manifest of the session that runs in `path`.
     ///
     /// # Errors
@@ -84,8 +128,10 @@ impl StateDir {
     /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
-    /// `ResourceBusy` if a session uses the directory; otherwise the OS error.
+    /// `ResourceBusy` if a session uses the directory, and `Unsupported` as [`Self::check_format`]; otherwise the OS
+    /// error.
     pub fn lock(path: &Path) -> io::Result<Self> {
+        Self::check_format(path)?;
         // It holds private keys.
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         let lock = File::open(path)?;
@@ -149,6 +195,23 @@ impl StateDir {
         self.write_durably(Path::new(CHECKPOINT), manifest)
     }
 
+    /// Reads the manifest that [`Self::write_checkpoint`] has stored; `None` if the network has not become ready.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub fn read_checkpoint(&self) -> io::Result<Option<Manifest>> {
+        if !self.dir.exists(CHECKPOINT)? {
+            return Ok(None);
+        }
+        Manifest::parse(self.dir.open_file(CHECKPOINT)?).map(Some)
+    }
+
+    /// Returns whether the directory or its content has been deleted since [`Self::begin`].
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.dir.exists(SESSION).is_ok_and(|exists| !exists)
+    }
+
     /// Returns the empty directory into which the home of the node or service `name` is downloaded.
     ///
     /// # Errors
@@ -192,7 +255,7 @@ impl StateDir {
 
     /// Replaces a file, which must survive a power loss of the host.
     fn write_durably(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
-        let json = serde_json::to_vec(value)?;
+        let json = serde_json::to_vec(&Versioned::new(value))?;
         let write = |file: &mut File| file.write_all(&json).and_then(|()| file.sync_all());
         self.dir.replace_file(path, 0o600, write).map(drop)
     }
@@ -208,7 +271,7 @@ mod tests {
         Manifest {
             plan: crate::sample::plan("devnode", 1, 0),
             heights: BTreeMap::new(),
-            hashes: trialnet_model::plan::data::SavedHashes::default(),
+            hashes: SavedHashes::default(),
             versions: BTreeMap::new(),
             key_secret: [0; 32],
             time,
@@ -250,6 +313,19 @@ mod tests {
                 state.write_checkpoint(&manifest(1)).unwrap();
             }
             assert_eq!((state.recover().unwrap(), block.exists()), (was_ready, was_ready));
+        }
+    }
+
+    #[test]
+    fn a_later_format_in_any_file_prevents_the_lock() {
+        for file in [SESSION, CHECKPOINT, "homes/state.json", "homes.new/state.json"] {
+            let temp = tempfile::tempdir().unwrap();
+            let path = temp.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, r#"{ "format": 99 }"#).unwrap();
+            let error = StateDir::lock(temp.path()).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{file}");
+            assert!(error.to_string().starts_with("format 99 "), "{error}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! `trialnet up`, `inject`, `heal` and `down`: start a session, and control any run through its API.
 
+mod project;
 mod state;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use trialnet_model::error::BoxError;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
 use trialnet_report::describe::{format_node_names, keyword};
+use trialnet_report::run_dir::{relative_path, short_path};
 use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
@@ -144,10 +146,10 @@ pub(crate) struct HealArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DownArgs {
-    /// Scenario name or run ID [default: the only running network].
+    /// Scenario name or run ID [default: the only network that was started in this directory or Git repository].
     name: Option<String>,
 
-    /// End all runs that `up` or `run --hold` has started.
+    /// End all runs that `up` or `run --hold` has started, in any directory.
     #[arg(long, conflicts_with = "name")]
     all: bool,
 
@@ -185,7 +187,11 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
             state::check_fit(&session, root, ui)?;
             Box::pin(end_for_restart(&run, context)).await?;
         }
-        session = state::apply(&session, root, ui).await?;
+        let applying = Box::pin(state::apply(&session, root, ui));
+        let Some(applied) = context.cancel.stop.run_until_cancelled(applying).await else {
+            return Ok(exit::INTERRUPTED);
+        };
+        session = applied?;
     }
     let options = context.run_options(args.dir.clone(), args.cluster.flags());
     let detachment = Detachment {
@@ -223,7 +229,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
 async fn end_for_restart(run: &RunHandle, context: Context<'_>) -> Result<()> {
     let result = finish_run(run, false, context).await?;
     if result.exit_code != exit::PASSED {
-        context.ui.err(&result.summary);
+        context.ui.err(&shorten_paths(&result));
     }
     print_leftovers(&result.leftovers, context.ui);
     state::report_saved(&run.info().state_dirs, &run.info().run_dir, context.ui)
@@ -288,6 +294,7 @@ pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
             .into_iter()
             .filter(|run| run.info().detached)
             .collect(),
+        false if args.name.is_none() => vec![project::find_own_run().await?],
         false => vec![RunHandle::find(args.name.as_deref()).await?],
     };
     let mut exit_code = exit::PASSED;
@@ -301,7 +308,7 @@ pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
 async fn end_run(run: &RunHandle, args: &DownArgs, context: Context<'_>) -> Result {
     let (ui, result) = (context.ui, finish_run(run, args.now, context).await?);
     match args.json {
-        false => ui.out(&result.summary),
+        false => ui.out(&shorten_paths(&result)),
         true => print_json(ui, &result),
     }
     print_leftovers(&result.leftovers, ui);
@@ -310,6 +317,19 @@ async fn end_run(run: &RunHandle, args: &DownArgs, context: Context<'_>) -> Resu
         result.exit_code,
         saved.map_or_else(|error| error.print(ui), |()| exit::PASSED),
     ]))
+}
+
+/// Returns the summary of a run, with the shortest path of its directory that is valid in the current one.
+fn shorten_paths(result: &FinishResult) -> String {
+    let short = short_path(&relative_path(&result.run_dir));
+    if short.as_os_str().is_empty() {
+        return result.summary.clone();
+    }
+    // The separator tells the directory from others whose names begin alike.
+    let (long, short) = (result.run_dir.join(""), short.join(""));
+    result
+        .summary
+        .replace(&*long.to_string_lossy(), &short.to_string_lossy())
 }
 
 /// Ends a run, at once if `now` is set or the user interrupts the wait, and shows its progress.

@@ -65,6 +65,8 @@ pub struct Status {
     /// The identity of the run.
     #[serde(flatten)]
     pub info: RunInfo,
+    /// The directory in which the run was started; null if it no longer exists.
+    pub directory: Option<PathBuf>,
     /// How far the run has got.
     pub state: Stage,
     /// The chain ID of the first network; null until its nodes have started.
@@ -287,7 +289,7 @@ pub struct FinishResult {
     pub verdict: Verdict,
     /// The exit code that `trialnet run` has for the verdict.
     pub exit_code: u8,
-    /// The summary that `trialnet run` prints, as plain text.
+    /// The summary that `trialnet run` prints, as plain text with absolute paths.
     pub summary: String,
     /// The content of `verdict.json`.
     #[schemars(with = "Object")]

@@ -152,6 +152,7 @@ impl LiveRun {
         let state = self.stage();
         Status {
             info: self.info.clone(),
+            directory: std::env::current_dir().ok(),
             state,
             chain_id: networks.chain_id(),
             nodes,
@@ -296,7 +297,13 @@ impl LiveRun {
         let mut plan = self.loaded.plan.clone();
         plan.networks_mut().clone_from_slice(self.script().plans());
         let run_dir = self.info.run_dir.clone();
-        let summary = summary::summary(&report, &plan, &run_dir.join(SCENARIO), &run_dir, summary::Layout::FULL);
+        let summary = summary::summary(
+            &report,
+            &plan,
+            &run_dir.join(SCENARIO),
+            &run_dir,
+            summary::Layout::REMOTE,
+        );
         FinishResult {
             verdict: report.verdict,
             exit_code: exit::for_outcome(&plan, &report),

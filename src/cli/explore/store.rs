@@ -7,8 +7,9 @@ use std::time::Instant;
 
 use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
 use trialnet_model::record::json_line;
+use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, count};
+use trialnet_model::{Ms, STORED_FORMAT, count};
 use trialnet_report::describe::{format_duration, strip_controls};
 use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
@@ -56,17 +57,20 @@ impl Store {
             .map_err(|_| reject("is in use by another exploration"))?;
 
         let mut results = Results::new(base.known_signatures().to_vec());
-        for entry in read_entries(&log).usage_error(HELP)? {
-            results.add(&entry);
+        let content = read_log(&log)?;
+        for entry in &content.entries {
+            results.add(entry);
         }
-        let identity = base.identity().to_string();
+        let identity = base.identity();
         if results.candidates() > 0 {
-            if fs_err::read_to_string(dir.join(BASE)).usage_error(HELP)? != identity {
+            let stored = fs_err::read_to_string(dir.join(BASE)).usage_error(HELP)?;
+            if stored.parse().ok().as_ref() != Some(&identity) {
                 return Err(reject("has the results of another base scenario"));
             }
             ui.err(&format!("resuming after {}", results.totals()));
         }
-        write_atomically(&dir.join(BASE), identity.as_bytes()).usage_error(HELP)?;
+        prepare_log(&log, &content).usage_error(HELP)?;
+        write_atomically(&dir.join(BASE), identity.to_string().as_bytes()).usage_error(HELP)?;
         ui.err(&format!(
             "exploring {}; the report is {}",
             base.plan().scenario,
@@ -149,18 +153,60 @@ impl Drop for Store {
     }
 }
 
-/// Reads the entries of a log, and removes a last line that a killed process has left incomplete.
-fn read_entries(log: &fs_err::File) -> io::Result<Vec<Entry>> {
-    let bytes = fs_err::read(log.path())?;
-    let length = bytes
-        .iter()
-        .rposition(|byte| *byte == b'\n')
-        .map_or(0, |newline| newline + 1);
-    log.set_len(length as u64)?;
-    let entries: serde_json::Result<_> = serde_json::Deserializer::from_slice(&bytes[..length])
-        .into_iter()
-        .collect();
-    entries.map_err(|error| io::Error::other(format!("{} is invalid: {error}", log.path().display())))
+/// The complete lines of [`RESULTS`].
+struct LogContent {
+    entries: Vec<Entry>,
+    /// The format that the log states last, which applies to further entries.
+    format: Format,
+    /// The length in bytes, without a last line that a killed process has left incomplete.
+    length: u64,
+}
+
+fn read_log(log: &fs_err::File) -> Result<LogContent> {
+    let bytes = fs_err::read(log.path()).usage_error(HELP)?;
+    let mut content = LogContent {
+        entries: Vec::new(),
+        format: Format::FIRST,
+        length: 0,
+    };
+    let path = log.path().display();
+    for (index, line) in bytes.split_inclusive(|byte| *byte == b'\n').enumerate() {
+        if !line.ends_with(b"\n") {
+            break;
+        }
+        match content.add_line(line) {
+            Ok(()) => {}
+            Err(ReadError::Format(unknown)) => {
+                let error = CommandError::usage(format!("cannot read {path}: {unknown}"));
+                return Err(error.with_help("upgrade trialnet, or choose another directory with --dir"));
+            }
+            Err(ReadError::Invalid(error)) => {
+                let message = format!("line {} of {path} is invalid: {error}", index + 1);
+                return Err(CommandError::usage(message).with_help(HELP));
+            }
+        }
+    }
+    Ok(content)
+}
+
+impl LogContent {
+    fn add_line(&mut self, line: &[u8]) -> std::result::Result<(), ReadError> {
+        match Format::of_document(line)? {
+            Some(format) => self.format = format,
+            None => self.entries.push(self.format.parse_entry(line)?),
+        }
+        self.length += line.len() as u64;
+        Ok(())
+    }
+}
+
+/// Makes a log ready for entries of the current format. Its complete lines stay as they are.
+fn prepare_log(mut log: &fs_err::File, content: &LogContent) -> io::Result<()> {
+    log.set_len(content.length)?;
+    if content.format != Format::CURRENT {
+        log.write_all(&json_line(&serde_json::json!({ "format": STORED_FORMAT }))?)?;
+    }
+    Ok(())
 }
 
 fn describe_entry(entry: &Entry, results: &Results) -> String {

@@ -18,7 +18,7 @@ use trialnet_model::record::{NodeEvent, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{
     DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction,
-    STOP_GRACE, VolumeCondition,
+    StopLimits, VolumeCondition,
 };
 
 use super::FaultController;
@@ -27,9 +27,10 @@ use super::state::ActiveFault;
 use crate::backend::{KubeNodeDisruption, ProcessOp};
 use crate::dispatcher::EngineHandle;
 use crate::probe::{Prober, poll_until};
+use crate::stopping::Stopper;
 
 /// The grace period when a node is restarted to clear its misbehavior.
-const MISBEHAVIOR_GRACE: Ms = Ms(500);
+const MISBEHAVIOR_GRACE: StopLimits = StopLimits::fixed(Ms(500));
 /// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
 const INITIAL_HOME: &str = "[twin]";
 
@@ -46,11 +47,18 @@ where
 pub(crate) struct Injector {
     prober: Arc<Prober>,
     engine: EngineHandle,
+    pub(crate) stopper: Stopper,
+    stop_limits: StopLimits,
 }
 
 impl Injector {
-    pub(super) fn new(prober: Arc<Prober>, engine: EngineHandle) -> Self {
-        Self { prober, engine }
+    pub(super) fn new(prober: Arc<Prober>, engine: EngineHandle, stop_limits: StopLimits) -> Self {
+        Self {
+            stopper: Stopper::new(Arc::clone(&prober.ops.nodes), engine.clone()),
+            prober,
+            engine,
+            stop_limits,
+        }
     }
 
     /// Calls the backend to inject a new fault: to kill its targets, cut its links, and so on.
@@ -63,9 +71,7 @@ impl Injector {
                     self.control(targets, ProcessOp::Crash(component)).await?
                 }
                 Disruption::Process(ProcessAction::Kill) => self.control(targets, ProcessOp::Kill(component)).await?,
-                Disruption::Process(ProcessAction::Stop) => {
-                    self.control(targets, ProcessOp::Stop(STOP_GRACE, None)).await?
-                }
+                Disruption::Process(ProcessAction::Stop) => self.stop(targets, None).await?,
                 // A target that another fault keeps down is paused when that fault restarts it.
                 Disruption::Process(ProcessAction::Pause) => {
                     self.control(&desired.select(targets, DesiredNode::is_paused), ProcessOp::Pause)
@@ -202,6 +208,11 @@ impl Injector {
         for_each(nodes, |node| self.prober.ops.nodes.control(node, op)).await
     }
 
+    /// Stops all `nodes`, or one component of each, concurrently.
+    pub(super) async fn stop(&self, nodes: &[NodeName], component: Option<&str>) -> Result<(), InfraError> {
+        for_each(nodes, |node| self.stopper.stop(node, component, self.stop_limits)).await
+    }
+
     /// Starts a stopped node, or its stopped `component`, with a new spec.
     pub(crate) async fn replace(&self, spec: &NodeSpec, component: Option<&str>) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
@@ -231,9 +242,11 @@ impl Injector {
         let processes = &self.prober.ops.nodes;
         for_each(nodes, |node| async move {
             if self.set_misbehavior(node, None).await.is_err() {
-                processes
-                    .control(node, ProcessOp::Stop(MISBEHAVIOR_GRACE, None))
-                    .await?;
+                match processes.control(node, ProcessOp::Stop(MISBEHAVIOR_GRACE, None)).await {
+                    // A devnode loses nothing in a crash.
+                    Err(error) if error.code() == InfraCode::StopTimeout => {}
+                    result => result?,
+                }
                 processes.control(node, ProcessOp::Start).await?;
             }
             Ok(())

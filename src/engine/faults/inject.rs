@@ -8,9 +8,7 @@ use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
-use trialnet_model::{
-    App, Disruption, Fault, Ms, Network, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal, STOP_GRACE,
-};
+use trialnet_model::{App, Disruption, Fault, Ms, Network, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal};
 
 use super::apply::for_each;
 use super::changes::Change;
@@ -281,8 +279,7 @@ impl FaultController {
         fault: &Fault,
         targets: &[NodeName],
     ) -> Result<Result<Vec<Evidence>, FaultError>, FaultError> {
-        let stop = ProcessOp::Stop(STOP_GRACE, fault.component.as_deref());
-        let stopped = self.injector.control(targets, stop).await;
+        let stopped = self.injector.stop(targets, fault.component.as_deref()).await;
         stopped.map_err(|error| self.report(error))?;
         self.engine.record_fault(&fault.id, FaultState::Injected, targets, "");
         let check = NodeCheck::Gone(fault.component.clone());

@@ -111,6 +111,12 @@ impl Check for Agreement {
                     .or_default()
                     .insert(*height, hash.clone());
             }
+            // The node may replace the blocks that it has lost. A conflict from before the kill must stand.
+            Record::ForcedKill { .. } if self.conflicts.lowest_disputed_height().is_none() => {
+                self.conflicts.forget(node_id, 0, FindingCode::SafetyHashChange);
+                self.pending_headers.remove(&node_id);
+                self.pending_states.remove(&node_id);
+            }
             Record::Pruned { query, below, .. } => self.audit.mark_pruned(node_id, *query, *below),
             Record::Reorg { height, .. } => {
                 self.pending_headers.entry(node_id).or_default().split_off(height);

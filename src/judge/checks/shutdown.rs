@@ -1,12 +1,12 @@
 //! `clean-shutdown`: after SIGTERM, from a step or at the end of the run, no process of a node reports an error.
-//! After a step's SIGTERM, each must also exit within the grace period.
+//! After a step's SIGTERM, each must also exit within its [`StopLimits`](trialnet_model::StopLimits).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{Capability, Invariant, Ms, STOP_GRACE};
+use trialnet_model::{Capability, Invariant, Ms};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
@@ -98,7 +98,8 @@ impl Check for Shutdown {
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let running = self.running_nodes(view);
-        let grace_ended = view.run.closed().unwrap_or(view.run.now()) + STOP_GRACE;
+        let shortest_grace = view.run.plan().timeouts.discard_limits().idle;
+        let grace_ended = view.run.closed().unwrap_or(view.run.now()) + shortest_grace;
         let obligation = |node: NodeId| {
             if !view
                 .run
@@ -162,7 +163,8 @@ fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluatio
             .iter()
             .filter(|tracked| tracked.is_declared() && tracked.applies_to(node))
     };
-    let since = view.run.now().since(STOP_GRACE);
+    let limits = view.run.plan().timeouts.stop_limits();
+    let since = view.run.now().since(limits.idle);
     let stop = active().rfind(|tracked| tracked.impact().stops_gracefully && tracked.planned() <= Some(since))?;
     // A node that is paused, starved or waits for its disk may be unable to exit in time. A failed upgrade has its own
     // finding.
@@ -173,14 +175,14 @@ fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluatio
     if let Some(other) = active().find(may_block) {
         return Some(Evaluation::Exempt(Exemption::Fault(other.id())));
     }
-    let expected = format!("an exit within {STOP_GRACE} after SIGTERM");
+    let expected = format!("an exit after SIGTERM within `timeouts.stop` ({limits})");
     let observed = format!(
         "{component} kept running after the SIGTERM of \"{}\", and was killed",
         stop.fault().id
     );
     Some(
         shutdown_draft(view, node, since, &expected, observed)
-            .after_timeout(STOP_GRACE)
+            .after_timeout(limits.idle)
             .into(),
     )
 }

@@ -126,22 +126,22 @@ fn kill_after_sigterm(after: u64, meanwhile: fn(&mut Sim)) -> Report {
 
 #[test]
 fn a_node_that_outlasts_the_grace_period_of_a_step_has_not_shut_down_cleanly() {
-    let report = kill_after_sigterm(STOP_GRACE.0, |_| {});
+    let report = kill_after_sigterm(StopLimits::DEFAULT.idle.0, |_| {});
     assert_finding(&report, "liveness/shutdown", Class::LivenessFailed, Some(2));
     assert_eq!(states(&report, "clean-shutdown")[0], (Failed, 1));
 }
 
 #[test]
 fn a_sigkill_with_another_cause_is_not_a_failed_shutdown() {
-    let by_step = kill_after_sigterm(STOP_GRACE.0, |sim| sim.fault("kill", FaultState::Planned));
-    let starved = kill_after_sigterm(STOP_GRACE.0, |sim| {
+    let by_step = kill_after_sigterm(StopLimits::DEFAULT.idle.0, |sim| sim.fault("kill", FaultState::Planned));
+    let starved = kill_after_sigterm(StopLimits::DEFAULT.idle.0, |sim| {
         sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(BLOCK);
         sim.push(Record::CpuWait {
             node: names(&[2]).concat(),
             component: "node".to_owned(),
             wait: CpuWait {
-                waited: Ms(9000),
+                waited: Ms::secs(29),
                 used: Ms(1),
                 used_before: Ms(1000),
             },

@@ -255,7 +255,7 @@ const FAILURES: &[Failure] = &[
         applies: |cell| !cell.own.explains_rpc_failure,
         provoke: |sim, i| {
             sim.fault(&format!("stop-{i}"), FaultState::Planned);
-            sim.at += STOP_GRACE.0;
+            sim.at += StopLimits::DEFAULT.idle.0;
             sim.exited(i, true);
         },
     },

@@ -355,6 +355,7 @@ impl Nodes {
             | Record::Round { node, .. }
             | Record::Validators { node, .. }
             | Record::Node { node, .. }
+            | Record::ForcedKill { node }
             | Record::Supervisor { node, .. }
             | Record::SyncHold { node, .. }
             | Record::Diagnosis { node, .. }

@@ -52,7 +52,7 @@ impl View {
         }
     }
 
-    fn on_data_lost(&mut self, node: NodeId) {
+    pub(super) fn on_data_lost(&mut self, node: NodeId) {
         let data = self.nodes.data_mut(node);
         data.lower_floor(self.run.now(), 0);
         data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));

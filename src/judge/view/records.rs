@@ -61,6 +61,7 @@ impl View {
                 self.on_validator_set(node, powers);
             }
             Record::Node { event, .. } => self.on_node_event(node, event),
+            Record::ForcedKill { .. } => self.on_data_lost(node),
             Record::SyncHold { is_held, .. } => self.nodes.process_mut(node).on_sync_hold(self.run.now(), *is_held),
             Record::Supervisor { responds, .. } => self.nodes.process_mut(node).on_supervisor_status(*responds),
             _ => {}

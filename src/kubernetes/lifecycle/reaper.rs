@@ -2,11 +2,13 @@
 //!
 //! While the run lasts, the reaper keeps its lease from expiring. At the end, or when trialnet dies, it removes the
 //! run from the cluster. It connects to the cluster only when it needs to, so it can start before the cluster exists.
-//! [`Reaper`] is trialnet's handle to it.
+//! [`Reaper`] is trialnet's handle to it. If trialnet dies during a session with a state directory, the reaper first
+//! saves the network there.
 //!
 //! A run with cluster node faults starts a second instance (`--lease`), whose only action is to restore the cluster
 //! nodes. These faults affect the whole cluster, so they must end even if both trialnet and the first reaper die.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
@@ -29,6 +31,7 @@ use trialnet_model::record::Record;
 
 use super::cleanup::begin_removal;
 use super::cleanup::{clean_up, connect};
+use super::rescue::Rescue;
 use super::{kube_nodes, lease, teardown};
 use crate::api::Api;
 use crate::api::deletions::{lease_ended, namespace_deleted};
@@ -90,6 +93,8 @@ enum Request {
     Setup(Box<Setup>),
     /// Tells the `reaper --lease` process to keep the cluster node faults active for another lease period.
     RenewLease,
+    /// Asks the reaper to save the network if trialnet dies.
+    Rescue(Box<Rescue>),
     /// Asks the reaper to remove the run within the given timeout, reply with an [`Outcome`], and exit.
     Teardown(Ms),
     /// Asks the reaper process to exit without deleting the run's namespace.
@@ -139,8 +144,7 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
     let outbox = connection.outbox();
     let extending = extend_expiry(setup, &outbox).then(|()| std::future::pending());
     let last = tokio::select! {
-        request = connection.next_request() => request,
-        () = signals.terminated() => None,
+        last = Box::pin(wait_for_end(setup, connection, &mut signals)) => last,
         never = Box::pin(extending) => never,
     };
     match last {
@@ -152,6 +156,40 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
         // Trialnet has died or has sent an invalid request.
         _ => drop(setup.clean_up(teardown::DEFAULT_TIMEOUT).await),
     }
+}
+
+/// Returns trialnet's last request. If trialnet dies instead, saves the network if it has asked for that.
+async fn wait_for_end(
+    setup: &Setup,
+    connection: &mut Connection,
+    signals: &mut Signals,
+) -> Option<(Request, Responder)> {
+    let mut rescue = None;
+    loop {
+        let request = tokio::select! {
+            request = connection.next_request() => request,
+            () = signals.terminated() => None,
+        };
+        match request {
+            Some((Request::Rescue(requested), responder)) => {
+                rescue = Some(requested);
+                responder.respond(Ok(()));
+            }
+            Some(last) => return Some(last),
+            None => break,
+        }
+    }
+    let rescue = rescue?;
+    let save = async { rescue.save(&connect(&setup.cluster).await?, &setup.run).await };
+    if let Err(error) = Box::pin(save).await {
+        // Standard error is the reaper's log. There is nowhere to report a failure to write it.
+        let path = rescue.state_dir.display();
+        drop(writeln!(
+            std::io::stderr(),
+            "cannot save the network in {path}: {error}"
+        ));
+    }
+    None
 }
 
 /// Removes the run from its cluster. If the API server is unreachable, responds to trialnet early and keeps trying.
@@ -368,6 +406,11 @@ impl Reaper {
     /// Returns whether the run is in a kind cluster (`--create`) that the reaper of another network deletes.
     pub(crate) const fn is_guest(&self) -> bool {
         self.launcher.setup.cluster.is_guest
+    }
+
+    /// Makes the reaper save the network in its state directory if trialnet dies.
+    pub(crate) async fn arrange_rescue(&self, rescue: Rescue) -> Result<(), InfraError> {
+        self.main.request(Request::Rescue(rescue.into()), REQUEST_TIMEOUT).await
     }
 
     /// Starts the `reaper --lease` process, unless it is running. Call this before injecting a cluster node fault.

@@ -82,7 +82,11 @@ impl Node {
     /// Sends a request to the supervisor of each of the node's containers, and waits for all responses.
     pub(super) async fn request_all(&self, request: SupervisorRequest) -> Result<(), InfraError> {
         let requests = self.supervisors.iter().map(|one| one.request::<()>(request.clone()));
-        try_join_all(requests).await.map(drop)
+        // A component that was killed at its stop limits must not end the wait for the others.
+        let errors = join_all(requests).await.into_iter().filter_map(Result::err);
+        errors
+            .min_by_key(|error| error.code() == InfraCode::StopTimeout)
+            .map_or(Ok(()), Err)
     }
 
     /// Calls [`Supervisor::set`] for each of the node's containers, to set state such as stressors.
@@ -366,7 +370,7 @@ impl Nodes for Network {
                 ProcessOp::Start => node.start().await,
                 ProcessOp::StartLeased => node.request_all(SupervisorRequest::StartLeased).await,
                 ProcessOp::Replace(spec, component) => self.replace(node, spec, component).await,
-                ProcessOp::Stop(grace, component) => node.terminate(component, SupervisorRequest::Stop(grace)).await,
+                ProcessOp::Stop(limits, component) => node.terminate(component, SupervisorRequest::Stop(limits)).await,
                 ProcessOp::Kill(component) => node.terminate(component, SupervisorRequest::Kill).await,
                 ProcessOp::Crash(component) => {
                     node.expect_restart();

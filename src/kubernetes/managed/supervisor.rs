@@ -84,7 +84,7 @@ impl Supervisor {
     pub(super) async fn request<T: DeserializeOwned>(&self, request: SupervisorRequest) -> Result<T, InfraError> {
         let timeout = match &request {
             SupervisorRequest::State | SupervisorRequest::Volume | SupervisorRequest::MeasureStress(_) => QUERY_TIMEOUT,
-            SupervisorRequest::Stop(grace) => grace.duration() + REQUEST_TIMEOUT,
+            SupervisorRequest::Stop(limits) => limits.total.duration() + REQUEST_TIMEOUT,
             SupervisorRequest::Copy(op) => op.extra_time() + REQUEST_TIMEOUT,
             SupervisorRequest::Probe { options, .. } => options.timeout.duration() + REQUEST_TIMEOUT,
             _ => REQUEST_TIMEOUT,

@@ -79,6 +79,10 @@ infra_codes! {
         "The message has the cause. Saving and converting need free space of more than twice the size of a node's data \
          on its volume. An archive that cannot be read must be saved again. The data of another network has other \
          validators, so it needs `data.convert`.";
+    StopTimeout = "infra/stop-timeout", "a node was killed before it had shut down",
+        "After SIGTERM, a node has time while it changes its files, waits for its disk or computes. It is killed after \
+         30 seconds without such progress, or after five minutes, and may then have lost data. If it needs longer, \
+         set `timeouts.stop`.";
     ServiceNotReady = "infra/service-not-ready", "a service did not become ready",
         "A service did not pass its `ready` check within `timeouts.start`, or could not be started. The finding has \
          the result of the last check. The service's log is `logs/NAME.service.log` in the run directory.";
@@ -371,7 +375,8 @@ infra_codes! {
          is none.";
     RunNotFound = "infra/run-not-found", "no matching network is running",
         "`trialnet up FILE` starts a network, and `trialnet ps` lists the running ones. Select a run by its scenario \
-         name or run ID. Only the user who started a run can reach it, and only from the same host.";
+         name or run ID. Without one, `trialnet down` ends only a network that was started in the current directory or \
+         Git repository. Only the user who started a run can reach it, and only from the same host.";
     RunAmbiguous = "infra/run-ambiguous", "several runs match",
         "More than one run matches. Pass the run ID, which is shown in the message and by `trialnet ps`.";
     RunEnded = "infra/run-ended", "the run accepts no more steps",

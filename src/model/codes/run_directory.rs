@@ -38,8 +38,8 @@ pub(super) const CODES: &[Code] = &[
     (
         "run-dir/format",
         "the run directory has an unsupported format version",
-        "Another version of trialnet wrote the directory. Judge it with that version, which is named in the first \
-         record.",
+        "Trialnet reads what earlier releases have written, but not what later ones have. The directory is unchanged. \
+         Upgrade trialnet; the first record names the release that wrote it.",
     ),
     (
         "run-dir/io",

@@ -26,7 +26,7 @@ pub struct Impact {
 
     /// Trialnet or Kubernetes terminates the targets' processes.
     pub terminates_processes: bool,
-    /// Trialnet sends the targets SIGTERM, and kills them only after [`STOP_GRACE`].
+    /// Trialnet sends the targets SIGTERM, and kills them only at their [`StopLimits`](crate::StopLimits).
     pub stops_gracefully: bool,
     /// The fault terminates the targets' processes once; it does not affect their replacements.
     pub one_shot: bool,

@@ -1,6 +1,6 @@
 //! The data that nodes start with: the saved state of an earlier run, or a directory that another tool has made.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -29,6 +29,10 @@ pub struct Data {
     /// state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_dir: Option<PathBuf>,
+    /// The nodes and services that trialnet has killed before they had shut down, so that they may have lost data. Only
+    /// the plan in a saved state has any.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub killed: BTreeSet<String>,
     /// The directories that are copied into the homes of nodes, by node name.
     #[serde(default)]
     pub directories: BTreeMap<String, DataDirectory>,

@@ -152,7 +152,7 @@ pub struct Feature {
     pub unavailable: Option<String>,
 }
 
-/// One line of `results.jsonl`.
+/// One line of `results.jsonl`. A line such as `{"format":3}` precedes the entries of each format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Entry {

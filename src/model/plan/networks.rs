@@ -6,7 +6,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::verdict::{Coverage, Finding, Report, Verdict};
-use crate::{Action, BackendKind, FORMAT, Outcome, Plan, Step};
+use crate::{Action, BackendKind, Outcome, Plan, STORED_FORMAT, Step};
 
 /// The action that stands for a step of another network: it waits until that network has run the step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,8 @@ fn deserialize_non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
 }
 
 impl From<Plan> for ScenarioPlan {
-    fn from(network: Plan) -> Self {
+    fn from(mut network: Plan) -> Self {
+        network.format = STORED_FORMAT;
         Self {
             networks: vec![network],
             is_combined: false,
@@ -93,9 +94,12 @@ impl From<Plan> for ScenarioPlan {
 impl ScenarioPlan {
     /// Returns the plan of a scenario with `[networks]`; `None` if the list is empty or a network has no name.
     #[must_use]
-    pub fn combine(networks: Vec<Plan>) -> Option<Self> {
+    pub fn combine(mut networks: Vec<Plan>) -> Option<Self> {
         if networks.is_empty() || networks.iter().any(|network| network.network_name.is_none()) {
             return None;
+        }
+        for network in &mut networks {
+            network.format = STORED_FORMAT;
         }
         Some(Self {
             networks,
@@ -178,7 +182,7 @@ impl ScenarioPlan {
             return PlanDocument::Network(self.first());
         }
         PlanDocument::Combined {
-            format: FORMAT,
+            format: STORED_FORMAT,
             scenario: self.name(),
             seed: self.seed(),
             backend: self.backend(),
@@ -233,7 +237,7 @@ impl Report {
         let verdicts = networks.values().map(|report| report.verdict);
         let verdict = findings.first().map(|worst| worst.class).or(verdicts.min());
         Self {
-            format: FORMAT,
+            format: STORED_FORMAT,
             verdict: verdict.unwrap_or(Verdict::Inconclusive),
             scenario: plan.name().to_owned(),
             seed: plan.seed(),

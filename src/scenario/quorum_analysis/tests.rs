@@ -13,8 +13,8 @@ use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
-    BackendKind, Bounds, Condition, Disruption, Expect, FORMAT, Fault, Invariants, Ms, Network, Node, NodeName,
-    Persistence, Repeat, Role, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
+    BackendKind, Bounds, Condition, Disruption, Expect, Fault, Invariants, Ms, Network, Node, NodeName, Persistence,
+    Repeat, Role, STORED_FORMAT, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
 };
 
 use super::*;
@@ -33,7 +33,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         .collect();
     PlanBuilder(Plan {
         explore: trialnet_model::plan::explore::SearchSpace::default(),
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: "test".into(),
         description: None,
         seed: 1,
@@ -63,6 +63,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
             start: Ms::secs(60),
             run: Ms::secs(600),
             settle: Ms::secs(30),
+            stop: None,
         },
         invariants: Invariants {
             assertions: false,

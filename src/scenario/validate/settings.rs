@@ -63,7 +63,12 @@ fn validate_timeouts(net: &CheckedNetwork, raw: Option<&At<raw::Timeouts>>, out:
     let blocks = net.plan.network.block_time * SETTLE_BLOCKS;
     let settle = Ms::secs(30).max(blocks).max(finality_timeout(net).unwrap_or_default());
     let Some(raw) = raw else {
-        return Timeouts { start, run, settle };
+        return Timeouts {
+            start,
+            run,
+            settle,
+            stop: None,
+        };
     };
     let second = Ms::secs(1);
     let hour = Ms::secs(3600);
@@ -71,6 +76,7 @@ fn validate_timeouts(net: &CheckedNetwork, raw: Option<&At<raw::Timeouts>>, out:
         start: out.duration_in_range(&raw.start, second, hour).unwrap_or(start),
         run: out.duration_in_range(&raw.run, second, MAX_DURATION).unwrap_or(run),
         settle: out.duration_in_range(&raw.settle, second, hour).unwrap_or(settle),
+        stop: out.duration_in_range(&raw.stop, second, hour),
     }
 }
 

@@ -223,6 +223,31 @@ fn the_examples_in_other_languages_get_a_verdict() {
 
 #[test]
 #[ignore = "needs a cluster"]
+fn a_state_directory_gets_the_data_of_a_killed_session() {
+    let session = Session::up("rescue");
+    session.run_ok(&["down", &session.name]);
+    let up = ["up", "session.toml", "--backend", "kubernetes", "--state", "devnet"];
+    session.run_ok(&up);
+    session.run_ok(&["inject", "expect.height = { at_least = 15, within = '2m' }"]);
+    session.run_ok(&["inject", "pause = { nodes = ['validator-0'] }"]);
+    let pid = session.status()["pid"].as_i64().unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.try_into().unwrap()), Signal::SIGKILL).unwrap();
+
+    let text = session.run_ok(&up);
+    assert!(
+        text.contains("continuing the network") && !text.contains("lost"),
+        "{text}"
+    );
+    for index in 0..4 {
+        let blocks = format!("devnet/homes/validator-{index}/home/data/blocks.jsonl");
+        let blocks = std::fs::read_to_string(session.dir.path().join(blocks)).unwrap();
+        assert!(blocks.lines().count() >= 10, "validator-{index} has {blocks}");
+    }
+    session.run_ok(&["down", &session.name]);
+}
+
+#[test]
+#[ignore = "needs a cluster"]
 fn a_state_directory_gets_the_data_of_the_pods_and_gives_it_back() {
     let session = Session::up("state");
     session.run_ok(&["down", &session.name]);

@@ -86,7 +86,7 @@ async fn replacing_one_component_leaves_the_other_running() {
     };
     let socket = dir.path().join("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
-    let stop = ProcessOp::Stop(Ms::secs(30), Some("core"));
+    let stop = ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), Some("core"));
     net.local.control("two", stop).await.unwrap();
     assert_eq!(
         states().await,
@@ -222,10 +222,11 @@ async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
-    net.local
-        .control("n-0", ProcessOp::Stop(Ms::secs(2), None))
-        .await
-        .unwrap();
+    let stopped = net
+        .local
+        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(2)), None))
+        .await;
+    assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
     wait_until("the node is restarted", async || net.generation(0).await == 2).await;
     net.down().await;
 }

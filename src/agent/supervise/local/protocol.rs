@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::fault::link::LinkShape;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StopLimits};
 
 use crate::net::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
@@ -71,4 +71,6 @@ pub struct Setup {
     pub state_dir: PathBuf,
     /// How long faults stay active without a lease renewal.
     pub lease: Ms,
+    /// The limits for stopping the nodes if the supervisor cleans up without a teardown request.
+    pub orphan_limits: StopLimits,
 }

@@ -17,8 +17,10 @@ use crate::commands::scenarios::reject_scenario;
 use crate::error::{CommandError, Result};
 use crate::{exit, run};
 
-/// How long the nodes of a killed session may take to exit.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the process of a session that has just been killed may still appear to be alive.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `up` waits for the cleanup after a killed session before it says so.
+const SILENT_WAIT: Duration = Duration::from_secs(3);
 const CLEANUP_POLL: Duration = Duration::from_millis(50);
 
 /// Returns the state directory of one network. `root` is the value of `--state`.
@@ -92,12 +94,10 @@ pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Res
 
 /// Prepares the directory for a session, and returns the manifest of its network, if it has one.
 async fn recover(path: &Path, ui: &Ui) -> Result<Option<Manifest>> {
-    let session = StateDir::read_session(path);
+    wait_for_cleanup(path, ui).await;
     let reject = |error| reject_directory(path, &error);
     let directory = StateDir::lock(path).map_err(reject)?;
-    if let Some(session) = session.as_ref().filter(|session| session.is_in_place) {
-        wait_for_cleanup(&session.run).await;
-    }
+    let session = StateDir::read_session(path);
     let has_network = directory.recover().map_err(reject)?;
     if let Some(session) = session.filter(|session| !session.is_in_place) {
         let (label, run) = (paint::warn("warning:"), session.run);
@@ -116,6 +116,10 @@ pub(super) fn reject_directory(path: &Path, error: &std::io::Error) -> CommandEr
             "add --restart to restart its nodes, or end it with `trialnet down`",
         ),
         ErrorKind::DirectoryNotEmpty => (exit::USAGE, "name a new or empty directory"),
+        ErrorKind::Unsupported => (
+            exit::USAGE,
+            "the directory is unchanged; upgrade trialnet to continue its network",
+        ),
         _ => (
             exit::INFRASTRUCTURE,
             "repair the directory, or delete it to start a new network",
@@ -128,14 +132,22 @@ pub(super) fn reject_directory(path: &Path, error: &std::io::Error) -> CommandEr
     CommandError::new(exit_code, message).with_help(help)
 }
 
-/// Waits until the supervisor of a killed run has stopped its nodes.
-async fn wait_for_cleanup(run: &str) {
-    let deadline = Instant::now() + CLEANUP_TIMEOUT;
-    let is_cleaning_up = || {
-        let mut runs = registry::list_runs().into_iter();
-        runs.any(|entry| entry.run == run && entry.liveness() != RunLiveness::LeftOver)
-    };
-    while is_cleaning_up() && Instant::now() < deadline {
+/// If the last session was killed, waits until its local supervisor has stopped the nodes, or its reaper has saved
+/// them. Both have time limits of their own.
+async fn wait_for_cleanup(path: &Path, ui: &Ui) {
+    let began = Instant::now();
+    let mut is_announced = false;
+    while let Some(session) = StateDir::read_session(path) {
+        let entry = registry::list_runs().into_iter().find(|entry| entry.run == session.run);
+        match entry.map(|entry| entry.liveness()) {
+            Some(RunLiveness::CleaningUp) => {}
+            Some(RunLiveness::Up) if began.elapsed() < EXIT_TIMEOUT => {}
+            _ => return,
+        }
+        if !is_announced && began.elapsed() > SILENT_WAIT {
+            ui.err(&format!("waiting for the nodes of run {} to shut down", session.run));
+            is_announced = true;
+        }
         tokio::time::sleep(CLEANUP_POLL).await;
     }
 }
@@ -161,6 +173,10 @@ fn reject_mismatch(errors: &Diagnostics, root: &Path, ui: &Ui) -> CommandError {
 pub(super) fn report_saved(paths: &[PathBuf], run_dir: &Path, ui: &Ui) -> Result<()> {
     for path in paths {
         let shown = relative_path(path);
+        if StateDir::is_unused(path) {
+            ui.err(&format!("no data is kept: {} was deleted", shown.display()));
+            continue;
+        }
         let has_network = StateDir::has_network(path);
         if !has_network || StateDir::read_session(path).is_some_and(|session| !session.is_in_place) {
             let content = if has_network {
@@ -176,6 +192,13 @@ pub(super) fn report_saved(paths: &[PathBuf], run_dir: &Path, ui: &Ui) -> Result
             return Err(CommandError::new(exit::INFRASTRUCTURE, message).with_help(help));
         }
         ui.err(&format!("the data is kept in {}", shown.display()));
+        let killed = Manifest::read(path).map(|manifest| manifest.plan.network.data.killed);
+        for name in killed.unwrap_or_default() {
+            let label = paint::warn("warning:");
+            ui.err(&format!(
+                "{label} {name} may have lost data: it was killed before it had shut down; set `timeouts.stop`"
+            ));
+        }
     }
     Ok(())
 }

@@ -1,0 +1,62 @@
+//! Selects the run that `trialnet down` ends without a name.
+
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools as _;
+use trialnet_model::env;
+use trialnet_model::error::InfraCode;
+
+use crate::control::RunHandle;
+use crate::control::api::ControlError;
+
+/// Connects to the run that `TRIALNET_CONTROL` names, or else to the only one of the current project.
+///
+/// # Errors
+/// `infra/run-not-found`, which lists the runs of other projects, or `infra/run-ambiguous`.
+pub(super) async fn find_own_run() -> Result<RunHandle, ControlError> {
+    let runs = RunHandle::list().await?;
+    if runs.is_empty() || env::var(env::CONTROL).is_some() {
+        return RunHandle::find(None).await;
+    }
+    let current = std::env::current_dir().unwrap_or_default();
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    for run in runs {
+        let directory = find_start_directory(&run).await;
+        if find_root(&directory) == find_root(&current) {
+            own.push(run);
+        } else {
+            others.push(format!("{} in {}", describe(&run), directory.display()));
+        }
+    }
+    match own.len() {
+        1 => Ok(own.remove(0)),
+        0 => {
+            let others = others.join(", ");
+            let message = format!("no network of this project is running; to end another, name it: {others}");
+            Err(ControlError::new(InfraCode::RunNotFound, message))
+        }
+        _ => {
+            let message = format!(
+                "several runs match; name one of {}",
+                own.iter().map(describe).join(", ")
+            );
+            Err(ControlError::new(InfraCode::RunAmbiguous, message))
+        }
+    }
+}
+
+fn describe(run: &RunHandle) -> String {
+    format!("{} (run {})", run.info().scenario, run.info().run)
+}
+
+/// Returns the directory in which a run was started, or its run directory if it does not tell.
+async fn find_start_directory(run: &RunHandle) -> PathBuf {
+    let directory = run.status().await.ok().and_then(|status| status.directory);
+    directory.unwrap_or_else(|| run.info().run_dir.clone())
+}
+
+/// Returns the root of the project that `directory` belongs to: that of its Git repository, or else itself.
+fn find_root(directory: &Path) -> &Path {
+    let repository = directory.ancestors().find(|ancestor| ancestor.join(".git").exists());
+    repository.unwrap_or(directory)
+}
