@@ -6,7 +6,7 @@ pub mod differing;
 pub(crate) mod genesis;
 pub mod host_files;
 mod jobs;
-mod overrides;
+pub(crate) mod overrides;
 pub(crate) mod path;
 mod program;
 pub(crate) mod render;
@@ -230,7 +230,8 @@ fn file(path: &str, content: impl Into<Content>) -> File {
 const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
 
 /// Returns the files with these paths in the home directory. A file is secret if it is copied from the host, if its
-/// template mentions `private`, or if its path suggests a secret. It is left out if its template renders as `omit`.
+/// template is a private file or mentions `private`, or if its path suggests a secret. It is left out if its template
+/// renders as `omit`.
 pub(crate) fn render_files(
     sources: &BTreeMap<String, FileSource>,
     variables: &Variables,
@@ -239,9 +240,11 @@ pub(crate) fn render_files(
     for (path, source) in sources {
         match source {
             FileSource::Template(template) => {
-                let content = variables.render(template)?;
+                let text = template.read().map_err(TemplateError::new)?;
+                let content = variables.render(text)?;
+                let has_secret_name = SECRET_NAMES.iter().any(|word| path.contains(word));
                 files.extend((content.trim() != OMIT).then(|| File {
-                    secret: template.contains("private") || SECRET_NAMES.iter().any(|word| path.contains(word)),
+                    secret: template.is_private() || text.contains("private") || has_secret_name,
                     ..file(path, content)
                 }));
             }

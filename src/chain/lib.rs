@@ -33,6 +33,7 @@ pub use adapter::layout::{BEACON, NodeLayout, P2P, RPC};
 pub use adapter::{Chain, ChainVariables, JobOutputs};
 pub use definition::accounts::{describe_accounts, render_config_templates};
 pub use definition::genesis::import_genesis_template;
+pub use definition::overrides::{GenesisProblem, check_genesis_changes};
 pub use definition::path::PathError;
 pub use definition::render::{ChainError, HOME, chain_id};
 pub use definition::{Rendered, next_jobs, render_network};

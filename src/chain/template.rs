@@ -2,6 +2,7 @@
 
 mod bytes;
 mod libp2p;
+mod limits;
 mod network;
 mod objects;
 mod operation;
@@ -13,12 +14,15 @@ use std::sync::{Arc, LazyLock};
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
-use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde_json::Value as Json;
+use trialnet_model::files::template_text::TemplateText;
 use trialnet_model::plan::command::CommandLine;
 
+pub use self::limits::remember_refusals;
 pub use self::network::{NetworkVariables, placeholder_addresses};
 pub use self::objects::RenderedGroup;
+use crate::definition::path::MAX_SEGMENTS;
 use crate::keys::bech32::bech32_address;
 
 /// The text that stands for a value that is known only during a run, such as the output of a job. A template that
@@ -61,6 +65,15 @@ pub struct TemplateError {
 }
 
 impl TemplateError {
+    /// Creates an error that belongs to no line.
+    pub(crate) fn new(message: impl std::fmt::Display) -> Self {
+        Self {
+            message: message.to_string(),
+            line: String::new(),
+            unknown: None,
+        }
+    }
+
     /// Converts the error to one that names `subject`, the node or job that was being rendered.
     #[must_use]
     pub fn of(&self, subject: &str) -> crate::ChainError {
@@ -104,9 +117,14 @@ impl Variables {
     /// Renders a template as text.
     ///
     /// # Errors
-    /// If the template is invalid or uses an undefined name.
+    /// If the template is invalid, uses an undefined name or exceeds a limit.
     pub fn render(&self, template: &str) -> Result<String, TemplateError> {
-        self.evaluate(&TEXT, template)
+        self.evaluate(&TEXT, template, limits::MAX_OUTPUT)
+    }
+
+    /// Like [`Self::render`], for a template that may have to be read from its file.
+    pub(crate) fn render_text(&self, template: &TemplateText) -> Result<String, TemplateError> {
+        self.render(template.read().map_err(TemplateError::new)?)
     }
 
     /// Renders every string in a JSON value. A string that is exactly one `{{ expression }}` becomes the expression's
@@ -153,23 +171,7 @@ impl Variables {
                 return args.map(|args| vec![args]);
             }
         };
-        let text = self.evaluate(&COMMAND, template)?;
-        let (mut commands, mut pending) = (Vec::new(), String::new());
-        for line in text.replace("\\\n", "").split_inclusive('\n') {
-            // A quoted argument may span several lines.
-            pending.push_str(line);
-            if let Some(words) = shlex::split(&pending) {
-                commands.push(words.iter().map(|word| unprotect(word)).collect::<Vec<_>>());
-                pending.clear();
-            }
-        }
-        commands.retain(|command| !command.is_empty());
-        let unclosed = TemplateError {
-            message: format!("a quote is not closed in `{}`", unprotect(pending.trim())),
-            line: String::new(),
-            unknown: None,
-        };
-        pending.is_empty().then_some(commands).ok_or(unclosed)
+        split_commands(&self.evaluate(&COMMAND, template, limits::MAX_COMMAND)?)
     }
 
     fn context(&self) -> Value {
@@ -177,13 +179,25 @@ impl Variables {
     }
 
     /// Renders a template. Returns [`PLACEHOLDER`] if that fails on a value that may derive from a placeholder.
-    fn evaluate(&self, environment: &Environment<'_>, template: &str) -> Result<String, TemplateError> {
+    /// The result may have `max_output` bytes.
+    fn evaluate(
+        &self,
+        environment: &Environment<'_>,
+        template: &str,
+        max_output: usize,
+    ) -> Result<String, TemplateError> {
+        let guarded = limits::guard(template)?;
         UNKNOWN.set(None);
         READ_PLACEHOLDER.set(false);
-        let error = match environment.render_str(template, self.context()) {
-            Ok(rendered) => return Ok(rendered),
-            Err(error) => error,
+        let mut output = limits::Output::new(max_output);
+        let compiled = environment.template_from_str(&guarded);
+        let rendered = compiled.and_then(|compiled| compiled.render_captured_to(self.context(), &mut output).map(drop));
+        let Err(error) = rendered else {
+            return Ok(output.into_text());
         };
+        if let Some(limit) = limits::describe_limit(&error, max_output) {
+            return Err(limits::refuse(template, &limit));
+        }
         let depends_on_values = matches!(error.kind(), ErrorKind::UndefinedError | ErrorKind::InvalidOperation);
         let failure = FAILURE.take();
         let unknown = UNKNOWN.take().filter(|_| depends_on_values && failure.is_none());
@@ -200,10 +214,37 @@ impl Variables {
     }
 }
 
+/// Splits the rendered text of a command line into commands and their arguments.
+fn split_commands(text: &str) -> Result<Vec<Vec<String>>, TemplateError> {
+    let (mut commands, mut pending) = (Vec::new(), String::new());
+    // A quoted argument may span several lines. Remembering its quote avoids splitting all of them for each line.
+    let mut open_quote = "";
+    for line in text.replace("\\\n", "").split_inclusive('\n') {
+        pending.push_str(line);
+        let continued = format!("{open_quote}{line}");
+        if shlex::split(&continued).is_none() {
+            let is_single = shlex::split(&format!("{continued}'")).is_some();
+            open_quote = if is_single { "'" } else { "\"" };
+        } else if let Some(words) = shlex::split(&pending) {
+            if !words.is_empty() {
+                commands.push(words.iter().map(|word| unprotect(word)).collect());
+            }
+            pending.clear();
+            open_quote = "";
+        }
+    }
+    if !pending.is_empty() {
+        let message = format!("a quote is not closed in `{:.200}`", unprotect(pending.trim()));
+        return Err(TemplateError::new(message));
+    }
+    Ok(commands)
+}
+
 /// Creates the template engine. `escape` transforms the output of each expression.
 fn environment(escape: fn(String) -> String) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
+    environment.set_fuel(Some(limits::MAX_FUEL));
     let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
     environment.set_syntax(syntax.expect("the default delimiters are valid"));
     environment.set_formatter(move |out, _, value| {
@@ -212,15 +253,17 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
             ValueKind::Undefined => return Ok(()),
             // Flags and configuration files take `true`, not Python's `True`.
             ValueKind::Bool => value.is_true().to_string(),
-            _ => value.to_string(),
+            _ => limits::print(value)?,
         };
         Ok(out.write_str(&escape(text))?)
     });
     let invalid = |error: &dyn std::fmt::Display| Error::new(ErrorKind::InvalidOperation, error.to_string());
-    environment.add_filter("fromjson", move |text: &str| {
+    environment.add_filter("fromjson", move |state: &State<'_, '_>, text: &str| {
+        limits::charge_for_parsing(state, text.len())?;
         let parsed = serde_json::from_str(text).map_err(|error| invalid(&error));
         parsed.map(|json| from_json(&json))
     });
+    environment.add_filter(limits::CHECK_NESTING, limits::check_nesting);
     bytes::add_filters(&mut environment);
     environment.add_filter("cosmos_address", move |public_key: &str, prefix: &str| {
         let public_key = hex::decode(public_key).map_err(|error| invalid(&error))?;
@@ -230,17 +273,22 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
         humantime::format_rfc3339_seconds(time).to_string()
     });
-    environment.add_filter("set_toml", move |text: &str, settings: Value| {
+    environment.add_filter("set_toml", move |state: &State<'_, '_>, text: &str, settings: Value| {
+        limits::charge_for_parsing(state, text.len() + limits::print(&settings)?.len())?;
         set_toml(text, &settings).map_err(|error| invalid(&error))
     });
-    environment.add_filter("default_toml", move |text: &str, defaults: &str| {
-        let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| invalid(&error));
-        let mut document = parse(text)?;
-        add_missing_keys(&mut document, parse(defaults)?);
-        toml::to_string(&document).map_err(|error| invalid(&error))
-    });
-    environment.add_function("fail", |message: String| -> Result<Value, Error> {
-        FAILURE.set(Some(message));
+    environment.add_filter(
+        "default_toml",
+        move |state: &State<'_, '_>, text: &str, defaults: &str| {
+            limits::charge_for_parsing(state, text.len() + defaults.len())?;
+            let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| invalid(&error));
+            let mut document = parse(text)?;
+            add_missing_keys(&mut document, parse(defaults)?);
+            toml::to_string(&document).map_err(|error| invalid(&error))
+        },
+    );
+    environment.add_function("fail", |message: &Value| -> Result<Value, Error> {
+        FAILURE.set(Some(limits::print(message)?));
         Err(ErrorKind::InvalidOperation.into())
     });
     environment.add_global("omit", OMIT);
@@ -252,6 +300,10 @@ fn set_toml(text: &str, settings: &Value) -> Result<String, Box<dyn std::error::
     let mut document: toml::Table = text.parse()?;
     let settings: BTreeMap<String, toml::Value> = serde_json::from_value(serde_json::to_value(settings)?)?;
     for (path, value) in settings {
+        // Documents are serialized and dropped recursively.
+        if path.split('.').count() > MAX_SEGMENTS {
+            return Err(format!("a key may have at most {MAX_SEGMENTS} dot-separated parts").into());
+        }
         let mut sections = path.split('.');
         let (key, mut table) = (sections.next_back().unwrap_or_default(), &mut document);
         for section in sections {
@@ -281,6 +333,10 @@ fn replacements() -> impl Iterator<Item = (char, char)> {
 
 /// Replaces the [`SPECIAL`] characters in the output of an expression.
 fn protect(text: &str) -> String {
+    // Replacing is slow, and this text is refused anyway.
+    if text.len() > limits::MAX_COMMAND {
+        return text.to_owned();
+    }
     let replace = |char| {
         replacements()
             .find(|(from, _)| *from == char)
@@ -398,6 +454,10 @@ mod tests {
         let text = "{% for node in nodes %}\nadd {{ node.port }} \\\n  now # a comment\n{% endfor %}\nsay 'a\nb' c";
         let expected = [["add", "80", "now"], ["add", "81", "now"], ["say", "a\nb", "c"]];
         assert_eq!(commands(text), expected);
+        assert_eq!(
+            commands("a \"'\n\n'\" 'b\n\"\n'\nc"),
+            [&["a", "'\n\n'", "b\n\"\n"][..], &["c"]]
+        );
         let unclosed = variables().render_args(&CommandLine::Text("say 'a".into()));
         assert_eq!(unclosed.unwrap_err().message, "a quote is not closed in `say 'a`");
     }

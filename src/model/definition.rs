@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::query::{Queries, Query};
+use crate::files::template_text::TemplateText;
 use crate::plan::binary::Download;
 use crate::plan::command::CommandLine;
 use crate::plan::inputs::{Operation, OperationKind};
@@ -114,6 +115,15 @@ impl Definition {
     /// Returns whether any template of the definition mentions the variable `name`.
     #[must_use]
     pub fn mentions(&self, name: &str) -> bool {
+        // The JSON has only references to the templates that are files on the host.
+        let of_jobs = self.jobs.iter().flat_map(|job| job.files.values());
+        for source in self.files.values().chain(of_jobs) {
+            if let FileSource::Template(template) = source
+                && template.read().is_ok_and(|text| text.contains(name))
+            {
+                return true;
+            }
+        }
         serde_json::json!(self).to_string().contains(name)
     }
 
@@ -128,7 +138,7 @@ impl Definition {
 #[serde(untagged)]
 pub enum FileSource {
     /// The template of the content.
-    Template(String),
+    Template(TemplateText),
     /// A file on the host, which is copied without being rendered.
     Copy {
         /// The template of its absolute path.
@@ -138,7 +148,7 @@ pub enum FileSource {
 
 impl From<&str> for FileSource {
     fn from(template: &str) -> Self {
-        Self::Template(template.to_owned())
+        Self::Template(TemplateText::Inline(template.to_owned()))
     }
 }
 

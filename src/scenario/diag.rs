@@ -1,6 +1,7 @@
 //! Diagnostics for scenario files. Each problem has a stable code, a source span and help text; one report lists them
 //! all.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,6 +12,9 @@ pub(crate) use trialnet_model::list;
 
 /// A byte range in a scenario file.
 pub(crate) type Span = Range<usize>;
+
+/// The most errors, and the most warnings, that are reported for one file. Quoting each takes time.
+const MAX_PROBLEMS: usize = 100;
 
 /// All problems in a scenario file, sorted by position.
 #[derive(Clone, Debug, Default)]
@@ -88,6 +92,7 @@ impl Diagnostics {
             )
         });
         problems.dedup();
+        drop_excess(&mut problems);
         Self {
             file: file.to_owned(),
             source: source.to_owned(),
@@ -185,7 +190,7 @@ impl Diagnostics {
             (self.problems.iter()).partition(|problem| problem.severity == Severity::Error);
         let counts = [(errors.len(), "error"), (warnings.len(), "warning")].into_iter();
         let counts = counts.filter(|(number, _)| *number > 0);
-        let counts: Vec<_> = counts.map(|(number, noun)| count(number, noun)).collect();
+        let counts: Vec<_> = counts.map(|(number, noun)| count_problems(number, noun)).collect();
         let consequence = if errors.is_empty() { "" } else { "; nothing was started" };
         let more = errors
             .first()
@@ -193,6 +198,24 @@ impl Diagnostics {
             .map_or_default(|problem| format!(" Run `trialnet explain {}` for details.", problem.code));
         format!("{}: {}{consequence}.{more}", self.file, counts.join(", "))
     }
+}
+
+fn count_problems(number: usize, noun: &str) -> String {
+    let bound = if number == MAX_PROBLEMS { "at least " } else { "" };
+    format!("{bound}{}", count(number, noun))
+}
+
+/// Keeps only the first [`MAX_PROBLEMS`] errors, and as many warnings.
+fn drop_excess(problems: &mut Vec<Problem>) {
+    let (mut errors, mut warnings) = (0, 0);
+    problems.retain(|problem| {
+        let seen = match problem.severity {
+            Severity::Error => &mut errors,
+            Severity::Warning => &mut warnings,
+        };
+        *seen += 1;
+        *seen <= MAX_PROBLEMS
+    });
 }
 
 impl fmt::Display for Diagnostics {
@@ -245,6 +268,23 @@ pub(super) fn line_column(source: &str, at: usize) -> (usize, usize) {
         before.matches('\n').count() + 1,
         before[line_start..].chars().count() + 1,
     )
+}
+
+/// Returns help text that names a character in `line` that only looks like a space or a quote, if there is one. Web
+/// pages and word processors insert them.
+pub(super) fn describe_lookalike(line: &str) -> Option<String> {
+    for character in line.chars() {
+        let (kind, ascii) = match character {
+            '\u{2018}'..='\u{201F}' => ("a typographic quote", "`\"` or `'`"),
+            _ if character.is_whitespace() && !character.is_ascii() => ("a special space", "an ordinary space"),
+            _ => continue,
+        };
+        return Some(format!(
+            "this line has {kind} (U+{:04X}); replace it with {ascii}",
+            u32::from(character)
+        ));
+    }
+    None
 }
 
 /// Returns help text that suggests the closest known word, if there is one, and lists the known words.
@@ -352,7 +392,11 @@ impl Diagnostic for MietteProblem<'_> {
 
 /// Adds the problems of the matrix run named `run` to `merged`, which pairs each problem with the runs that have it.
 /// Problems of different runs with the same code and span count as one, even if their messages differ.
-pub(crate) fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, problems: Vec<Problem>) {
+pub(crate) fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &String, mut problems: Vec<Problem>) {
+    // The search below is quadratic. A template has the same problem for each node.
+    let mut seen = BTreeSet::new();
+    problems.retain(|problem| seen.insert((problem.code, problem.span.start, problem.message.clone())));
+    drop_excess(&mut problems);
     for problem in problems {
         let identity = |problem: &Problem| (problem.code, problem.severity, problem.span.clone());
         let same =

@@ -26,26 +26,31 @@ mod options;
 mod paths;
 mod raw;
 mod source;
+mod suite;
 mod validate;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
 
 pub use compose::default_name;
 pub use compose::params::Assignments;
 pub use diag::{Diagnostics, Problem, RenderStyle, Severity};
 pub use document::standalone::text_of_run;
 pub use editor_schema::editor_schema;
-
 pub use options::Options;
+pub use source::read_source;
+pub use suite::incomplete_bases;
+use trialnet_chain::template::remember_refusals;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{BackendKind, Plan, ScenarioPlan};
+use trialnet_model::files::text::normalize;
+use trialnet_model::{Plan, ScenarioPlan};
 
 use crate::compose::bases::Paths;
 use crate::diag::{label_problems, merge_problems};
 use crate::document::standalone::{to_standalone_text, with_name};
 use crate::raw::OptionalKey as _;
-use crate::source::{Source, read_source};
+use crate::source::Source;
 
 /// One validated run of a scenario file.
 #[derive(Clone, Debug)]
@@ -97,9 +102,14 @@ pub fn load_with_params(
 ) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
     let text = read_source(path).map_err(|reason| {
+        let help = match reason.kind() {
+            ErrorKind::InvalidData => "convert it in your editor, or with `iconv -f ENCODING -t UTF-8`",
+            ErrorKind::FileTooLarge => "move long texts into files of their own, and name those with `from`",
+            _ => "check the path, or create a scenario with `trialnet init FILE`",
+        };
         let problem = Problem::new(code::UNREADABLE, &(0..0), format!("cannot read the file: {reason}"))
             .label("unreadable")
-            .help("check the path, or create a scenario with `trialnet init FILE`");
+            .help(help);
         Diagnostics::new(&name, "", vec![problem])
     })?;
     // Diagnostics quote the file as it was written.
@@ -136,10 +146,19 @@ pub fn load_text(name: &str, text: &str, options: &Options) -> Result<Plan, Diag
 /// # Errors
 /// All problems in all runs.
 pub fn load_all_text(name: &str, text: &str, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    compile(name, text, &Assignments::new(), options)
+    compile(name, &normalize(text), &Assignments::new(), options)
 }
 
 fn compile(
+    name: &str,
+    text: &str,
+    assignments: &Assignments,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    remember_refusals(|| compile_runs(name, text, assignments, options))
+}
+
+fn compile_runs(
     name: &str,
     text: &str,
     assignments: &Assignments,
@@ -267,27 +286,6 @@ pub fn is_definition(file: &Path, text: &str) -> bool {
     (root.contains_key("components") || root.contains_key("extends") && root.contains_key("format"))
         && !is_scenario(text)
         && !bases.iter().any(|(_, text)| is_scenario(text))
-}
-
-/// Returns the files that the scenario in `file` or its services extend, and that are not meant to run: they have no
-/// `name`, and are not valid by themselves.
-#[must_use]
-pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
-    let read = |file: &Path| read_source(file).ok()?.parse::<toml::Table>().ok();
-    let root = read(file).unwrap_or_default();
-    let services = root.get("services").and_then(toml::Value::as_table);
-    let of_services = services
-        .iter()
-        .flat_map(|services| services.values())
-        .filter_map(|service| service.get("extends"));
-    let names = of_services.chain(root.get("extends"));
-    let paths = names.filter_map(|name| file.with_file_name(name.as_str()?).canonicalize().ok());
-    let is_valid = |base: &Path, backend| load_all(base, &Options { seed: Some(0), backend }).is_ok();
-    let is_incomplete = |base: &PathBuf| {
-        read(base).is_some_and(|keys| !keys.contains_key("name"))
-            && !BackendKind::selectable().any(|backend| is_valid(base, backend))
-    };
-    paths.filter(is_incomplete).collect()
 }
 
 /// Returns the names of the runs of `file`, whose content is `text`, if it has a readable `[matrix]`. Does no other

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::files::text::normalize;
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Ms, Plan};
 
@@ -148,6 +149,7 @@ impl Script {
         position: &Position,
         options: &Options,
     ) -> Result<Draft, Diagnostics> {
+        let text = &*normalize(text);
         let mut problems = Vec::new();
         if raw::parse_document(text, &mut problems).is_none() || !problems.is_empty() {
             return Err(Diagnostics::new(STEP_NAME, text, problems));

@@ -3,11 +3,14 @@
 //! The files share one range of byte offsets, as if they were concatenated, so a span also identifies its file.
 
 use std::cell::OnceCell;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use trialnet_model::files::text;
+
 use crate::diag::{Problem, SourceFile, Span};
+use crate::raw::At;
 
 /// A file, followed by the files that were included after it.
 pub(crate) struct Source {
@@ -33,6 +36,15 @@ impl Source {
             padded: OnceCell::new(),
             next: OnceCell::new(),
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.file.name
+    }
+
+    /// Returns the whole text with its span.
+    pub(crate) fn spanned_text(&self) -> At<String> {
+        At::new(&(self.start..self.start + self.text().len()), self.text().to_owned())
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -80,15 +92,15 @@ impl Source {
         directory.join(path).components().collect()
     }
 
-    /// Reads a file and appends it, unless it is already included.
-    pub(crate) fn include(&self, path: &Path) -> io::Result<&Self> {
+    /// Reads a file of at most `limit` bytes and appends it, unless it is already included.
+    pub(crate) fn include(&self, path: &Path, limit: u64) -> io::Result<&Self> {
         let name = path.display().to_string();
         // Files that extend each other would otherwise get ever longer names, such as `a/../a/../a/b.toml`.
         let real = std::fs::canonicalize(path).ok();
         let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.file.name).ok() == real;
         match self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
             Some(known) => Ok(known),
-            None => Ok(self.append(Self::new(&name, &read_source(path)?))),
+            None => Ok(self.append(Self::new(&name, &text::read(path, limit)?))),
         }
     }
 
@@ -140,23 +152,12 @@ impl Source {
     }
 }
 
-/// The maximum size of a scenario file, in bytes.
-const MAX_FILE_SIZE: u64 = 4 << 20;
-
-/// Reads a file as UTF-8 text.
-pub(crate) fn read_source(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?
-        .take(MAX_FILE_SIZE + 1)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_SIZE {
-        return Err(io::Error::other(format!(
-            "the file exceeds the size limit of {} MiB",
-            MAX_FILE_SIZE >> 20
-        )));
-    }
-    String::from_utf8(bytes)
-        .map_err(|error| io::Error::other(format!("invalid UTF-8 at byte {}", error.utf8_error().valid_up_to())))
+/// Reads the text of a scenario file. Unlike the files that it names, it may be a pipe.
+///
+/// # Errors
+/// If the file cannot be read, is larger than 4 MiB, or is not UTF-8 text.
+pub fn read_source(path: &Path) -> io::Result<String> {
+    text::decode(&text::read_bytes(std::fs::File::open(path)?, text::MAX_TOML)?)
 }
 
 #[cfg(test)]

@@ -442,7 +442,11 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
         "app_hash": "",
     });
     genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
-    let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config);
+    // Without a state from a file, the fields of the application are unknown.
+    let has_state = document.get("app_state").is_some();
+    let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config, &|path| {
+        genesis::may_add_field(&plan.network, path) || !has_state && genesis::is_in_app_state(path)
+    });
     (document, errors)
 }
 

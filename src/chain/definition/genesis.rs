@@ -1,12 +1,16 @@
 //! Applies a scenario's genesis file and fields to a JSON genesis, especially to CometBFT's `genesis.json`.
 
+pub(crate) mod file_check;
 pub(crate) mod outline;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use trialnet_model::Network;
+use trialnet_model::files::text::{self, MAX_TEMPLATE};
 
 use super::path::{self, PathError};
 
@@ -60,27 +64,83 @@ pub(crate) fn scenario_file(network: &Network) -> Value {
         .unwrap_or_default()
 }
 
-/// Stores the [`outline`] of the genesis file at `path` in `network`, and returns it.
+/// Stores the [`outline`] of the CometBFT genesis at `path` in `network`, and returns it.
 pub(crate) fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
+    let file = load_outline(path, network, filter)?;
+    file_check::COMETBFT.check(&file)?;
+    Ok(file)
+}
+
+fn load_outline(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
+    // Unlike the outline, this checks every value and names the line of a mistake.
+    if let Ok(text) = text::read(path, MAX_TEMPLATE) {
+        serde_json::from_str::<BTreeMap<String, IgnoredAny>>(&text)
+            .map_err(|error| format!("it is not a JSON object: {error}"))?;
+    }
     let (file, source) = outline::read(path, filter).map_err(|error| error.to_string())?;
     (network.overrides.genesis_file, network.overrides.genesis_source) = (Some(file.to_string()), source);
     Ok(file)
 }
 
-/// The size in bytes of the largest genesis file that is a template.
-const MAX_TEMPLATE: u64 = 16 << 20;
-
 /// Stores the file at `path` in `network`, to replace the `genesis` file that the chain's definition names. It is a
 /// template unless it is larger than 16 MiB.
 ///
 /// # Errors
-/// If the file cannot be read, or is larger and not a JSON object.
+/// If the file cannot be read, is empty, or is larger and not a JSON object.
 pub fn import_genesis_template(path: &Path, network: &mut Network) -> Result<(), String> {
     if path.metadata().is_ok_and(|file| file.len() > MAX_TEMPLATE) {
-        return load(path, network, &mut |_, _| false).map(drop);
+        return load_outline(path, network, &mut |_, _| false).map(drop);
     }
-    network.overrides.genesis_file = Some(std::fs::read_to_string(path).map_err(|error| error.to_string())?);
+    network.overrides.genesis_file = Some(read_text(path, MAX_TEMPLATE)?);
     Ok(())
+}
+
+/// Returns the text of a genesis file of at most `limit` bytes. Of a response of `/genesis`, returns the genesis.
+pub(crate) fn read_text(path: &Path, limit: u64) -> Result<String, String> {
+    let text = text::read(path, limit).map_err(|error| error.to_string())?;
+    if text.trim().is_empty() {
+        return Err("the file is empty".to_owned());
+    }
+    // The text is kept as it is, because a parsed number may lose digits.
+    if let Some(genesis) = find_field(&text, "result").and_then(|result| find_field(result, "genesis")) {
+        return Ok(genesis.to_owned());
+    }
+    if find_field(&text, "jsonrpc").is_some() {
+        file_check::unwrap_response(parse(text.as_bytes())?)?;
+    }
+    Ok(text)
+}
+
+/// Returns the text of a field, if `text` is a JSON object that has it.
+fn find_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).ok()?;
+    Some(fields.get(name).copied()?.get())
+}
+
+/// Returns whether the field at the dotted `path` may be new to the genesis of `network`.
+pub(crate) fn may_add_field(network: &Network, path: &str) -> bool {
+    // The fields of a saved state have already made its chain.
+    network.data.from.is_some() || network.overrides.added_genesis_fields.contains(path)
+}
+
+/// Returns the error for the dotted `path`, which `document` lacks. `key` is the path as the scenario has it.
+pub(super) fn unknown_field(document: &Value, path: &str, key: &str) -> PathError {
+    let mut problem = "the genesis has no such field;".to_owned();
+    let mut table = document;
+    for segment in path.split('.') {
+        if let Some(inner) = path::get(table, segment) {
+            table = inner;
+            continue;
+        }
+        if let Some(intended) = file_check::find_intended(segment, table) {
+            problem = format!("the genesis has no field `{segment}`; did you mean `{intended}`?");
+        }
+        break;
+    }
+    PathError::invalid(
+        key,
+        format!("{problem} `trialnet render` shows the genesis, and `genesis.add` adds a field"),
+    )
 }
 
 /// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
@@ -90,6 +150,9 @@ pub(crate) fn import(file: &Value, network: &mut Network) {
         if field != "chain_id" || network.overrides.chain_id.is_none() {
             network.config.entry(format!("{PREFIX}{field}")).or_insert(value);
         }
+    }
+    if let Some(Value::String(id)) = network.config.get("genesis.chain_id") {
+        network.overrides.chain_id.get_or_insert_with(|| id.clone());
     }
 }
 
@@ -122,12 +185,17 @@ pub(super) fn set_field(document: &mut Value, path: &str, value: &Value) -> Resu
 
 /// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that cannot be set.
 ///
-/// CometBFT would silently ignore a misspelled field. A path outside `app_state` must therefore exist in `document` or
-/// in `optional`, which lists the valid fields that `document` omits.
-pub(crate) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<String, Value>) -> Vec<PathError> {
+/// A node would silently ignore a misspelled field. A path must therefore exist in `document` or in `optional`, which
+/// lists the valid fields that `document` omits, unless `may_add` accepts it.
+pub(crate) fn apply(
+    document: &mut Value,
+    optional: &Value,
+    config: &BTreeMap<String, Value>,
+    may_add: &dyn Fn(&str) -> bool,
+) -> Vec<PathError> {
     let keys = config.iter().filter(|(key, _)| key.starts_with(PREFIX));
     let mut errors: Vec<PathError> = keys
-        .filter_map(|(key, value)| set(document, optional, key, value).err())
+        .filter_map(|(key, value)| set(document, optional, key, value, may_add).err())
         .collect();
     if initial_height(config).is_none() {
         let reason = format!("the value must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
@@ -136,18 +204,29 @@ pub(crate) fn apply(document: &mut Value, optional: &Value, config: &BTreeMap<St
     errors
 }
 
-fn set(document: &mut Value, optional: &Value, key: &str, value: &Value) -> Result<(), PathError> {
+/// Returns whether the dotted `path` is in the state of the application.
+pub(crate) fn is_in_app_state(path: &str) -> bool {
+    path.split('.').next() == Some("app_state")
+}
+
+fn set(
+    document: &mut Value,
+    optional: &Value,
+    key: &str,
+    value: &Value,
+    may_add: &dyn Fn(&str) -> bool,
+) -> Result<(), PathError> {
     let at = &key[PREFIX.len()..];
-    let field = at.split('.').next().unwrap_or_default();
-    if field == "validators" {
+    if at.split('.').next() == Some("validators") {
         let reason = "trialnet writes the validator set; use `count` and `power` in `[network.groups]`";
         return Err(PathError::invalid(key, reason));
     }
     let default = path::get(document, at).or_else(|| path::get(optional, at)).cloned();
+    let unknown = (default.is_none() && !may_add(at)).then(|| unknown_field(document, at, key));
+    // A path that cannot exist has a more precise error.
     let slot = path::entry(document, PREFIX, key)?;
-    if default.is_none() && field != "app_state" {
-        let reason = "the genesis has no such field; `trialnet render` shows the genesis";
-        return Err(PathError::invalid(key, reason));
+    if let Some(error) = unknown {
+        return Err(error);
     }
     *slot = default.unwrap_or_default();
     set_field(document, at, value)

@@ -4,21 +4,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use trialnet_model::files::text;
 use trialnet_model::format_size;
 
 use crate::template::TemplateError;
 
 /// The most bytes that one path may hold. They are kept in memory, so that they can be restored after a wipe.
-const MAX_SIZE: u64 = 64 << 20;
+pub const MAX_SIZE: u64 = 64 << 20;
+/// The most files and directories in one path. Links can make a small tree list the same ones over and over.
+const MAX_ENTRIES: usize = 100_000;
 /// The most nested directories. It also ends a cycle of symbolic links.
 const MAX_DEPTH: usize = 32;
 
 /// Lists the file at `path` under its name, or the files in that directory under their relative paths. Follows links.
 ///
 /// # Errors
-/// If the path cannot be read, holds no file, or holds more than 64 MiB.
+/// If the path cannot be read, holds no file, or exceeds a limit.
 pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
-    let (mut files, mut size) = (BTreeMap::new(), 0);
+    let (mut files, mut size, mut entries) = (BTreeMap::new(), 0, 0);
     let mut pending = vec![(path.to_owned(), 0)];
     while let Some((next, depth)) = pending.pop() {
         let unreadable = |error| io::Error::other(format!("cannot read {}: {error}", next.display()));
@@ -28,10 +31,15 @@ pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
             let name = next.iter().skip(next.iter().count() - depth.max(1));
             files.insert(name.collect::<PathBuf>().display().to_string(), next);
         } else if depth == MAX_DEPTH {
-            return Err(io::Error::other(format!("{} is nested too deeply", next.display())));
+            let message = format!("{} is nested in more than {MAX_DEPTH} directories", next.display());
+            return Err(io::Error::other(message));
+        } else if entries > MAX_ENTRIES {
+            let message = format!("{} has more than {MAX_ENTRIES} files and directories", path.display());
+            return Err(io::Error::other(message));
         } else if metadata.is_dir() {
             for entry in fs_err::read_dir(&next)? {
                 pending.push((entry?.path(), depth + 1));
+                entries += 1;
             }
         }
     }
@@ -48,20 +56,13 @@ pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
 
 /// Returns the contents of the [files](list_files) at `path`.
 pub(super) fn read_files(path: &Path) -> Result<BTreeMap<String, Vec<u8>>, TemplateError> {
-    let files = list_files(path).map_err(|error| to_template_error(&error))?;
+    let files = list_files(path).map_err(TemplateError::new)?;
     (files.into_iter())
         .map(|(name, path)| Ok((name, read_file(&path)?)))
         .collect()
 }
 
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TemplateError> {
-    fs_err::read(path).map_err(|error| to_template_error(&error))
-}
-
-fn to_template_error(error: &io::Error) -> TemplateError {
-    TemplateError {
-        message: error.to_string(),
-        line: String::new(),
-        unknown: None,
-    }
+    let read = text::open(path).and_then(|file| text::read_bytes(file, MAX_SIZE));
+    read.map_err(|error| TemplateError::new(format!("cannot read {}: {error}", path.display())))
 }

@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use serde_json::Value;
-use trialnet_model::Plan;
 use trialnet_model::definition::spec::{File, NodeSpec};
 use trialnet_model::plan::overrides::ProcessSettings;
+use trialnet_model::{Network, Node, Plan};
 
-use crate::definition::genesis;
+use crate::definition::genesis::{self, file_check};
 use crate::definition::render::json_file;
-use crate::definition::render_files;
-use crate::template::{TemplateError, Variables};
-use crate::{ChainError, HOME, RPC};
+use crate::definition::{path, render_files};
+use crate::template::{PLACEHOLDER, TemplateError, Variables};
+use crate::{Chain, ChainError, HOME, PathError, RPC};
 
 /// Adds `settings` to the component that serves RPC. A file replaces a generated one at the same path.
 pub(crate) fn apply_settings(
@@ -61,29 +61,123 @@ fn failed(reason: String) -> ChainError {
     ChainError::new("the genesis", reason)
 }
 
+/// A problem with the scenario's changes to the genesis of a chain definition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GenesisProblem {
+    /// The reason why `genesis.from` cannot replace the genesis.
+    File(String),
+    /// The reason why the genesis has no fields to set.
+    NotJson(String),
+    /// A field that cannot be set. The key is its dotted path.
+    Field(PathError),
+    /// A template that cannot be rendered.
+    Template(TemplateError),
+}
+
 /// Like [`apply_genesis`], for the `genesis` file of a node or of a job.
 pub(crate) fn edit_genesis(genesis: &mut File, plan: &Plan, variables: &Variables) -> Result<(), ChainError> {
-    let overrides = &plan.network.overrides;
-    if let Some(file) = &overrides.genesis_file {
-        let text = match overrides.genesis_source {
-            Some(_) => Ok(file.clone()),
-            None => variables.render(file),
-        };
-        genesis.content = text.map_err(|error| error.of("the genesis"))?.into();
+    let edited = change_genesis(&genesis.path, genesis.content.inline_bytes(), &plan.network, variables);
+    match edited {
+        Ok(Some(text)) => genesis.content = text.into(),
+        Ok(None) => {}
+        Err(GenesisProblem::File(reason)) => return Err(failed(format!("cannot use `genesis.from`: {reason}"))),
+        Err(GenesisProblem::NotJson(reason)) => return Err(failed(format!("{}: {reason}", genesis.path.display()))),
+        Err(GenesisProblem::Field(error)) => return Err(failed(error.to_string())),
+        Err(GenesisProblem::Template(error)) => return Err(error.of("the genesis")),
+    }
+    Ok(())
+}
+
+/// Checks the scenario's changes to the genesis of a definition, as far as they do not depend on the output of a job.
+/// `variables` are those of `node`.
+///
+/// # Errors
+/// The first problem. An invalid template among the definition's own files is not one.
+pub fn check_genesis_changes(
+    chain: &dyn Chain,
+    plan: &Plan,
+    node: &Node,
+    variables: &Variables,
+) -> Result<(), GenesisProblem> {
+    let definition = chain.definition(&plan.network);
+    let Some(path) = &definition.genesis else {
+        return Ok(());
+    };
+    let mut source = definition.files.get(path);
+    for settings in plan.network.overrides.settings_of(node) {
+        source = settings.files.get(path).or(source);
+    }
+    let sources = source
+        .map(|source| (path.clone(), source.clone()))
+        .into_iter()
+        .collect();
+    let files = render_files(&sources, variables).unwrap_or_default();
+    let original = files
+        .first()
+        .map_or(PLACEHOLDER.as_bytes(), |file| file.content.inline_bytes());
+    change_genesis(Path::new(path), original, &plan.network, variables).map(drop)
+}
+
+/// Returns the text that replaces `original`, the genesis at `path` in a node's home. Returns `None` if the scenario
+/// does not change it, or if it is not known before the run.
+fn change_genesis(
+    path: &Path,
+    original: &[u8],
+    network: &Network,
+    variables: &Variables,
+) -> Result<Option<String>, GenesisProblem> {
+    let overrides = &network.overrides;
+    let replacement = match (&overrides.genesis_file, &overrides.genesis_source) {
+        (Some(template), None) => Some(variables.render(template).map_err(GenesisProblem::Template)?),
+        (outline, _) => outline.clone(),
+    };
+    // The file of a saved state has already made its chain.
+    if let Some(text) = replacement.as_ref().filter(|_| network.data.from.is_none()) {
+        check_replacement(path, text, original).map_err(GenesisProblem::File)?;
     }
     if overrides.genesis_fields.is_empty() {
-        return Ok(());
+        return Ok(replacement);
     }
-    let document = genesis::parse(genesis.content.inline_bytes());
-    let mut document: Value = document.map_err(|reason| failed(format!("{}: {reason}", genesis.path.display())))?;
+    let text = replacement.as_ref().map_or(original, String::as_bytes);
+    let has_placeholder = memchr::memmem::find(text, PLACEHOLDER.as_bytes()).is_some();
+    let mut document = match genesis::parse(text) {
+        Ok(document) => document,
+        Err(_) if has_placeholder => return Ok(replacement),
+        Err(reason) => return Err(GenesisProblem::NotJson(reason)),
+    };
     for (at, template) in &overrides.genesis_fields {
-        let value = variables
-            .render_json(template)
-            .map_err(|error| error.of("the genesis"))?;
-        genesis::set_field(&mut document, at, &value).map_err(|error| failed(error.to_string()))?;
+        let value = variables.render_json(template).map_err(GenesisProblem::Template)?;
+        let is_known = path::get(&document, at).is_some() || genesis::may_add_field(network, at);
+        let unknown = (!is_known).then(|| genesis::unknown_field(&document, at, at));
+        // A path that cannot exist has a more precise error.
+        let error = genesis::set_field(&mut document, at, &value).err().or(unknown);
+        if let Some(error) = error.filter(|_| !leads_through_placeholder(&document, at)) {
+            return Err(GenesisProblem::Field(PathError {
+                key: at.clone(),
+                ..error
+            }));
+        }
     }
-    genesis.content = json_file(&document).into();
-    Ok(())
+    Ok(Some(json_file(&document)))
+}
+
+/// Returns whether a table on the dotted path `at` is the output of a job that has not run.
+fn leads_through_placeholder(document: &Value, at: &str) -> bool {
+    let mut parents = at.match_indices('.').map(|(end, _)| &at[..end]);
+    parents.any(|parent| path::get(document, parent).is_some_and(|value| value == PLACEHOLDER))
+}
+
+/// Checks that `text` is a genesis like `original`, which is at `path` in a node's home. Only JSON can be checked.
+fn check_replacement(path: &Path, text: &str, original: &[u8]) -> Result<(), String> {
+    let is_unknown = memchr::memmem::find(original, PLACEHOLDER.as_bytes()).is_some();
+    let original: Value = serde_json::from_slice(original).unwrap_or_default();
+    let must_be_json =
+        original.is_object() || is_unknown && path.extension().is_some_and(|extension| extension == "json");
+    match serde_json::from_str(text) {
+        Ok(fields) => file_check::check_replacement(&Value::Object(fields), &original),
+        Err(error) if must_be_json && !text.contains(PLACEHOLDER) => Err(format!("it is not a JSON object: {error}")),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Replaces each outline of a large genesis among the files of `specs` with the whole genesis, which it writes to the

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use crate::definition::genesis::outline::is_reference;
 
 /// The most segments in a path. Documents are serialized and dropped recursively, so their depth needs a bound.
-const MAX_SEGMENTS: usize = 32;
+pub(crate) const MAX_SEGMENTS: usize = 32;
 
 /// A dotted configuration key that cannot be set in the file that it addresses, such as `genesis.json`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,11 +7,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bls12_381::{G1Affine, Scalar};
 use minijinja::value::ValueKind;
-use minijinja::{Environment, Error, ErrorKind, Value};
+use minijinja::{Environment, Error, ErrorKind, State, Value};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use sha2::Digest as _;
 use sm2::dsa::signature::Signer as _;
 use sm2::elliptic_curve::sec1::ToSec1Point as _;
+
+use super::limits::{CURVE_FUEL, charge_for_parsing};
 
 /// The default distinguishing identifier of SM2 signatures (GM/T 0009).
 const SM2_ID: &str = "1234567812345678";
@@ -21,10 +23,9 @@ pub(super) fn add_filters(environment: &mut Environment<'_>) {
         as_bytes(data).map(|data| BASE64.encode(data))
     });
     environment.add_filter("b64decode", decode_base64);
-    environment.add_filter("base58", |data: &Value| {
-        as_bytes(data).map(|data| bs58::encode(data).into_string())
-    });
-    environment.add_filter("self_signed", |private: &Value| {
+    environment.add_filter("base58", encode_base58);
+    environment.add_filter("self_signed", |state: &State<'_, '_>, private: &Value| {
+        state.consume_fuel(2 * CURVE_FUEL)?;
         let key = p256::ecdsa::SigningKey::from_slice(&as_private_key(private)?).map_err(invalid)?;
         Ok::<_, Error>(Value::from(BTreeMap::from(super::tls::describe_self_signed(&key))))
     });
@@ -60,6 +61,13 @@ fn as_private_key(value: &Value) -> Result<[u8; 32], Error> {
 fn decode_base64(text: &Value) -> Result<Value, Error> {
     let bytes = BASE64.decode(as_bytes(text)?).map_err(invalid)?;
     Ok(String::from_utf8(bytes).map_or_else(|error| Value::from_bytes(error.into_bytes()), Value::from))
+}
+
+fn encode_base58(state: &State<'_, '_>, data: &Value) -> Result<String, Error> {
+    let bytes = as_bytes(data)?;
+    // The time is quadratic in the length.
+    state.consume_fuel((bytes.len() as u64).saturating_pow(2) / 16)?;
+    Ok(bs58::encode(bytes).into_string())
 }
 
 fn encode_hex(value: &Value) -> Result<String, Error> {
@@ -101,7 +109,8 @@ fn encode_protobuf(table: &Value) -> Result<Vec<u8>, Error> {
     Ok(message)
 }
 
-fn compute_digest(data: &Value, algorithm: &str) -> Result<Value, Error> {
+fn compute_digest(state: &State<'_, '_>, data: &Value, algorithm: &str) -> Result<Value, Error> {
+    charge_for_parsing(state, as_bytes(data)?.len())?;
     Ok(Value::from_bytes(match algorithm {
         "sha256" => sha2::Sha256::digest(as_bytes(data)?).to_vec(),
         "keccak256" => sha3::Keccak256::digest(as_bytes(data)?).to_vec(),
@@ -120,7 +129,8 @@ fn to_sm2_key(private: &Value) -> Result<sm2::dsa::SigningKey, Error> {
     key.map_err(|_| invalid("the private key is out of range for SM2"))
 }
 
-fn derive_public_key(private: &Value, algorithm: &str) -> Result<Value, Error> {
+fn derive_public_key(state: &State<'_, '_>, private: &Value, algorithm: &str) -> Result<Value, Error> {
+    state.consume_fuel(CURVE_FUEL)?;
     Ok(Value::from_bytes(match algorithm {
         "ed25519" => to_ed25519_key(private)?.verification_key().to_bytes().to_vec(),
         // The first byte is SEC 1's tag for an uncompressed point.
@@ -141,7 +151,9 @@ fn derive_public_key(private: &Value, algorithm: &str) -> Result<Value, Error> {
     }))
 }
 
-fn sign(message: &Value, algorithm: &str, private: &Value) -> Result<Value, Error> {
+fn sign(state: &State<'_, '_>, message: &Value, algorithm: &str, private: &Value) -> Result<Value, Error> {
+    state.consume_fuel(CURVE_FUEL)?;
+    charge_for_parsing(state, as_bytes(message)?.len())?;
     Ok(Value::from_bytes(match algorithm {
         "ed25519" => to_ed25519_key(private)?.sign(as_bytes(message)?).to_bytes().to_vec(),
         "sm2" => {
@@ -194,7 +206,8 @@ mod tests {
     #[test]
     fn signatures_verify() {
         let key = Value::from_bytes(vec![1; 32]);
-        let signed = |algorithm| sign(&"text".into(), algorithm, &key).unwrap();
+        let environment = Environment::new();
+        let signed = |algorithm| sign(&environment.empty_state(), &"text".into(), algorithm, &key).unwrap();
         let signature = sm2::dsa::Signature::from_slice(signed("sm2").as_bytes().unwrap()).unwrap();
         let signer = to_sm2_key(&key).unwrap();
         signer.verifying_key().verify(b"text", &signature).unwrap();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Addresses, Content, NodeSpec};
+use trialnet_model::files::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::{Change, ComponentImage, GroupState};
 
 use super::{NetworkVariables, TemplateError, Variables};
@@ -108,7 +109,10 @@ impl Variables {
     pub fn render_change(&self, change: &Change) -> Result<Change, TemplateError> {
         Ok(match change {
             Change::Apply(texts) => {
-                Change::Apply(texts.iter().map(|text| self.render(text)).collect::<Result<_, _>>()?)
+                let rendered = texts
+                    .iter()
+                    .map(|text| self.render_text(text).map(TemplateText::Inline));
+                Change::Apply(rendered.collect::<Result<_, _>>()?)
             }
             Change::Patch { object, fields } => Change::Patch {
                 object: self.render(object)?,

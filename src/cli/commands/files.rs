@@ -1,59 +1,114 @@
 //! Expands command-line paths into scenario files.
 
+use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use itertools::Itertools;
+use trialnet_model::files::text::{self, MAX_TOML};
 
-/// Returns the given files and every `*.toml` under the given directories, sorted by path within each directory and
-/// without duplicates. Hidden directories, caches (marked by `CACHEDIR.TAG`, like Cargo's `target`) and symlinked
-/// directories are skipped, like chain definitions and cluster files, unless given explicitly. A base file
-/// that is not meant to run is skipped if another of the files extends it.
+/// The files that command-line paths stand for.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// The files to run, sorted by path within each directory and without duplicates. Some may be unreadable or invalid.
+    pub files: Vec<PathBuf>,
+    /// The TOML files and the links that are not run, each with the reason, such as "a chain definition".
+    pub skipped: Vec<(PathBuf, &'static str)>,
+    /// The canonical paths of the directories that have been searched.
+    searched: BTreeSet<PathBuf>,
+}
+
+/// Returns the [`Selection::files`] of `paths`.
 ///
 /// # Errors
-/// If a path does not exist or cannot be read.
+/// As [`select`].
 pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
+    Ok(select(paths)?.files)
+}
+
+/// Selects the given files and every `*.toml` under the given directories, following links. Hidden entries and caches
+/// (marked by `CACHEDIR.TAG`, like Cargo's `target`) are not searched. Chain definitions and cluster files are skipped
+/// unless given explicitly, and so is an incomplete base that another of the files extends.
+///
+/// # Errors
+/// If a path does not exist, or a directory cannot be read.
+pub fn select(paths: &[PathBuf]) -> Result<Selection> {
+    let mut selection = Selection::default();
     for path in paths {
         if path.is_dir() {
-            collect_toml_files(path, &mut files)?;
+            selection.search(path)?;
         } else if fs::exists(path)? {
-            files.push(path.clone());
+            selection.files.push(path.clone());
         } else {
             let message = format!("no such file or directory: {}", path.display());
             return Err(Error::new(ErrorKind::NotFound, message));
         }
     }
+    let files = std::mem::take(&mut selection.files);
     // A pipe can be read only once.
     let regular = files.iter().filter(|file| file.is_file());
-    let bases = regular
+    let bases: BTreeSet<PathBuf> = regular
         .flat_map(|file| trialnet_scenario::incomplete_bases(file))
-        .collect_vec();
-    files.retain(|file| !file.canonicalize().is_ok_and(|real| bases.contains(&real)));
-    Ok(files.into_iter().unique().collect())
-}
-
-fn collect_toml_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    let mut entries: Vec<_> = fs::read_dir(dir)?.try_collect()?;
-    entries.retain(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-    entries.sort_by_key(fs::DirEntry::file_name);
-    for entry in entries {
-        let path = if dir == Path::new(".") {
-            entry.file_name().into()
+        .collect();
+    for file in files.into_iter().unique() {
+        if file.canonicalize().is_ok_and(|real| bases.contains(&real)) {
+            selection.skipped.push((file, "an incomplete base of another file"));
         } else {
-            entry.path()
-        };
-        if entry.file_type()?.is_dir() && !path.join("CACHEDIR.TAG").exists() {
-            collect_toml_files(&path, files)?;
-        } else if path.extension().is_some_and(|extension| extension == "toml") && path.is_file() {
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            let is_scenario =
-                !trialnet_scenario::is_definition(&path, &text) && !trialnet_scenario::is_cluster_file(&text);
-            files.extend(is_scenario.then_some(path));
+            selection.files.push(file);
         }
     }
-    Ok(())
+    Ok(selection)
+}
+
+impl Selection {
+    fn search(&mut self, dir: &Path) -> Result<()> {
+        let real_dir = fs::canonicalize(dir)?;
+        if !self.searched.insert(real_dir.clone()) {
+            return Ok(());
+        }
+        let mut entries: Vec<_> = fs::read_dir(dir)?.try_collect()?;
+        entries.retain(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+        entries.sort_by_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let path = if dir == Path::new(".") {
+                entry.file_name().into()
+            } else {
+                entry.path()
+            };
+            let is_toml = path
+                .extension()
+                .is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
+            match fs::canonicalize(&path) {
+                Ok(real) if real_dir.starts_with(&real) => self.skipped.push((path, "a link to a directory above it")),
+                Ok(real) if real.join("CACHEDIR.TAG").exists() => {}
+                Ok(real) if real.is_dir() => self.search(&path)?,
+                _ if is_toml => self.add_file(path)?,
+                Ok(_) => {}
+                Err(_) if entry.file_type()?.is_symlink() => self.skipped.push((path, "a broken link")),
+                // Another process has removed it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_file(&mut self, path: PathBuf) -> Result<()> {
+        if path.exists() && !path.is_file() {
+            return Err(Error::other(format!("{} is not a regular file", path.display())));
+        }
+        // An unreadable file counts as a scenario, whose validation reports it.
+        let text = text::read(&path, MAX_TOML).unwrap_or_default();
+        if trialnet_scenario::is_definition(&path, &text) {
+            self.skipped.push((path, "a chain definition"));
+        } else if trialnet_scenario::is_cluster_file(&text) {
+            self.skipped.push((path, "a cluster file"));
+        } else {
+            self.files.push(path);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -24,8 +24,10 @@ pub(crate) struct ListArgs {
 /// Lists the scenarios in the given files and directories.
 pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
     let (mut scenarios, mut runs) = (0, 0);
-    for path in find_files(&args.paths)? {
-        let text = fs_err::read_to_string(&path).usage_error("scenario files must be readable UTF-8 text")?;
+    for path in find_files(&args.paths, ui)? {
+        let text = trialnet_scenario::read_source(&path)
+            .map_err(|error| std::io::Error::other(format!("cannot read {}: {error}", path.display())))
+            .usage_error("scenario files must be readable UTF-8 text")?;
         let Some(entry) = describe_file(&path, &text) else {
             continue;
         };

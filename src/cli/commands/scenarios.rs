@@ -10,7 +10,7 @@ use trialnet_report::ui::Ui;
 use trialnet_report::ui::annotation::Annotation;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 
-use super::files::expand;
+use super::files::select;
 use super::options::{ClusterFileArg, ParamArgs};
 use crate::error::{CommandError, Result, UsageContext};
 use crate::{exit, run};
@@ -107,7 +107,7 @@ impl LoadArgs {
         ui: &Ui,
     ) -> Result<Vec<FileRun>> {
         let (mut runs, mut invalid) = (Vec::new(), false);
-        for file in find_files(paths)? {
+        for file in find_files(paths, ui)? {
             match self.load_file(&file, backend, seed, ui) {
                 Ok(loaded) => runs.extend(loaded.into_iter().map(|loaded| (file.clone(), loaded))),
                 Err(error) => {
@@ -205,13 +205,16 @@ pub(super) fn reject_scenario(errors: &Diagnostics, ui: &Ui) -> CommandError {
     CommandError::already_printed(exit::SCENARIO_INVALID)
 }
 
-/// Returns the scenario files under `paths`; fails if there are none.
-pub(super) fn find_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let files = expand(paths).usage_error("pass scenario files, or directories that contain them")?;
-    if files.is_empty() {
+/// Returns the scenario files under `paths`, and names the files that it skips. Fails if there are no scenarios.
+pub(super) fn find_files(paths: &[PathBuf], ui: &Ui) -> Result<Vec<PathBuf>> {
+    let selection = select(paths).usage_error("pass scenario files, or directories that contain them")?;
+    for (path, reason) in &selection.skipped {
+        ui.err(&format!("{}: skipped ({reason})", path.display()));
+    }
+    if selection.files.is_empty() {
         return Err(no_scenario_found());
     }
-    Ok(files)
+    Ok(selection.files)
 }
 
 pub(super) fn no_scenario_found() -> CommandError {

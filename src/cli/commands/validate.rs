@@ -39,7 +39,7 @@ pub(super) fn run(args: &ValidateArgs, ui: &Ui) -> Result {
     let mut exit_code = exit::PASSED;
     let load = LoadArgs::all_runs(args.deny_warnings, &args.cluster_file, &args.params);
     let mut valid = Vec::new();
-    for file in find_files(&args.files)? {
+    for file in find_files(&args.files, ui)? {
         match load.load_file(&file, args.backend.into(), None, ui) {
             Ok(runs) => {
                 ui.out(&format!("{}: valid {}", file.display(), format_sizes(&runs)));

@@ -7,6 +7,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use trialnet_engine::backend::{BoxFuture, Objects};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::files::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::Change;
 
 use super::Environment;
@@ -44,7 +45,7 @@ impl UserObjects {
     /// Checks that the cluster knows the kinds of a change's objects, and that they all belong in the namespace.
     pub(crate) async fn check(&self, env: &Environment, change: &Change) -> Result<(), InfraError> {
         let texts = match change {
-            Change::Apply(texts) => texts.clone(),
+            Change::Apply(texts) => read_manifests(texts)?,
             Change::Patch { object, .. } => return self.kinds().await?.resolve(object).map(drop),
             Change::Release { name, chart, values } => {
                 let output = run_helm(env, (name, chart), values, &["--dry-run=server", "--output=json"]).await?;
@@ -63,6 +64,7 @@ impl UserObjects {
         match change {
             Change::Apply(texts) => {
                 let kinds = self.kinds().await?;
+                let texts = read_manifests(texts)?;
                 let parsed = texts.iter().map(|text| kinds.parse(text, &self.scope.namespace));
                 let objects = parsed.collect::<Result<Vec<_>, _>>()?.concat();
                 if !self.scope.is_shared() {
@@ -143,4 +145,9 @@ async fn run_helm(
             format!("helm cannot deploy the release {release}: {cause}"),
         )
     })
+}
+
+fn read_manifests(texts: &[TemplateText]) -> Result<Vec<String>, InfraError> {
+    let read: Result<_, _> = texts.iter().map(|text| text.read().map(str::to_owned)).collect();
+    read.context(InfraCode::ObjectInvalid, "cannot read a manifest")
 }

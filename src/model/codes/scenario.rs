@@ -14,8 +14,9 @@ macro_rules! codes {
 
 codes! {
     UNREADABLE = "scenario/unreadable", "the file cannot be read",
-        "The scenario file does not exist, is not readable, or is not UTF-8 text. The message includes the operating \
-         system's error. Check the path, or create a scenario with `trialnet init FILE`.";
+        "The scenario, or a file that it names, does not exist, is not readable, exceeds its size limit, or is not \
+         UTF-8 text. A byte order mark and CRLF line ends are accepted. Check the path, convert the file, or create a \
+         scenario with `trialnet init FILE`.";
     SYNTAX = "scenario/syntax", "the file is not valid TOML",
         "The file violates TOML 1.0 at the marked position. Common causes are a missing quote or bracket, a trailing \
          comma in an inline table, and a duplicate key. Only syntax errors are reported, because the rest of the file \
@@ -62,9 +63,10 @@ codes! {
         "Keys under `config` are the chain's own settings. The adapter validates those that it knows for the nodes' \
          version, so that typos are caught before anything starts.";
     GENESIS = "scenario/genesis", "a genesis file, a genesis field or an account's balance is invalid",
-        "`genesis.from` names a JSON genesis in the chain's own format. The devnode takes none. The staking token of a \
-         Cosmos SDK genesis cannot be changed, and a Clique genesis must not activate Shanghai. A balance is written \
-         like \"1000stake,5utoken\" on the Cosmos SDK, and like \"5ether\" on Ethereum.";
+        "`genesis.from` names a JSON genesis in the chain's own format, or the saved response of a node's `/genesis`. \
+         The devnode takes none. The staking token of a Cosmos SDK genesis cannot be changed, and a Clique genesis \
+         must not activate Shanghai. `genesis.set` changes existing fields, and `genesis.add` adds new ones. A balance \
+         is written like \"1000stake,5utoken\" on the Cosmos SDK, and like \"5ether\" on Ethereum.";
     MATRIX = "scenario/matrix", "a matrix produces no runs, or duplicate runs",
         "`[matrix]` runs a file once for each combination of its values: `version = [\"0.38.17\", \"0.38.26\"]`, \
          `\"groups.validator.count\" = [4, 7]`, `seed = [1, 2, 3]`. Valid keys are `seed`, `params.NAME` and the \
@@ -301,11 +303,12 @@ codes! {
         "Templates use the syntax of MiniJinja (Jinja2): `{{ node.home }}` inserts a value, and \
          `{% for peer in peers %}…{% endfor %}` repeats text. An unknown name is always an error; the message lists \
          the valid names. Write `{{ '{{' }}` for literal braces. The page \"Templates and queries\" of the book \
-         lists all variables and filters.";
+         lists all variables and filters, and \"Limits and platforms\" the limits of a template's work and output.";
     DEPLOY = "scenario/deploy", "invalid `deploy`, `apply` or `patch`",
         "A group with `deploy` gets its pods from your manifests or Helm chart, and needs a `selector` that matches \
          them. `apply` and `patch` change objects; declare what that does to the group's pods with `rollout` or \
-         `replicas`. The page \"Your own charts and pods\" of the book has examples.";
+         `replicas`. Each rendered manifest must be YAML whose documents have `apiVersion`, `kind` and \
+         `metadata.name`. The page \"Your own charts and pods\" of the book has examples.";
     MISBEHAVE = "scenario/misbehave", "unknown or invalid misbehavior",
         "`behavior` is the name of a devnode misbehavior. Some take `=VALUE` or `:PEER+PEER`, and a trailing \
          `@HEIGHT` sets the starting height. Examples: \"wrong-hash@12\", \"height-regression=3@20\", \

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::files::template_text::TemplateText;
 use crate::record::reading::Predicate;
 use crate::{Ms, NodeName, Plan, Window};
 
@@ -29,7 +30,7 @@ pub struct DeployedGroup {
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
     /// Creates or updates the objects in these texts, each of which has any number of YAML documents.
-    Apply(Vec<String>),
+    Apply(Vec<TemplateText>),
     /// Merges fields into an object.
     Patch {
         /// The object, as `KIND/NAME`.

@@ -1,6 +1,6 @@
 //! The additions of a scenario to the network that its chain generates. They have the same form on every chain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use indexmap::IndexMap;
@@ -31,6 +31,9 @@ pub struct Overrides {
     /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
     /// them as configuration keys. Their strings are templates.
     pub genesis_fields: BTreeMap<String, Value>,
+    /// The dotted paths of `genesis.add`, which the genesis need not have. Their values are among those of `genesis.set`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub added_genesis_fields: BTreeSet<String>,
     /// The templates of the genesis fields that the chain takes as configuration keys, by key. The network's `config`
     /// has only examples of their values, because the accounts' addresses are not known before the run.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

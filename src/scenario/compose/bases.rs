@@ -6,11 +6,15 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::definition::service::BUILTIN_SERVICES;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::files::text::{self, MAX_TOML};
 
 use super::merge::merge;
 use crate::diag::{Problem, did_you_mean};
 use crate::raw::{self, At};
-use crate::source::{Source, read_source};
+use crate::source::Source;
+
+/// The most base files of a scenario. Each is parsed with padding for all earlier ones.
+const MAX_BASES: usize = 32;
 
 /// How the relative paths in a scenario and its base files are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,7 +35,7 @@ pub(crate) fn base_path(name: &str, text: &str) -> Option<At<PathBuf>> {
 }
 
 /// Parses the scenario `name`, which is the first file of `source`, and merges it with its base files.
-pub(super) fn read_scenario<'a>(
+pub(crate) fn read_scenario<'a>(
     name: &str,
     source: &'a Source,
     paths: Paths,
@@ -69,12 +73,16 @@ pub(crate) fn read_lineage(name: &str, source: &Source, out: &mut Vec<Problem>) 
     {
         let real = std::fs::canonicalize(&base.value).ok();
         let is_base = |(name, _): &(String, String)| Path::new(name).canonicalize().ok() == real;
-        let (message, help) = match read_source(&base) {
+        let (message, help) = match text::read(&base, MAX_TOML) {
             Err(error) => (
                 format!("cannot read {}: {error}", base.display()),
                 "a relative path starts at the directory of the file that contains it",
             ),
             Ok(_) if files.iter().any(is_base) => ("this scenario extends itself".to_owned(), "remove `extends`"),
+            Ok(_) if files.len() > MAX_BASES => (
+                format!("a scenario can have at most {MAX_BASES} base files"),
+                "merge some of them",
+            ),
             Ok(text) => {
                 files.push((base.display().to_string(), text));
                 continue;
@@ -129,7 +137,7 @@ fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Sour
                 .help(help)
                 .into()
         };
-        return source.include(&path).map_err(unreadable);
+        return source.include(&path, MAX_TOML).map_err(unreadable);
     }
     match BUILTIN_SERVICES.iter().find(|(known, _)| *known == name.value) {
         Some((name, text)) => Ok(source.include_builtin(name, text)),

@@ -5,10 +5,14 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::format_size;
 use trialnet_model::plan::secrets;
 
 use super::params::{Values, is_identifier, to_toml};
 use crate::diag::{Problem, Span, did_you_mean};
+
+/// The most bytes that expressions may insert into the values of one run.
+const MAX_INSERTED: usize = 16 << 20;
 
 /// The keys of command lines.
 const COMMAND_KEYS: [&str; 4] = ["args", "command", "run", "setup"];
@@ -52,6 +56,7 @@ pub(super) fn substitute(root: &mut DeTable<'_>, values: &Values, out: &mut Vec<
         values,
         variables: Variables::default().with("params", &json!(values.public)),
         keys: Vec::new(),
+        inserted: 0,
         out,
     };
     substitution.visit_table(root);
@@ -62,6 +67,8 @@ struct Substitution<'a> {
     variables: Variables,
     /// The keys that lead to the current value.
     keys: Vec<String>,
+    /// The size in bytes of all values so far.
+    inserted: usize,
     out: &'a mut Vec<Problem>,
 }
 
@@ -162,9 +169,11 @@ impl Substitution<'_> {
             return Some(secrets::reference(variable).into());
         }
         let is_template = self.is_in_template() || self.is_below(&TEXT_KEYS);
+        if is_template && !inner.contains("params") || self.inserted > MAX_INSERTED {
+            return None;
+        }
         let error = match self.variables.render_json(&expression.into()) {
-            _ if is_template && !inner.contains("params") => return None,
-            Ok(value) => return Some(value),
+            Ok(value) => return self.count_inserted(value, span),
             Err(error) => error,
         };
         let unknown = error.unknown.as_ref().map(|(name, _)| name);
@@ -195,6 +204,25 @@ impl Substitution<'_> {
         self.out.push(
             Problem::new(code::PARAMETER, span, message)
                 .label("in this value")
+                .help(help),
+        );
+        None
+    }
+
+    /// Returns the `value` of an expression, unless it makes the scenario too large.
+    fn count_inserted(&mut self, value: Value, span: &Span) -> Option<Value> {
+        self.inserted += value.as_str().map_or_else(|| value.to_string().len(), str::len);
+        if self.inserted <= MAX_INSERTED {
+            return Some(value);
+        }
+        let message = format!(
+            "the expressions of a scenario may insert at most {}",
+            format_size(MAX_INSERTED as u64)
+        );
+        let help = "move long texts into files of their own, and name those with `from`";
+        self.out.push(
+            Problem::new(code::PARAMETER, span, message)
+                .label("exceeds the limit")
                 .help(help),
         );
         None

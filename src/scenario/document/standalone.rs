@@ -38,8 +38,7 @@ pub(crate) fn with_name(file: &str, text: &str) -> String {
     if root.contains_key("name") || root.contains_key("extends") {
         return text.to_owned();
     }
-    // Editors look for the schema in the first line, and a byte order mark must stay first.
-    let text = text.trim_start_matches('\u{FEFF}');
+    // Editors look for the schema in the first line.
     let header = text
         .split_inclusive('\n')
         .next()

@@ -12,7 +12,8 @@ tables! {
     /// Limits the bandwidth of all links of some nodes, or of the links between two sets of nodes. Excess traffic is
     /// queued, and packets are dropped when the queue is full.
     Bandwidth "`bandwidth`" {
-        /// Rate limit per link and direction, from "100kbit" to "100mbit".
+        /// Rate limit per link and direction, from "100kbit" to "100mbit". Other spellings are "1.5 Mbit/s" and
+        /// "10Mbps" for bits, and "2MB/s" for bytes.
         rate: Rate = required,
     }
 }
@@ -34,7 +35,7 @@ impl FaultTable for Bandwidth {
     }
 }
 
-/// A rate in bits per second, written as an integer with a `tc` unit. One kbit is 1000 bits.
+/// A rate in bits per second, written as a number with a unit. One kbit is 1000 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate(pub(crate) u64);
 
@@ -44,25 +45,30 @@ impl Read for Rate {
             let help = "a rate is a string with a unit, such as \"500kbit\" or \"10mbit\"";
             return from.wrong_type("a rate", help, out);
         };
-        let rate = parse_rate(text.trim()).filter(|rate| MIN_RATE <= *rate && *rate <= MAX_RATE);
-        if rate.is_none() {
+        let Some(rate) = parse_rate(text) else {
+            let help = "write a number and a unit, such as \"500kbit\", \"1.5 Mbit/s\", \"10Mbps\" or \"2MB/s\"";
+            let problem = Problem::new(code::UNKNOWN_VALUE, &from.at, format!("\"{text}\" is not a rate"));
+            out.push(problem.label("unknown spelling").help(help));
+            return None;
+        };
+        if !(MIN_RATE..=MAX_RATE).contains(&rate) {
             let message = format!(
                 "`{}` must be a rate between \"100kbit\" and \"100mbit\", found \"{text}\"",
                 from.name
             );
-            let help = "use kbit (1000 bits per second) or mbit (1000000), for example \"500kbit\"; to block all \
-                        traffic, use `partition` or `isolate`";
+            let help = "trialnet cannot verify other rates; to block all traffic, use `partition` or `isolate`";
             out.push(
                 Problem::new(code::OUT_OF_RANGE, &from.at, message)
                     .label("invalid rate")
                     .help(help),
             );
+            return None;
         }
-        rate.map(Self)
+        Some(Self(rate))
     }
 
     fn schema(_: &mut Definitions) -> Value {
-        json!({ "type": "string", "pattern": "^\\s*[0-9]+\\s*(kbit|mbit)\\s*$", "examples": ["500kbit", "10mbit"] })
+        json!({ "type": "string", "pattern": "^\\s*[0-9.]+\\s*[a-zA-Z/]+\\s*$", "examples": ["500kbit", "10mbit"] })
     }
 }
 
@@ -73,10 +79,53 @@ const MIN_RATE: u64 = 100_000;
 /// The highest rate limit that trialnet can verify. A small host cannot send test traffic any faster.
 const MAX_RATE: u64 = 100_000_000;
 
+/// Returns the bits per second of a rate such as `1.5 Mbit/s`. Letter case matters only in `B` for bytes.
 fn parse_rate(text: &str) -> Option<u64> {
-    let (number, unit) = match text.strip_suffix("kbit") {
-        Some(number) => (number, 1000),
-        None => (text.strip_suffix("mbit")?, 1_000_000),
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+    let number: f64 = number.trim().parse().ok()?;
+    let (prefix, unit) = unit.trim_end().split_at(unit.find(['b', 'B'])?);
+    let scale = match prefix.to_lowercase().as_str() {
+        "" => 1.0,
+        "k" => 1e3,
+        "m" => 1e6,
+        "g" => 1e9,
+        "ki" => 1024.0,
+        "mi" => 1024.0 * 1024.0,
+        "gi" => 1024.0 * 1024.0 * 1024.0,
+        _ => return None,
     };
-    number.trim_end().parse::<u64>().ok()?.checked_mul(unit)
+    let bits = match unit {
+        "b/s" | "bps" => 1.0,
+        "B/s" | "Bps" => 8.0,
+        _ if ["bit", "bits", "bit/s", "bits/s"].contains(&unit.to_lowercase().as_str()) => 1.0,
+        _ => return None,
+    };
+    Some((number * scale * bits).round() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_has_many_spellings() {
+        for text in [
+            "1600kbit",
+            "1.6mbit",
+            " 1.6 Mbit ",
+            "1.6MBit/s",
+            "1.6Mbps",
+            "1.6 Mb/s",
+            "200kB/s",
+            "0.0016gbit",
+        ] {
+            assert_eq!(parse_rate(text), Some(1_600_000), "{text}");
+        }
+        assert_eq!(parse_rate("1MiB/s"), Some(8 << 20));
+        for text in [
+            "", "1000000", "1M", "1MB", "1MBPS", "1,5mbit", "mbit", "1 éb/s", "1mbit/h",
+        ] {
+            assert_eq!(parse_rate(text), None, "{text}");
+        }
+    }
 }

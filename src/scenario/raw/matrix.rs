@@ -21,6 +21,10 @@ use crate::diag::{Problem, did_you_mean};
 
 /// Maximum number of runs that a `[matrix]` may expand to.
 const MAX_RUNS: usize = 256;
+/// Maximum number of keys in a `[matrix]`, and of the parts of each.
+const MAX_KEYS: usize = 64;
+/// The length at which the suffix of a run's name is cut. The name becomes part of file names, which have 255 bytes.
+const MAX_SUFFIX: usize = 120;
 
 /// One run of a scenario file: one combination of the `[matrix]` values, or the whole file if it has no matrix.
 #[derive(Clone, Debug)]
@@ -82,6 +86,7 @@ pub(crate) fn cases<'i>(mut root: DeTable<'i>, seed: Option<u64>, out: &mut Vec<
     // Different values can produce the same suffix, so number the duplicates.
     let mut names = BTreeSet::new();
     for case in &mut cases {
+        case.suffix = format!("{:.MAX_SUFFIX$}", case.suffix).trim_end_matches('-').to_owned();
         let name = case.suffix.clone();
         let mut number = 2;
         while !names.insert(case.suffix.clone()) {
@@ -136,11 +141,30 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
     if is_empty {
         report(key, "this matrix has no values".into(), example);
     }
+    // The search for duplicates below is quadratic.
+    if axes.len() > MAX_KEYS {
+        let message = format!("the matrix has {} keys, but the maximum is {MAX_KEYS}", axes.len());
+        return report(key, message, "move the keys that have one value out of the matrix");
+    }
+    let runs = axes
+        .iter()
+        .map(|axis| axis.values.len().max(1))
+        .fold(1, usize::saturating_mul);
+    if runs > MAX_RUNS {
+        let help = "remove some values, or split the matrix across several files";
+        let message = format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}");
+        return report(key, message, help);
+    }
     let groups = root
         .get("network")
         .and_then(|network| network.get_ref().as_table()?.get("groups")?.get_ref().as_table());
     for (index, axis) in axes.iter().enumerate() {
         let Axis { key, at, values } = axis;
+        // Tables are inserted and dropped recursively.
+        if key.split('.').count() > MAX_KEYS {
+            let message = format!("a matrix key may have at most {MAX_KEYS} dot-separated parts");
+            report(at, message, example);
+        }
         if values.is_empty() {
             let help = "add at least one value, or remove the key";
             report(at, format!("matrix key `{key}` has no values"), help);
@@ -170,12 +194,6 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
             let help = did_you_mean(group, groups.keys().map(|key| key.get_ref().as_ref()));
             report(at, format!("unknown group `{group}`"), &help);
         }
-    }
-    let runs = axes.iter().map(|axis| axis.values.len()).fold(1, usize::saturating_mul);
-    if runs > MAX_RUNS {
-        let help = "remove some values, or split the matrix across several files";
-        let message = format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}");
-        report(key, message, help);
     }
 }
 

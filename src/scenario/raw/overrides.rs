@@ -22,12 +22,14 @@ tables! {
 
     /// Changes to the genesis.
     Genesis "`genesis`" {
-        /// Path of a JSON genesis to start from, such as an export of any size. The scenario's validators get all
-        /// voting power. With Clique, it supplies the chain ID, accounts, gas limit, fork heights and epoch. With a
-        /// chain definition, it is a template that replaces the definition's `genesis` file.
+        /// Path of a JSON genesis to start from, such as an export or the response of a node's `/genesis`. The
+        /// scenario's validators get all voting power. With Clique, it supplies the chain ID, accounts, gas limit, fork
+        /// heights and epoch. With a chain definition, it is a template that replaces the definition's `genesis` file.
         from: String,
         /// Values by their dotted path in the genesis, for example { initial_height = 1000 }. A number in a path is a
-        /// list index. Strings are templates that can use `accounts`.
+        /// list index. Strings are templates that can use `accounts`. A field that the genesis lacks is an error.
         set: Config,
+        /// Like `set`, for fields that the genesis does not have yet.
+        add: Config,
     }
 }

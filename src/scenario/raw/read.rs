@@ -8,7 +8,7 @@ use toml::de::{DeString, DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 
 use super::table::{Definitions, Field};
-use crate::diag::{Problem, Span, did_you_mean};
+use crate::diag::{Problem, Span, describe_lookalike, did_you_mean};
 
 /// A value with its source spans.
 #[derive(Clone, Debug)]
@@ -127,10 +127,29 @@ impl<'a, 'i> Input<'a, 'i> {
             );
             return self.wrong_type("a table", &help, out);
         };
+        self.check_count(table.len(), out)?;
         let mut entries: Vec<Self> = table.iter().map(|(key, value)| Self::entry(key, value)).collect();
         // The parser sorts by key; restore the file order.
         entries.sort_by_key(|entry| entry.key.start);
         Some(entries)
+    }
+
+    /// Reports this table or list if `count` entries are too many. A parsed step takes tens of kilobytes, and each
+    /// network, service and group is validated against all others.
+    pub(crate) fn check_count(&self, count: usize, out: &mut Vec<Problem>) -> Option<()> {
+        let limit = match self.name {
+            "networks" => 32,
+            "services" | "components" | "jobs" | "versions" => 256,
+            "groups" => 2_000,
+            _ if self.name == "steps" || self.value.is_table() => 10_000,
+            _ => 100_000,
+        };
+        if count <= limit {
+            return Some(());
+        }
+        let message = format!("`{}` can have at most {limit} entries, found {count}", self.name);
+        out.push(Problem::new(code::OUT_OF_RANGE, &self.key, message).label("too many entries"));
+        None
     }
 
     /// Like [`Self::table`], but replaces each nested table with its entries. Pairs each entry with its dotted key.
@@ -191,15 +210,27 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
         .collect();
     found.sort_by_key(|(span, _)| span.start);
     let unclosed = found.iter().any(|(_, message)| message.starts_with("unclosed"));
-    let mut lines = std::collections::BTreeSet::new();
+    let (mut lines, mut line_end) = (0, 0);
     for (span, message) in found {
-        let line = crate::diag::line_column(source, span.start).0;
-        if lines.len() == 5 || (unclosed && lines.len() == 1) || !lines.insert(line) {
+        if lines == 5 || (unclosed && lines == 1) {
+            break;
+        }
+        // Searching for the line of each error would be quadratic in a long line.
+        if span.start < line_end {
             continue;
         }
+        let rest = source.get(span.start..).unwrap_or_default();
+        line_end = span.start + rest.find('\n').unwrap_or(rest.len()) + 1;
+        lines += 1;
         let help = "strings need quotes, lists use [ ], and tables use { } on one line or a [header]; see \
                     https://toml.io";
         let problem = Problem::new(code::SYNTAX, &span, format!("invalid TOML: {message}"));
+        let line_start = source
+            .get(..span.start)
+            .and_then(|before| before.rfind('\n'))
+            .unwrap_or(0);
+        let line = source.get(line_start..line_end - 1).unwrap_or_default();
+        let help = describe_lookalike(line).unwrap_or_else(|| help.to_owned());
         out.push(problem.label("syntax error").help(help));
     }
 }

@@ -107,13 +107,14 @@ impl<T: Read> Read for Vec<At<T>> {
             at: element.span(),
             value: element.get_ref(),
         });
-        let read: Vec<Option<At<T>>> = elements.map(|element| element.read(out)).collect();
+        from.check_count(array.len(), out)?;
+        let mut read = Vec::with_capacity(array.len());
+        for element in elements {
+            read.extend(element.read(out));
+        }
         // The remaining steps are still worth checking if one is invalid, but a partial list of nodes would mean
         // something else.
-        if from.name == "steps" {
-            return Some(read.into_iter().flatten().collect());
-        }
-        read.into_iter().collect()
+        (from.name == "steps" || read.len() == array.len()).then_some(read)
     }
 
     fn schema(definitions: &mut Definitions) -> Value {

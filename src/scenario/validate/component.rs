@@ -1,19 +1,22 @@
 //! Validates the parts that describe a process: its executable, ports, and the templates of its files and environment.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
-use trialnet_chain::definition::host_files::list_files;
+use trialnet_chain::definition::host_files::{MAX_SIZE, list_files};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{P2P, RPC};
 use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, FileSource, Handshake, Port};
+use trialnet_model::files::template_text::TemplateText;
+use trialnet_model::files::text::{self, MAX_TEMPLATE, MAX_TOML};
 use trialnet_model::plan::binary::Download;
 
 use super::reporter::Reporter;
 use super::template::check_template;
-use crate::diag::Span;
+use crate::diag::{Problem, Span};
 use crate::raw::{self, At, FileContent, Named, OptionalKey as _};
 use crate::source::Source;
 
@@ -30,41 +33,85 @@ pub(super) fn resolve_path(path: &At<String>, out: &Reporter<'_>) -> PathBuf {
     out.source.resolve(path, &path.at)
 }
 
-/// Reads a text file, so that diagnostics can point into it.
+/// Reads a TOML file, so that diagnostics can point into it.
 pub(super) fn include_file<'a>(path: &At<String>, out: &mut Reporter<'a>) -> Option<&'a Source> {
-    let source = out.source;
+    include_within(path, MAX_TOML, out)
+}
+
+/// Like [`include_file`], for a template, which may be larger.
+pub(super) fn include_template<'a>(path: &At<String>, out: &mut Reporter<'a>) -> Option<&'a Source> {
+    include_within(path, MAX_TEMPLATE, out)
+}
+
+fn include_within<'a>(path: &At<String>, limit: u64, out: &mut Reporter<'a>) -> Option<&'a Source> {
     let resolved = resolve_path(path, out);
-    source.include(&resolved).map_or_else(
-        |error| {
-            let message = format!("cannot read {}: {error}", resolved.display());
-            let help = match resolved.is_dir() {
-                true => DIRECTORY_HELP,
-                false => "a relative path starts at the directory of the file that contains it",
-            };
-            out.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
-        },
-        Some,
-    )
+    let error = match out.source.include(&resolved, limit) {
+        Ok(file) => return Some(file),
+        Err(error) => error,
+    };
+    let help = match error.kind() {
+        ErrorKind::IsADirectory => DIRECTORY_HELP,
+        ErrorKind::InvalidData => "convert it in your editor, or with `iconv -f ENCODING -t UTF-8`",
+        ErrorKind::FileTooLarge => {
+            "name a smaller file; the page \"Limits and platforms\" of the book lists all limits"
+        }
+        _ => "a relative path starts at the directory of the file that contains it",
+    };
+    let message = format!("cannot read {}: {error}", resolved.display());
+    out.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
+}
+
+/// Reads a template for the plan, which stores only a reference to the file.
+pub(super) fn refer_to_template(path: &At<String>, out: &mut Reporter<'_>) -> Option<TemplateText> {
+    let file = include_template(path, out)?;
+    Some(TemplateText::of_file(
+        Path::new(&to_absolute_template(path, out).value),
+        file.text(),
+    ))
 }
 
 /// Returns the template of a file, with its span in the file that holds the text.
 pub(super) fn file_template(content: &At<FileContent>, out: &mut Reporter<'_>) -> Option<At<String>> {
     match &content.value {
         FileContent::Text(text) => Some(content.with(text.clone())),
-        FileContent::From(path) => {
-            let file = include_file(path, out)?;
-            let span = file.start..file.start + file.text().len();
-            Some(At::new(&span, file.text().to_owned()))
-        }
+        FileContent::From(path) => Some(include_template(path, out)?.spanned_text()),
     }
 }
 
-/// Returns the template of the absolute path of a file that is copied rather than rendered: one that is not text, or
-/// whose path is itself a template.
+/// Returns the template of the absolute path of a file that is copied rather than rendered: one that is not text, is
+/// too large for a template, or whose path is itself a template.
 fn find_copied_file(content: &FileContent, out: &Reporter<'_>) -> Option<At<String>> {
     let FileContent::From(path) = content else { return None };
-    let is_binary = || std::fs::read(resolve_path(path, out)).is_ok_and(|bytes| str::from_utf8(&bytes).is_err());
-    (path.contains("{{") || is_binary()).then(|| to_absolute_template(path, out))
+    let is_copied = path.contains("{{") || is_data_file(&resolve_path(path, out), out);
+    is_copied.then(|| to_absolute_template(path, out))
+}
+
+/// Returns whether `path` is a regular file that cannot be a template.
+fn is_data_file(path: &Path, out: &Reporter<'_>) -> bool {
+    let error = out.source.include(path, MAX_TEMPLATE).err();
+    path.is_file()
+        && error.is_some_and(|error| matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::FileTooLarge))
+}
+
+/// Warns if the file at `path`, which cannot be a template, looks like one or like text in another encoding.
+fn warn_of_unrendered_text(path: &At<String>, out: &mut Reporter<'_>) {
+    let resolved = Path::new(&path.value);
+    let Ok(bytes) = text::open(resolved).and_then(|file| text::read_bytes(file, MAX_SIZE)) else {
+        return;
+    };
+    let has_expression = !bytes.contains(&0) && String::from_utf8_lossy(&bytes).contains("{{");
+    if !has_expression && !text::has_other_encoding(&bytes) {
+        return;
+    }
+    if let Err(reason) = text::read(resolved, MAX_TEMPLATE) {
+        let message = format!("{path} is copied without being rendered: {reason}");
+        let help = "to copy it unchanged without this warning, make the path a template: end it with `{{ '' }}`";
+        out.warn(
+            Problem::new(code::TEMPLATE, &path.at, message)
+                .label("not a template")
+                .help(help),
+        );
+    }
 }
 
 /// Resolves the template of a path on the host.
@@ -87,9 +134,13 @@ pub(super) fn file_sources(
     let mut sources = BTreeMap::new();
     for (path, content) in files.into_iter().flat_map(|files| &files.value.0) {
         check_home_path(path, out);
-        let source = match find_copied_file(content, out) {
-            Some(from) => Some(FileSource::Copy { from: from.value }),
-            None => file_template(content, out).map(|text| FileSource::Template(text.value)),
+        let source = match (find_copied_file(content, out), &content.value) {
+            (Some(from), _) => {
+                warn_of_unrendered_text(&from, out);
+                Some(FileSource::Copy { from: from.value })
+            }
+            (None, FileContent::From(path)) => refer_to_template(path, out).map(FileSource::Template),
+            (None, FileContent::Text(text)) => Some(text.as_str().into()),
         };
         sources.extend(source.map(|source| (path.value.clone(), source)));
     }
@@ -119,14 +170,19 @@ pub(super) fn check_home_path(path: &At<String>, out: &mut Reporter<'_>) {
 /// Reports the templates of a `files` table that cannot be rendered with `variables`.
 pub(super) fn check_files(files: Option<&At<Named<FileContent>>>, variables: &Variables, out: &mut Reporter<'_>) {
     for (_, content) in files.into_iter().flat_map(|files| &files.value.0) {
-        if let Some(from) = find_copied_file(content, out) {
-            if let Some(directory) = check_host_path(&from, variables, out).filter(|path| path.is_dir()) {
-                let message = format!("{} is a directory", directory.display());
-                out.report(code::UNREADABLE, &from.at, message, "not a file", DIRECTORY_HELP);
-            }
-        } else if let Some(template) = file_template(content, out) {
-            check_template(&template.at, variables.render(&template), out);
+        check_file(content, variables, out);
+    }
+}
+
+/// Like [`check_files`], for one file.
+pub(super) fn check_file(content: &At<FileContent>, variables: &Variables, out: &mut Reporter<'_>) {
+    if let Some(from) = find_copied_file(content, out) {
+        if let Some(directory) = check_host_path(&from, variables, out).filter(|path| path.is_dir()) {
+            let message = format!("{} is a directory", directory.display());
+            out.report(code::UNREADABLE, &from.at, message, "not a file", DIRECTORY_HELP);
         }
+    } else if let Some(template) = file_template(content, out) {
+        check_template(&template.at, variables.render(&template), out);
     }
 }
 

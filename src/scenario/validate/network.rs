@@ -6,6 +6,7 @@ pub(crate) mod deploy;
 mod gateways;
 pub(crate) mod initial_data;
 pub(crate) mod kubernetes;
+pub(crate) mod manifests;
 mod overrides;
 mod patches;
 mod publish;
@@ -313,6 +314,10 @@ fn add_groups(
             continue;
         };
         net.plan.network.nodes.extend(nodes);
+        // The error follows below, and further groups would only fill the memory.
+        if net.plan.network.nodes.len() as u64 > MAX_NODES {
+            break;
+        }
         if let Some(config) = &group.config {
             net.configs.push((Some(name.value.clone()), config.clone()));
         }

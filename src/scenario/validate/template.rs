@@ -5,7 +5,7 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 
 use super::reporter::Reporter;
-use crate::diag::{Span, did_you_mean};
+use crate::diag::{Span, describe_lookalike, did_you_mean};
 
 /// Reports the error in `rendered`, the result of rendering the template whose TOML value has `span`.
 pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
@@ -19,7 +19,8 @@ pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>,
     };
     let help = match &error.unknown {
         Some((name, known)) => did_you_mean(name, known.iter().map(String::as_str)),
-        None => "`trialnet explain scenario/template` describes the syntax".to_owned(),
+        None => describe_lookalike(&error.line)
+            .unwrap_or_else(|| "`trialnet explain scenario/template` describes the syntax".to_owned()),
     };
     // Escapes shift the offsets in a TOML string, so the line is searched for instead.
     let found = out.text(span).find(&error.line).filter(|_| !error.line.is_empty());

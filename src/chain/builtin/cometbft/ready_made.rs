@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use trialnet_model::files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Ms, Plan};
 
@@ -18,6 +19,9 @@ use super::config::{is_address, is_managed, parse_duration};
 use super::consensus_key::address_of;
 use super::{CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY, PEX, PPROF_KEY, SIGNER_KEY};
 use crate::{ChainError, ReadyMadeHome};
+
+/// The size in bytes of the largest genesis in a home directory. It is kept in memory.
+const MAX_GENESIS: u64 = 4 << 30;
 
 const GENESIS: &str = "config/genesis.json";
 const CONFIG: &str = "config/config.toml";
@@ -88,6 +92,9 @@ pub(crate) fn read_home(home: &Path) -> Result<ReadyMadeHome, String> {
 fn parse_genesis(path: &Path, text: &str) -> Result<ReadyMadeGenesis, String> {
     let genesis: Genesis =
         serde_json::from_str(text).map_err(|error| format!("{} is not a genesis: {error}", path.display()))?;
+    if genesis.chain_id.is_empty() {
+        return Err(format!("{} is not a genesis: it has no `chain_id`", path.display()));
+    }
     let number = |value: &Value| value.as_str().and_then(|text| text.parse::<u128>().ok());
     let mut powers = BTreeMap::new();
     let mut add = |key: &Value, power: Option<u128>| {
@@ -118,9 +125,11 @@ fn parse_genesis(path: &Path, text: &str) -> Result<ReadyMadeGenesis, String> {
 
 /// Returns the text of a file in `home`; `None` if there is no such file.
 fn read_text(home: &Path, file: &str) -> Result<Option<String>, String> {
-    match fs_err::read_to_string(home.join(file)) {
+    let path = home.join(file);
+    match text::read(&path, if file == GENESIS { MAX_GENESIS } else { text::MAX_TOML }) {
+        Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| error.to_string()),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
     }
 }
 
@@ -161,9 +170,11 @@ impl ReadyMadeFiles<'_> {
 
     /// Returns the text of the genesis; `None` if trialnet generates it.
     pub(crate) fn genesis(&self) -> Result<Option<String>, ChainError> {
-        let file = self.0.network.data.genesis.as_ref();
-        let text = file.map(|file| fs_err::read_to_string(&file.path)).transpose();
-        text.map_err(|error| ChainError::new("the genesis", error))
+        let Some(ReadyMadeGenesis { path, .. }) = &self.0.network.data.genesis else {
+            return Ok(None);
+        };
+        let text = text::read(path, MAX_GENESIS).map(Some);
+        text.map_err(|error| ChainError::new("the genesis", format!("cannot read {}: {error}", path.display())))
     }
 
     /// Returns `node_key.json` of `node`; `None` if trialnet generates it.

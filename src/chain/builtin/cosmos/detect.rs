@@ -126,6 +126,7 @@ fn check_keys(plan: &Plan, defaults: &Value, job: &JobOutput) -> Result<(), Path
         // `app.toml` lists a key without a default as a comment.
         let is_app_key = key.starts_with(APP) && !app.contains(&format!("# {name} ="));
         let is_genesis_key = key.starts_with("genesis.app_state.") || key.starts_with("genesis.consensus");
+        let is_genesis_key = is_genesis_key && !genesis::may_add_key(plan, key);
         if (is_app_key || is_genesis_key || key.starts_with(CORE)) && is_unknown(&known, key) {
             let problem = format!(
                 "it would have no effect, as `init` of version {} writes no such key",

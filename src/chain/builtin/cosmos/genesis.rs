@@ -119,7 +119,10 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
         "feature": { "vote_extensions_enable_height": "0", "pbts_enable_height": "0" },
     } });
     let config = normalize_keys(plan, &mut errors);
-    errors.extend(genesis::apply(&mut document, &optional, &config));
+    // The fields of the modules are compared with those of the binary, once its `init` has run.
+    errors.extend(genesis::apply(&mut document, &optional, &config, &|path| {
+        genesis::is_in_app_state(path) || may_add_key(plan, &format!("{}{path}", genesis::PREFIX))
+    }));
     for error in errors
         .iter_mut()
         .filter(|error| !plan.network.config.contains_key(&error.key))
@@ -128,6 +131,13 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
     }
     errors.retain(|error| !(placeholder && error.missing));
     (document, errors)
+}
+
+/// Returns whether `key` sets a field that may be new to the genesis, in either layout of the consensus parameters.
+pub(super) fn may_add_key(plan: &Plan, key: &str) -> bool {
+    let layouts = [key.to_owned(), key.replacen(OLD_LAYOUT, NEW_LAYOUT, 1)];
+    let mut paths = layouts.iter().filter_map(|key| key.strip_prefix(genesis::PREFIX));
+    paths.any(|path| genesis::may_add_field(&plan.network, path))
 }
 
 /// Returns the genesis that the binary's `init` command wrote in the setup job.

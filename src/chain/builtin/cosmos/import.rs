@@ -38,6 +38,9 @@ pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
         }
         _ => false,
     })?;
+    if !file["app_state"].is_object() {
+        return Err("it has no `app_state` with the state of the modules".to_owned());
+    }
     genesis::import(&file, network);
     adopt_denom(&file, network)?;
     let state = &mut file["app_state"];

@@ -170,7 +170,7 @@ impl Configuration for Clique {
     }
 
     fn import_genesis(&self, path: &std::path::Path, network: &mut Network) -> Result<(), String> {
-        let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let text = crate::definition::genesis::read_text(path, genesis::MAX_SIZE)?;
         let file = crate::definition::genesis::parse(text.as_bytes())?;
         network.overrides.genesis_file = Some(text);
         genesis::import(&file, network)

@@ -15,7 +15,11 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::definition::spec::Content;
 use trialnet_model::files::progress::{Progress, Tracked};
+use trialnet_model::files::text;
+use trialnet_model::format_size;
 use trialnet_model::plan::overrides::GenesisSource;
+
+use super::file_check::{IN_RESPONSE, unwrap_response};
 
 /// The size in bytes of the longest string in an outline, and of the first elements of a list that it includes.
 const MAX_VALUE: u64 = 8 << 10;
@@ -42,9 +46,9 @@ pub(crate) fn is_reference(value: &Value) -> bool {
 }
 
 /// Returns the outline of the JSON object in the file at `path`, and the file's location if the outline refers to it.
-/// In referenced bytes, only the nesting is checked.
+/// In referenced bytes, only the nesting is checked. Of a response of `/genesis`, returns the genesis.
 pub(crate) fn read(path: &Path, filter: Filter<'_>) -> io::Result<(Value, Option<GenesisSource>)> {
-    let file = std::fs::File::open(path)?;
+    let file = text::open(path)?;
     let (path, size) = (std::path::absolute(path)?, file.metadata()?.len());
     let label = format!("reading {}", path.file_name().unwrap_or_default().display());
     let mut scanner = Scanner {
@@ -53,13 +57,18 @@ pub(crate) fn read(path: &Path, filter: Filter<'_>) -> io::Result<(Value, Option
         referenced: 0,
         text: Vec::new(),
         filter,
+        is_in_response: false,
     };
+    let mark_length = text::check_start(scanner.reader.fill_buf()?)?;
+    scanner.advance(mark_length);
     let outline = scanner.read_object("", 0)?;
     if scanner.peek().is_ok() {
         return Err(scanner.syntax_error("expected the end of the file"));
     } else if !outline.is_object() {
-        return Err(io::Error::other("it has too many fields for a genesis"));
+        let message = format!("its settings exceed the limit of {}", format_size(MAX_MODULE));
+        return Err(io::Error::other(message));
     }
+    let outline = unwrap_response(outline).map_err(io::Error::other)?;
     Ok((
         outline,
         (scanner.referenced > 0).then_some(GenesisSource { path, size }),
@@ -75,11 +84,17 @@ struct Scanner<'a> {
     /// The first [`MAX_ELEMENT`] bytes of the value that was skipped last.
     text: Vec<u8>,
     filter: Filter<'a>,
+    /// Whether the genesis in a node's response has begun.
+    is_in_response: bool,
 }
 
 impl Scanner<'_> {
     fn read_value(&mut self, path: &str, depth: usize) -> io::Result<Value> {
         match self.peek()? {
+            b'{' if path == IN_RESPONSE && !self.is_in_response => {
+                self.is_in_response = true;
+                self.read_object("", 0)
+            }
             b'{' if depth < MAX_DEPTH => self.read_object(path, depth),
             b'[' => self.read_list(path),
             _ => {

@@ -142,6 +142,9 @@ fn a_generated_genesis_is_replaced_and_edited() {
     plan.network.overrides.genesis_file = Some(r#"{ "id": "{{ id }}", "limit": "1" }"#.into());
     (plan.network.overrides.genesis_fields).insert("limit".into(), json!(2));
     let variables = Variables::default().with("id", &json!("x"));
+    let error = apply_genesis(&mut spec, "genesis.json", &plan, &variables).unwrap_err();
+    assert!(error.reason.contains("not a genesis of this chain"), "{error}");
+    find_file(&mut spec, Path::new("genesis.json")).unwrap().content = r#"{ "id": "old" }"#.into();
     apply_genesis(&mut spec, "genesis.json", &plan, &variables).unwrap();
     let genesis: Value = serde_json::from_str(&text(&spec.components[0], "genesis.json")).unwrap();
     assert_eq!(genesis, json!({ "id": "x", "limit": "2" }));

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use trialnet_chain::definition::host_files::MAX_SIZE;
 use trialnet_chain::rpc::prometheus::METRICS;
 use trialnet_chain::rpc::{RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
 use trialnet_chain::template::{PLACEHOLDER, Variables};
@@ -13,11 +14,12 @@ use trialnet_model::definition::query::{
     BlockQuery, BuiltinClient, InitRequest, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery,
     ValidatorsQuery,
 };
+use trialnet_model::files::text;
 use trialnet_model::record::reading::MetricSelector;
 
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
-use crate::validate::component::{file_template, resolve_path};
+use crate::validate::component::{file_template, include_template, resolve_path};
 use crate::validate::needs::require_of_nodes;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -406,7 +408,7 @@ fn validate_tls(keys: &raw::TlsKeys, variables: &Variables, out: &mut Reporter<'
             let help = "give the certificate in PEM format; for a file, write `ca = { from = \"./ca.pem\" }`";
             return out.reject(code::QUERY, &ca.at, "`ca` contains no certificate", "not PEM", help);
         }
-        tls.ca = Some(template.value);
+        tls.ca = Some(remove_private_keys(&template));
     }
     if let Some(template) = &keys.server_name {
         let name = check_template(&template.at, variables.render(template), out)?;
@@ -532,6 +534,22 @@ pub(crate) fn validate_metric(
     })
 }
 
+/// Returns a PEM text without its private keys. A server's file often has one after the certificates, and the plan
+/// stores this text.
+fn remove_private_keys(pem: &str) -> String {
+    let (mut kept, mut is_in_key) = (String::new(), false);
+    for line in pem.split_inclusive('\n') {
+        let is_key_marker = line.contains("PRIVATE KEY-----");
+        if !is_in_key && !is_key_marker {
+            kept.push_str(line);
+        }
+        if is_key_marker {
+            is_in_key = !line.contains("-----END");
+        }
+    }
+    kept
+}
+
 /// Returns the encoded descriptor set of the `proto` or `descriptor_set` file.
 fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<u8>> {
     let file = keys.proto.as_ref().or(keys.descriptor_set.as_ref())?;
@@ -539,11 +557,13 @@ fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<
     let read = match (&keys.proto, &keys.descriptor_set) {
         (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
         (Some(_), None) if path.is_file() => {
-            // Lists the file among those that the scenario needs. The compiler reports an unreadable one.
-            drop(out.source.include(path));
+            // Lists the file among those that the scenario needs, and checks its size and its encoding.
+            include_template(file, out)?;
             compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}"))
         }
-        _ => std::fs::read(path).map_err(|error| format!("cannot read {file}: {error}")),
+        _ => text::open(path)
+            .and_then(|opened| text::read_bytes(opened, MAX_SIZE))
+            .map_err(|error| format!("cannot read {file}: {error}")),
     };
     let help = "the path is relative to this file; imports are searched in its directory and those above it";
     read.map_or_else(

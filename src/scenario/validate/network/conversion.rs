@@ -51,7 +51,11 @@ pub(super) fn apply_conversion(net: &mut CheckedNetwork, keys: &raw::Network, ou
         .flat_map(|config| &config.value.0)
         .map(|(key, _)| key);
     let in_genesis = config.filter(|key| key.starts_with("genesis.")).map(|key| &key.at);
-    for span in in_genesis.chain(keys.genesis.as_ref().and_then(|genesis| genesis.set.key_span())) {
+    let fields = keys
+        .genesis
+        .iter()
+        .flat_map(|genesis| [genesis.set.key_span(), genesis.add.key_span()]);
+    for span in in_genesis.chain(fields.flatten()) {
         let message = "the converted data has its own state, so the nodes do not read the genesis";
         out.report(code::NO_EFFECT, span, message, "no effect", "remove this key");
     }

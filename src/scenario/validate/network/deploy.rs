@@ -8,8 +8,9 @@ use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup,
 use trialnet_model::{Keys, LinkFaults, Start};
 
 use super::kubernetes::check_label_selector;
+use super::manifests::{check_manifest, read_manifests};
 use crate::raw::{self, At, Named};
-use crate::validate::component::{include_file, resolve_path};
+use crate::validate::component::resolve_path;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
@@ -68,7 +69,7 @@ fn deploy_group(
     }
     let mut changes = Vec::new();
     if let Some(manifests) = &deploy.manifests {
-        changes.push(Change::Apply(raw::values(read_manifests(manifests, out).as_ref())));
+        changes.push(Change::Apply(read_manifests(manifests, out).unwrap_or_default()));
     }
     if let Some(chart) = &deploy.chart {
         changes.push(Change::Release {
@@ -86,20 +87,6 @@ fn deploy_group(
         selector: selector.value.clone(),
         changes,
     })
-}
-
-/// Returns the text of each manifest, with its span in the file that holds the text.
-pub(crate) fn read_manifests(manifests: &At<Vec<At<String>>>, out: &mut Reporter<'_>) -> Option<At<Vec<At<String>>>> {
-    let read = |manifest: &At<String>| {
-        if manifest.contains('\n') {
-            return Some(manifest.clone());
-        }
-        let file = include_file(manifest, out)?;
-        let span = file.start..file.start + file.text().len();
-        Some(At::new(&span, file.text().to_owned()))
-    };
-    let texts: Vec<Option<At<String>>> = manifests.iter().map(read).collect();
-    Some(manifests.with(texts.into_iter().collect::<Option<_>>()?))
 }
 
 /// Returns the reference that Helm gets for a chart. Checks that a local chart exists.
@@ -169,9 +156,8 @@ pub(crate) fn check_object_templates(
     variables: &Variables,
     out: &mut Reporter<'_>,
 ) {
-    let texts = manifests.and_then(|manifests| read_manifests(manifests, out));
-    for text in texts.iter().flat_map(|texts| &texts.value) {
-        check_template(&text.at, variables.render(text), out);
+    for manifest in manifests.into_iter().flat_map(|manifests| &manifests.value) {
+        check_manifest(manifest, variables, out);
     }
     if let Some(values) = values {
         check_template(&values.at, variables.render_json(values), out);

@@ -1,8 +1,10 @@
 //! Validates a scenario's additions to its network: chain ID, accounts, genesis, and `env`, `args` and `files`.
 
+use std::collections::BTreeSet;
+
 use trialnet_chain::builtin::ethereum;
 use trialnet_chain::template::Variables;
-use trialnet_chain::{Chain, describe_accounts, import_genesis_template};
+use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Capability, Node};
@@ -47,10 +49,9 @@ pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Ne
         out.reject_on_chain::<()>(&genesis.key, "the chain definition names no genesis file", help);
         return;
     }
-    let fields = genesis
-        .set
-        .as_ref()
-        .map(|set| apply_genesis_fields(net, chain, set, is_generic, out));
+    let added = genesis.add.iter().flat_map(|add| &add.value.0);
+    net.plan.network.overrides.added_genesis_fields = added.map(|(path, _)| path.value.clone()).collect();
+    let fields = merge_genesis_fields(genesis, out).map(|all| apply_genesis_fields(net, chain, &all, is_generic, out));
     if let Some(from) = &genesis.from {
         import_genesis(net, chain, from, is_generic, out);
     }
@@ -90,7 +91,27 @@ fn check_accounts(net: &CheckedNetwork, chain: &dyn Chain, accounts: &At<Named<S
     }
 }
 
-/// Adds `genesis.set` to the plan. Unless `is_generic`, its entries become the chain's configuration keys, which
+/// Returns the entries of `genesis.set` and `genesis.add` in one table; `None` if neither is given.
+fn merge_genesis_fields(genesis: &raw::Genesis, out: &mut Reporter<'_>) -> Option<At<Config>> {
+    let (mut fields, mut paths) = (Vec::new(), BTreeSet::new());
+    for (path, value) in genesis.set.iter().chain(&genesis.add).flat_map(|table| &table.value.0) {
+        if paths.insert(&path.value) {
+            fields.push((path.clone(), value.clone()));
+        } else {
+            let message = format!("the genesis field `{path}` is set twice");
+            out.report(
+                code::GENESIS,
+                &path.at,
+                message,
+                "set twice",
+                "keep only one of the two entries",
+            );
+        }
+    }
+    Some(genesis.set.as_ref().or(genesis.add.as_ref())?.with(Config(fields)))
+}
+
+/// Adds the fields of the genesis to the plan. Unless `is_generic`, they become the chain's configuration keys, which
 /// are then returned.
 fn apply_genesis_fields(
     net: &mut CheckedNetwork,
@@ -146,10 +167,14 @@ fn import_genesis(
     };
     if let Err(reason) = imported {
         (network.overrides.genesis_file, network.overrides.genesis_source) = (None, None);
-        let message = format!("cannot use the genesis {}: {reason}", path.display());
-        let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
-        out.report(code::GENESIS, &from.at, message, "this file", help);
+        report_genesis_file(from, &reason, out);
     }
+}
+
+fn report_genesis_file(from: &At<String>, reason: &str, out: &mut Reporter<'_>) {
+    let message = format!("cannot use the genesis {}: {reason}", resolve_path(from, out).display());
+    let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
+    out.report(code::GENESIS, &from.at, message, "this file", help);
 }
 
 /// Validates `env`, `args` and `files` of the network, its versions and its groups. Must be called after
@@ -172,16 +197,43 @@ pub(super) fn apply_process_overrides(
         let settings = (settings != ProcessSettings::default()).then(|| (name.value.clone(), settings));
         net.plan.network.overrides.groups.extend(settings);
     }
-    let from = network.genesis.as_ref().and_then(|genesis| genesis.from.as_ref());
-    let is_template = (net.chain).is_some_and(|chain| chain.definition(&net.plan.network).genesis.is_some());
-    if let Some((from, text)) = from.zip(net.plan.network.overrides.genesis_file.clone())
-        && is_template
-        && net.plan.network.overrides.genesis_source.is_none()
-    {
-        for variables in net.node_variables(|_| true).iter().take(1) {
-            check_template(&from.at, variables.render(&text), out);
+    if let Some(genesis) = &network.genesis {
+        check_defined_genesis(net, genesis, out);
+    }
+}
+
+/// Checks the scenario's changes to a genesis that the chain's definition names, on the first node.
+fn check_defined_genesis(net: &CheckedNetwork, genesis: &raw::Genesis, out: &mut Reporter<'_>) -> Option<()> {
+    let (chain, node) = (net.chain?, net.plan.network.nodes.first()?);
+    chain.definition(&net.plan.network).genesis?;
+    // Without its file, the fields would be compared with another genesis.
+    if genesis.from.is_some() && net.plan.network.overrides.genesis_file.is_none() {
+        return None;
+    }
+    let mut tables = genesis.set.iter().chain(&genesis.add);
+    match check_genesis_changes(chain, &net.plan, node, &net.placeholder_variables(Some(0))?).err()? {
+        GenesisProblem::File(reason) => report_genesis_file(genesis.from.as_ref()?, &reason, out),
+        GenesisProblem::Template(error) => check_template(&genesis.from.as_ref()?.at, Err(error), out)?,
+        GenesisProblem::NotJson(reason) => {
+            let message = format!("cannot change the fields of this chain's genesis: {reason}");
+            let help = "replace the whole file with `genesis.from`";
+            out.report(
+                code::GENESIS,
+                &tables.next()?.key,
+                message,
+                "needs a JSON genesis",
+                help,
+            );
+        }
+        GenesisProblem::Field(error) => {
+            let (path, _) = tables
+                .flat_map(|table| &table.value.0)
+                .find(|(path, _)| path.value == error.key)?;
+            let message = format!("the genesis field `{path}` cannot be set");
+            out.report(code::GENESIS, &path.at, message, "this field", error.reason);
         }
     }
+    Some(())
 }
 
 /// Validates the settings of the nodes that `applies` selects.

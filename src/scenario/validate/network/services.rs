@@ -12,9 +12,7 @@ use trialnet_model::{Action, RpcData, Step};
 use super::kubernetes::validate_resources;
 use crate::raw::{self, At, OptionalKey as _};
 use crate::validate::chain::query::{RequestScope, find_port, validate_request};
-use crate::validate::component::{
-    check_component, file_sources, file_template, require_executable, validate_component,
-};
+use crate::validate::component::{check_component, check_file, file_sources, require_executable, validate_component};
 use crate::validate::needs::require_of_network;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -119,9 +117,8 @@ pub(crate) fn validate_service_start(
                 Some(network) => variables.clone().with("network", &json!(network)),
                 None => continue,
             };
-            for template in file_template(content, out).iter().chain([path]) {
-                check_template(&template.at, variables.render(template), out);
-            }
+            check_file(content, &variables, out);
+            check_template(&path.at, variables.render(path), out);
         }
         if let Some(setup) = &raw.setup {
             check_template(&setup.at, variables.render_commands(setup), out);

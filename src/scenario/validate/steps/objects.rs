@@ -16,7 +16,8 @@ use super::select::{Selectable, select};
 use super::timeline::Timeline;
 use super::upgrade::expected_version;
 use crate::raw::{self, At, OptionalKey as _};
-use crate::validate::network::deploy::{check_object_templates, object_variables, read_manifests, require_table};
+use crate::validate::network::deploy::{check_object_templates, object_variables, require_table};
+use crate::validate::network::manifests::read_manifests;
 use crate::validate::network::versions::check_version;
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
@@ -70,7 +71,7 @@ pub(super) fn change_objects(
     let manifests = apply.and_then(|apply| apply.manifests.as_ref());
     let change = match patch {
         Some(patch) => validate_patch(ctx, patch, group.as_ref(), state.as_ref(), out)?,
-        None => Change::Apply(raw::values(Some(&read_manifests(manifests?, out)?))),
+        None => Change::Apply(read_manifests(manifests?, out)?),
     };
     if let Some(variables) = object_variables(ctx.net, ctx.step_variables(None), state.as_ref(), out) {
         let values = patch.and_then(|patch| patch.values.as_ref().or(patch.fields.as_ref()));

@@ -5,6 +5,29 @@ use trialnet_model::Network;
 
 use super::config;
 use crate::ConfigProblem;
+use crate::definition::genesis::file_check::Format;
+
+/// The size in bytes of the largest genesis file. Its accounts become configuration keys, which are kept in memory.
+pub(super) const MAX_SIZE: u64 = 256 << 20;
+
+const FORMAT: Format = Format {
+    name: "geth",
+    used: &["config", "alloc", "gasLimit"],
+    ignored: &[
+        "nonce",
+        "timestamp",
+        "extraData",
+        "difficulty",
+        "mixHash",
+        "coinbase",
+        "number",
+        "gasUsed",
+        "parentHash",
+        "baseFeePerGas",
+        "excessBlobGas",
+        "blobGasUsed",
+    ],
+};
 
 /// The prefix of the configuration keys that describe the accounts of the genesis.
 pub(super) const ALLOC: &str = "Eth.Genesis.Alloc.";
@@ -55,6 +78,7 @@ fn quantity<T: TryFrom<u128>>(value: &Value) -> Option<T> {
 /// Copies the chain ID, accounts, gas limit, fork heights and epoch of a `genesis.json` to `network`, unless it already
 /// sets them.
 pub(super) fn import(file: &Value, network: &mut Network) -> Result<(), String> {
+    FORMAT.check(file)?;
     if file.pointer("/config/shanghaiTime").is_some_and(Value::is_number) {
         return Err("it activates Shanghai, which geth does not support with Clique".into());
     }
