@@ -39,7 +39,7 @@ jobs:
     name: ${{ matrix.task }}
     runs-on: ubuntu-26.04
     env:
-      TRIALNET_REQUIRE: cluster,multi-node # Without `chains`, a scenario whose binary is missing is skipped.
+      TRIALNET_SKIP: chains # A scenario whose binary is missing is ignored.
     strategy:
       fail-fast: false
       matrix:

@@ -93,16 +93,14 @@ pub(crate) fn run_full(profile: &str, arguments: &[&str]) -> Result<(), String> 
     run_nextest(profile, flags, &env, arguments).map_err(|error| format!("{error}, with TRIALNET_SEED={seed}"))
 }
 
-/// Runs scenario files, each with its own seed. One that lacks a binary fails, unless `TRIALNET_REQUIRE` is set.
+/// Runs scenario files, each with its own seed. One that lacks a binary fails, unless `TRIALNET_SKIP` is `chains`.
 fn run_scenarios(profile: &str, arguments: &[&str]) -> Result<(), String> {
     let backend = match profile {
         "local-scenarios" => "local",
         _ => "kubernetes",
     };
-    let required = std::env::var("TRIALNET_REQUIRE").unwrap_or_else(|_| "chains,cluster,multi-node".to_owned());
     let env = [
         ("TRIALNET_BACKEND", backend),
-        ("TRIALNET_REQUIRE", &required),
         // This would replace the `seed` in a file, on which its expectations may depend.
         ("TRIALNET_SEED", ""),
     ];

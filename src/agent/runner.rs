@@ -195,10 +195,9 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     });
     launch::unset_inherited(command.as_std_mut(), &task.unset_env);
     command.args(words.iter().skip(1)).process_group(0);
-    let mask = secrets::set_env(command.as_std_mut(), &task.env)
-        .context(InfraCode::Command, format!("cannot start `{name}`"))?;
+    secrets::set_env(command.as_std_mut(), &task.env).context(InfraCode::Command, format!("cannot start `{name}`"))?;
     let assertions = Arc::default();
-    let pipe = collect_assertions(command.as_std_mut(), &assertions, mask.clone()).context(
+    let pipe = collect_assertions(command.as_std_mut(), &assertions).context(
         InfraCode::Command,
         format!("cannot create a pipe for the assertions of `{name}`"),
     )?;
@@ -213,8 +212,8 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     };
     let mut child = spawned.context(InfraCode::Command, failure)?;
     let group = Group(child.id().unwrap_or_default());
-    let stdout = tasks::spawn(read_end(child.stdout.take(), mask.clone()));
-    let stderr = tasks::spawn(read_end(child.stderr.take(), mask));
+    let stdout = tasks::spawn(read_end(child.stdout.take()));
+    let stderr = tasks::spawn(read_end(child.stderr.take()));
     let exit = match tokio::time::timeout_at(deadline, child.wait()).await {
         Ok(status) => (status.ok().and_then(|status| status.code())).map_or(Exit::Signal, Exit::Code),
         Err(_) => Exit::TimedOut,
@@ -253,32 +252,27 @@ impl Assertions {
     }
 }
 
-/// If `command` reports assertions, gives it a pipe whose masked lines go to `assertions`.
+/// If `command` reports assertions, gives it a pipe whose lines go to `assertions`.
 fn collect_assertions(
     command: &mut std::process::Command,
     assertions: &Arc<Mutex<Assertions>>,
-    mut mask: secrets::Mask,
 ) -> io::Result<Option<AssertionPipe>> {
     if !AssertionPipe::is_wanted_by(command) {
         return Ok(None);
     }
     let dir = Some(PathBuf::from(SHARED_MEMORY)).filter(|dir| dir.is_dir());
     let assertions = Arc::clone(assertions);
-    let collect = move |line: String| {
-        let masked = [mask.apply(line.as_bytes()), mask.apply(&[])].concat();
-        lock(&assertions).push(&String::from_utf8_lossy(&masked));
-    };
+    let collect = move |line: String| lock(&assertions).push(&line);
     AssertionPipe::open(command, &dir.unwrap_or_else(std::env::temp_dir), collect).map(Some)
 }
 
 /// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
-async fn read_end(pipe: Option<impl AsyncRead + Unpin>, mut mask: secrets::Mask) -> String {
+async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let Some(mut pipe) = pipe else { return String::new() };
     let (mut kept, mut omitted) = (Vec::new(), 0);
     while let Ok(1..) = (&mut pipe).take(MAX_OUTPUT as u64).read_to_end(&mut kept).await {
         omitted += kept.drain(..kept.len().saturating_sub(MAX_OUTPUT)).len();
     }
-    kept = [mask.apply(&kept), mask.apply(&[])].concat();
     match (omitted, String::from_utf8_lossy(&kept)) {
         (0, text) => text.into_owned(),
         (_, text) => format!("[trialnet omitted the first {omitted} bytes]\n{text}"),
@@ -311,9 +305,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_end_of_a_long_output_is_kept() {
-        assert_eq!(read_end(Some(&b"short"[..]), secrets::Mask::default()).await, "short");
+        assert_eq!(read_end(Some(&b"short"[..])).await, "short");
         let long = "x".repeat(3 * MAX_OUTPUT) + "end";
-        let kept = read_end(Some(long.as_bytes()), secrets::Mask::default()).await;
+        let kept = read_end(Some(long.as_bytes())).await;
         let (note, text) = kept.split_once('\n').unwrap();
         assert_eq!(note, "[trialnet omitted the first 2097155 bytes]");
         assert!(text.len() == MAX_OUTPUT && text.ends_with("end"));

@@ -38,7 +38,7 @@ pub use definition::path::PathError;
 pub use definition::render::{ChainError, HOME, chain_id};
 pub use definition::{Rendered, next_jobs, render_network};
 pub use keys::{ExternalKeys, ValidatorKey};
-pub use registry::{Registry, chain_by_name};
+pub use registry::{Registry, chain_by_name, unconfined_components};
 pub use rpc::RpcFuture;
 pub use trialnet_model::definition::query::{BuiltinClient, Queries};
 pub use trialnet_model::fault::link::Handshakes;

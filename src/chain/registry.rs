@@ -2,6 +2,9 @@
 
 use std::sync::OnceLock;
 
+use trialnet_model::Network;
+use trialnet_model::definition::Component;
+
 use crate::Chain;
 
 /// The built-in chains, in the order in which help texts list them.
@@ -93,6 +96,37 @@ impl Registry {
 pub fn chain_by_name(name: &str) -> &'static dyn Chain {
     let chain = Registry::current().get(name);
     chain.unwrap_or_else(|| panic!("the chain `{name}` is not registered"))
+}
+
+/// Returns the names of the network's components that listen on all addresses because a built-in definition says so.
+/// A scenario that sets `wildcard_bind` on a component of its own has asked for that.
+#[must_use]
+pub fn unconfined_components(network: &Network) -> Vec<String> {
+    let mut names = Vec::new();
+    for component in chain_by_name(&network.chain).definition(network).components {
+        if component.wildcard_bind && is_builtin_wildcard(&component) {
+            names.push(component.name);
+        }
+    }
+    names
+}
+
+/// Returns whether a built-in definition has `component`, with its ports and with `wildcard_bind`.
+fn is_builtin_wildcard(component: &Component) -> bool {
+    for chain in Registry::builtin().chains() {
+        let Some(text) = chain.info().definition_file else {
+            continue;
+        };
+        let file: serde_json::Value = toml::from_str(text).expect("a built-in definition is valid");
+        let builtin = &file["components"][&component.name];
+        if builtin["wildcard_bind"] == true
+            && let Some(ports) = builtin["ports"].as_object()
+            && ports.keys().all(|port| component.ports.contains_key(port))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]

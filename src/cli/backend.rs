@@ -40,6 +40,7 @@ pub(crate) fn create_deployer(
             let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
             local.scenario = plan.title();
             local.fuse_nodes = plan.fuse_nodes();
+            local.unconfined_components = trialnet_chain::unconfined_components(&plan.network);
             if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
                 let with_home = |name: &NodeName| (name.clone(), homes.join(name));
                 local.lasting_homes = plan.lasting_names().map(with_home).collect();

@@ -19,6 +19,7 @@ use trialnet_agent::process::process_table::ProcessId;
 use trialnet_chain::tasks;
 use trialnet_engine::Cancel;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
+use trialnet_model::plan::secrets::{self, Secrets};
 use trialnet_model::record::{Event, Record, json_line};
 use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::run_dir::RunDirError;
@@ -56,6 +57,7 @@ struct Order {
     text: String,
     options: RunOptions,
     detachment: Detachment,
+    secrets: Secrets,
 }
 
 /// The output of the detached process. Any message but an event is the last.
@@ -144,6 +146,7 @@ pub(crate) async fn start(
         text: loaded.text,
         options,
         detachment,
+        secrets: secrets::current(),
     };
     let order = json_line(&order).context(InfraCode::Control, FAILURE)?;
     input.write_all(&order).await.context(InfraCode::Control, FAILURE)?;
@@ -220,7 +223,9 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
         text,
         options,
         detachment,
+        secrets,
     } = order;
+    secrets::replace(secrets);
     let mut unready = plan.networks().len();
     let loaded = LoadedScenario {
         plan,

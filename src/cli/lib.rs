@@ -18,6 +18,5 @@ pub use libtest::libtest_main;
 
 /// Parses the arguments of this process, runs the command and returns the exit code.
 pub fn main() -> std::process::ExitCode {
-    process::run_subcommand()
-        .unwrap_or_else(|| process::run_cli(clap::Parser::parse_from(trialnet_agent::command::args())))
+    process::run_subcommand().unwrap_or_else(|| process::run_cli(&trialnet_agent::command::args()))
 }

@@ -7,10 +7,12 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_program;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::definition::spec::Program;
+use trialnet_model::plan::secrets;
 use trialnet_model::{BackendKind, Capability, Kubernetes, Plan, ScenarioPlan, env};
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
+use trialnet_report::ui::printable;
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
@@ -22,11 +24,11 @@ use crate::run::{self, RunOptions};
 /// per run, named `FILE::RUN`.
 ///
 /// With `TRIALNET_BACKEND=kubernetes`, the tests run on the cluster of the current context and are named
-/// `kubernetes::FILE`. They are ignored if the kubeconfig has no local cluster, unless `TRIALNET_REQUIRE` lists
-/// `cluster`. Tests that target cluster nodes are ignored unless `TRIALNET_REQUIRE` lists `multi-node`.
+/// `kubernetes::FILE`.
 ///
-/// A test passes if the verdict is `passed`, or matches the file's `outcome`. A scenario whose chain binary is not
-/// installed is ignored, unless `TRIALNET_REQUIRE` lists `chains`. Run directories are created under `target/trialnet`.
+/// A test passes if the verdict is `passed`, or matches the file's `outcome`. It fails if its chain binary or a local
+/// cluster is missing, unless `TRIALNET_SKIP` lists `chains` or `cluster`; it is then ignored. Tests that target cluster
+/// nodes are ignored if that lists `multi-node`. Run directories are created under `target/trialnet`.
 ///
 /// Trialnet starts its helper processes from the test binary, so this must be the first call in `main`.
 pub fn libtest_main(paths: &[&str]) -> ExitCode {
@@ -82,7 +84,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
             };
             return runs.into_iter().map(trial).collect();
         }
-        Err(diagnostics) => diagnostics.render(trialnet_scenario::RenderStyle::PLAIN),
+        Err(diagnostics) => printable(&diagnostics.render(trialnet_scenario::RenderStyle::PLAIN)),
     };
     let mut others = BackendKind::selectable().filter(|other| !is_valid_alone && *other != backend);
     let valid_on = others.find(|other| run::load_all(file, *other, seed).is_ok());
@@ -99,10 +101,10 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
 /// `needs a cluster`. The label is empty if nothing is missing.
 fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
     if let Some(binary) = plan.networks().iter().find_map(missing_binary) {
-        return (!env::requires("chains"), format!("needs {binary}"));
+        return (env::skips("chains"), format!("needs {binary}"));
     }
     if backend.has(Capability::Pod) && !has_cluster() {
-        return (!env::requires("cluster"), "needs a cluster".to_owned());
+        return (env::skips("cluster"), "needs a cluster".to_owned());
     }
     // Targeting cluster nodes requires a multi-node cluster.
     if plan
@@ -110,7 +112,7 @@ fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
         .iter()
         .any(|network| !network.dedicated_nodes().is_empty())
     {
-        return (!env::requires("multi-node"), "needs a multi-node cluster".to_owned());
+        return (env::skips("multi-node"), "needs a multi-node cluster".to_owned());
     }
     (false, String::new())
 }
@@ -138,7 +140,7 @@ fn missing_binary(plan: &Plan) -> Option<String> {
 
 /// Runs a scenario and checks the result against its `outcome`.
 fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
-    let plan = loaded.plan.clone();
+    let plan = secrets::mask_plan(&loaded.plan);
     let runs = env::target_dir().join("trialnet");
     // In a workspace this is inside the package, where build output is not usually git-ignored.
     run_dir::create_git_ignored(&runs)?;
@@ -152,6 +154,6 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     }
     check_outcome(&plan, &outcome.report).map_err(|mismatch| {
         let summary = summary(&outcome.report, &plan, file, &outcome.run_dir, Layout::FULL);
-        format!("{mismatch}\n{}", anstream::adapter::strip_str(&summary)).into()
+        printable(&format!("{mismatch}\n{}", anstream::adapter::strip_str(&summary))).into()
     })
 }

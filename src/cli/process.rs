@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use serde_json::json;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
@@ -15,9 +16,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::reaper::ReaperArgs;
 use trialnet_model::env;
-use trialnet_report::ui::Ui;
+use trialnet_report::ui::{Color, Ui};
 
 use crate::commands::Cli;
+use crate::error::CommandError;
 use crate::exit;
 
 /// The default for `TRIALNET_LOG`. It silences the kube client, which logs expected failures such as a 404 as errors.
@@ -43,15 +45,16 @@ pub fn run_subcommand() -> Option<ExitCode> {
     Some(match parse_internal(&trialnet_agent::command::args())? {
         Ok(Internal::SuperviseLocal) => trialnet_agent::supervise::local::run(),
         Ok(Internal::RunDetached) => {
-            let ui = Ui::new(trialnet_report::ui::Color::Never);
+            let ui = Ui::new(Color::Never);
             run_main(&ui, Some("ending the run"), async |exe, cancel| {
                 crate::detached::serve(exe, cancel).await
             })
+            .into()
         }
         Ok(Internal::Reaper(args)) => trialnet_kubernetes::reaper::run(&args),
         Ok(Internal::Pod(command)) => command.run(),
         Err(error) => {
-            Ui::new(trialnet_report::ui::Color::Never).err(&error.to_string());
+            Ui::new(Color::Never).err(&error.to_string());
             exit::USAGE.into()
         }
     })
@@ -70,23 +73,57 @@ fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
     own_arguments.any(|own| own.get_long() == Some(flag)).then_some(parsed)
 }
 
-/// Runs a CLI command with signal handling.
-pub fn run_cli(cli: Cli) -> ExitCode {
-    let ui = Ui::new(cli.color);
-    let message = cli.command.interrupt_message();
-    run_main(&ui, message, async |exe, cancel| {
-        Box::pin(crate::commands::run(cli, &ui, exe, cancel)).await
-    })
+/// Parses a command line, and runs its command with signal handling.
+pub(crate) fn run_cli(args: &[OsString]) -> ExitCode {
+    let parsed = Cli::try_parse_from(args);
+    let ui = Ui::new(parsed.as_ref().map_or(Color::Auto, |cli| cli.color));
+    let code = match parsed {
+        Ok(cli) => run_main(&ui, cli.command.interrupt_message(), async |exe, cancel| {
+            Box::pin(crate::commands::run(cli, &ui, exe, cancel)).await
+        }),
+        Err(error) if error.use_stderr() => {
+            ui.usage_error(&error.render().ansi().to_string());
+            exit::USAGE
+        }
+        Err(help) => {
+            ui.out(&help.render().ansi().to_string());
+            return check_output(&ui, exit::PASSED).into();
+        }
+    };
+    let options = args.iter().take_while(|arg| *arg != "--");
+    if options.clone().any(|arg| arg == "--json") && !ui.has_printed_json() {
+        print_json_without_result(&ui, code, options.clone().any(|arg| arg == "run"));
+    }
+    check_output(&ui, code).into()
+}
+
+/// Prints the document of a command that has no result, so that a script can always parse the output of `--json`.
+fn print_json_without_result(ui: &Ui, exit_code: u8, is_run: bool) {
+    let mut document = json!({ "exit_code": exit_code, "errors": ui.printed_errors() });
+    if is_run {
+        document["runs"] = json!([]);
+        document["not_run"] = json!([]);
+    }
+    ui.json(&format!("{document:#}"));
+}
+
+/// Returns the exit code of a command that has ended with `code`, which is not a success if its output was lost.
+fn check_output(ui: &Ui, code: u8) -> u8 {
+    let Some(error) = ui.output_error() else { return code };
+    let message = format!("cannot write to standard output: {error}");
+    CommandError::new(exit::worst([code, exit::INFRASTRUCTURE]), message)
+        .with_help("free disk space, or redirect the output to another file")
+        .print(ui)
 }
 
 /// Runs `main` with the path of this binary. With a `message`, a termination signal prints it and cancels `main`.
-fn run_main(ui: &Ui, message: Option<&str>, main: impl AsyncFnOnce(&std::path::Path, &Cancel) -> u8) -> ExitCode {
-    init_logging(&env::log_filter().unwrap_or_else(|| DEFAULT_LOG.to_owned()));
+fn run_main(ui: &Ui, message: Option<&str>, main: impl AsyncFnOnce(&std::path::Path, &Cancel) -> u8) -> u8 {
+    init_logging(ui, &env::log_filter().unwrap_or_else(|| DEFAULT_LOG.to_owned()));
     let (exe, runtime) = match std::env::current_exe().and_then(|exe| Ok((exe, runtime()?))) {
         Ok(both) => both,
         Err(error) => {
             ui.error(&error, None);
-            return exit::INTERNAL_ERROR.into();
+            return exit::INTERNAL_ERROR;
         }
     };
     let cancel = Cancel::default();
@@ -104,16 +141,31 @@ fn run_main(ui: &Ui, message: Option<&str>, main: impl AsyncFnOnce(&std::path::P
         }
     });
     runtime.shutdown_background();
-    code.into()
+    code
 }
 
 /// Initializes logging to stderr with a filter such as `warn,trialnet=debug`. An invalid filter falls back to `warn`.
-fn init_logging(filter: &str) {
+fn init_logging(ui: &Ui, filter: &str) {
     let targets = filter
         .parse()
         .unwrap_or_else(|_| Targets::new().with_default(tracing::Level::WARN));
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let ui = ui.clone();
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || LogLine(ui.clone()));
     tracing_subscriber::registry().with(lines.with_filter(targets)).init();
+}
+
+/// Prints an entry of trialnet's own log, which the subscriber passes in one write.
+struct LogLine(Ui);
+
+impl std::io::Write for LogLine {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.err(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Builds the async runtime for runs.

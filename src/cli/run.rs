@@ -14,6 +14,7 @@ use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::CreatedCluster;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
+use trialnet_model::plan::secrets;
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::sync::lock;
@@ -205,8 +206,10 @@ impl Launch {
         }
         let run = run_id();
         let path = choose_run_dir(&options, &plan, &run)?;
+        let stored_plan = secrets::mask_plan(&plan);
+        let stored_text = secrets::current().mask_str(&loaded.text).into_owned();
         let outer = match plan.is_combined() {
-            true => Some(RunDir::create_combined(&path, &plan, &loaded.text)?),
+            true => Some(RunDir::create_combined(&path, &stored_plan, &stored_text)?),
             false => None,
         };
         // Nodes run in other directories.
@@ -228,7 +231,8 @@ impl Launch {
         let mut run_ids = vec![run.clone()];
         run_ids.resize_with(plan.networks().len(), run_id);
         for (position, network) in plan.networks().iter().enumerate() {
-            let directory = RunDir::create(&network_path(&path, network), network, &loaded.text)?;
+            let stored_network = &stored_plan.networks()[position];
+            let directory = RunDir::create(&network_path(&path, network), stored_network, &stored_text)?;
             let (records, events) = mpsc::unbounded_channel();
             let store = EventStore::new(directory, records.clone());
             networks.push(NetworkLaunch {
@@ -334,7 +338,7 @@ impl Launch {
     }
 }
 
-/// Passes the events of all networks to the run directories, the control API and the caller.
+/// Masks the events of all networks, and passes them to the run directories, the control API and the caller.
 struct Outputs<'a> {
     live: &'a Arc<LiveRun>,
     plan: &'a ScenarioPlan,
@@ -347,7 +351,8 @@ struct Outputs<'a> {
 
 impl Outputs<'_> {
     fn process(&mut self, network: usize, event: Event) {
-        let event = self.stores[network].store(event);
+        // The judge has seen the real text.
+        let event = self.stores[network].store(secrets::current().mask_value(event));
         self.live.apply(network, &event);
         (self.watch)(&self.stores[network].path, &event);
         match event {
@@ -379,7 +384,7 @@ impl Outputs<'_> {
     }
 
     fn combine_reports(&mut self) {
-        let mut report = Report::combine(self.plan, self.reports.values().cloned().collect());
+        let mut report = Report::combine(&secrets::mask_plan(self.plan), self.reports.values().cloned().collect());
         if let Some(outer) = self.stores.get_mut(self.reports.len()) {
             let event = outer.store(Event::Done(report.clone()));
             (self.watch)(&outer.path, &event);

@@ -15,6 +15,7 @@ use trialnet_chain::tasks::join_all;
 use trialnet_chain::template::{NetworkVariables, Variables};
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Query;
+use trialnet_model::plan::secrets::write_masked;
 use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::prepare::RenderInputs;
@@ -54,7 +55,7 @@ pub(crate) async fn collect(
             requests.push(async move {
                 let content = fetch(&connection, query, &variables, permits).await;
                 if let Err(error) = save(&directory, name, &content) {
-                    tracing::warn!("cannot write {}: {error}", directory.join(name).display());
+                    tracing::warn!("cannot save the diagnostic `{name}` of {}: {error}", node.name);
                 }
             });
         }
@@ -98,7 +99,7 @@ fn format_value(value: &Value) -> Vec<u8> {
 
 fn save(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    std::fs::write(directory.join(name), content)
+    write_masked(&directory.join(name), content)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use trialnet_chain::observe::logs::{Gaps, Reader, Source};
 use trialnet_chain::tasks::join_all;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::plan::command::ExecOutput;
+use trialnet_model::plan::secrets::{self, Secrets};
 use trialnet_model::record::Record;
 use trialnet_model::record::assertions;
 use trialnet_model::sync::lock;
@@ -141,7 +142,11 @@ impl Logs {
     ) -> Self {
         let fatal = chain.definition(&plan.network).fatal_log_patterns;
         let fatal: BTreeSet<LogPattern> = fatal.into_iter().map(LogPattern::Contains).collect();
-        let secrets = plan.read_secrets();
+        // Unmasking needs whole lines, and no pattern is about a credential that the scenario does not use.
+        let mut secrets = secrets::current();
+        if !secrets.has_parameters() {
+            secrets = Secrets::default();
+        }
         let mut search = Search::default();
         for spec in specs {
             search.sources.extend(spec.components.iter().map(|component| Source {

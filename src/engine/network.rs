@@ -81,7 +81,7 @@ impl Network {
             let endpoint = access::endpoint(&ops.nodes, &engine, &service.name, base, Variables::default());
             let probe = ServiceProbe {
                 ready: service.ready.clone(),
-                secrets: plan.read_secrets(),
+                secrets: trialnet_model::plan::secrets::current(),
                 connection: http.connect(endpoint, RPC_TIMEOUT),
                 variables: (NetworkVariables::new(chain, &plan, &addresses, &outputs).shared)
                     .with_service(&service.name),

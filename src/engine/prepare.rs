@@ -223,7 +223,7 @@ async fn prepare_existing_nodes(
     chain: &dyn Chain,
     deployer: &dyn Deployer,
 ) -> Result<Prepared, InfraError> {
-    deployer.reserve(&node_requests(plan, chain), &[]).await?;
+    deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     let spec = |node: &trialnet_model::Node| NodeSpec {
         name: node.name.clone(),
         components: vec![Component {

@@ -17,7 +17,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::sync::lock;
 
-use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, home, traffic};
+use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, exposure, home, traffic};
 
 /// How much longer than the nodes' grace period the local supervisor may take to tear down before trialnet kills it.
 const TEARDOWN_SLACK: Duration = Duration::from_millis(1500);
@@ -113,6 +113,7 @@ impl Deployer for Local {
         links: &'a [LinkId],
     ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         Box::pin(async move {
+            exposure::check(&self.shared.options.unconfined_components)?;
             let mut addresses = address::choose(self, requests, links).await?;
             let define = |link: &LinkId| {
                 let listen = addresses.links[link];

@@ -14,6 +14,7 @@ mod address;
 mod deploy;
 #[cfg(target_os = "linux")]
 mod disks;
+mod exposure;
 mod home;
 mod mechanism;
 mod ops;
@@ -84,6 +85,8 @@ pub struct LocalOptions {
     /// The limits for stopping the nodes after trialnet has been killed. The default of one second suits only data that
     /// is deleted afterwards.
     pub orphan_limits: StopLimits,
+    /// The components that listen on all addresses although the scenario has not asked for that.
+    pub unconfined_components: Vec<String>,
 }
 
 impl LocalOptions {
@@ -101,6 +104,7 @@ impl LocalOptions {
             lasting_homes: BTreeMap::new(),
             address_seed: None,
             orphan_limits: StopLimits::fixed(Ms::secs(1)),
+            unconfined_components: Vec::new(),
         }
     }
 
@@ -236,6 +240,7 @@ impl Local {
             state_dir,
             lease: options.lease,
             orphan_limits: options.orphan_limits,
+            secrets: trialnet_model::plan::secrets::current(),
         });
         supervisor.request::<()>(setup, REQUEST_TIMEOUT).await?;
         Ok(supervisor)

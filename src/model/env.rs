@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use crate::{BackendKind, Ms};
 
-/// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`). Tests that lack one fail instead
-/// of being skipped.
-pub const REQUIRE: &str = "TRIALNET_REQUIRE";
+/// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`). Tests that lack one are ignored instead of
+/// failing.
+pub const SKIP: &str = "TRIALNET_SKIP";
 /// The backend for scenario tests: `local` (the default) or `kubernetes`.
 pub const BACKEND: &str = "TRIALNET_BACKEND";
 /// The directory in which trialnet registers its active runs, for `trialnet ps` and `trialnet gc`.
@@ -51,7 +51,7 @@ const TABLE: [(&str, &str); 10] = [
     (CONTROL, "the control socket of the run for status, inject and down"),
     (LOG, "the filter for trialnet's own log, such as trialnet=debug"),
     (NODE_IMAGE, "the node image of kind clusters that trialnet creates"),
-    (REQUIRE, "tests fail, not skip, without chains, cluster, multi-node"),
+    (SKIP, "ignore tests that lack: chains, cluster, multi-node"),
     (BACKEND, "the backend for scenario tests: local or kubernetes"),
     (BLESS, "1: tests update the generated files that they check"),
     (NO_COLOR, "any value: disable color"),
@@ -88,10 +88,10 @@ pub fn cache_home() -> Option<PathBuf> {
     configured.or_else(|| Some(std::env::home_dir()?.join(".cache")))
 }
 
-/// Returns whether [`REQUIRE`] lists this prerequisite.
+/// Returns whether [`SKIP`] lists this prerequisite.
 #[must_use]
-pub fn requires(prerequisite: &str) -> bool {
-    var(REQUIRE).is_some_and(|list| list_contains(&list, prerequisite))
+pub fn skips(prerequisite: &str) -> bool {
+    var(SKIP).is_some_and(|list| list_contains(&list, prerequisite))
 }
 
 /// Returns the backend for scenario tests from [`BACKEND`]; local if unset.

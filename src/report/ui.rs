@@ -2,22 +2,29 @@
 //!
 //! Results go to stdout, progress and errors to stderr. Text may contain ANSI colors, which are stripped when disabled,
 //! and must read the same without them. On a terminal outside CI, lines appear above the live status.
+//!
+//! All text is made [`printable`] here, so that no command has to know which of its text comes from a node.
 
 pub mod annotation;
 pub mod paint;
 pub mod progress;
+mod text;
 
 #[doc(hidden)]
 pub mod mock;
 
 use std::error::Error;
-use std::io::{IsTerminal, Write, stderr, stdout};
-use std::sync::Arc;
+use std::io::{self, IsTerminal, Write, stderr, stdout};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde::Serialize;
 use trialnet_model::env;
 use trialnet_model::error::with_causes;
+use trialnet_model::plan::secrets;
+use trialnet_model::sync::lock;
 
 use crate::describe::prefixed;
 
@@ -41,9 +48,6 @@ pub enum Color {
 }
 
 /// The console printer. Clones share the same output and can be used from several threads.
-///
-/// Write errors are ignored: there is nowhere to report them, and a closed pipe (`trialnet list | head`) is not an
-/// error.
 #[derive(Clone)]
 pub struct Ui {
     out: Stream,
@@ -51,10 +55,43 @@ pub struct Ui {
     /// Draws the status lines of all runs in place; `None` in CI, or if stderr is not a terminal that can redraw lines.
     bars: Option<MultiProgress>,
     width: usize,
+    /// Whether a terminal or a CI service may act on what is written to stdout.
+    is_interpreted: bool,
+    history: Arc<History>,
 }
 
 /// A function that writes one line to stdout or stderr and appends the newline.
-type Stream = Arc<dyn Fn(&str) + Send + Sync>;
+type Stream = Arc<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
+
+/// What a printer and its clones have printed.
+#[derive(Default)]
+struct History {
+    /// The first failed write of a result.
+    output_error: OnceLock<io::Error>,
+    has_json: AtomicBool,
+    errors: Mutex<Vec<PrintedError>>,
+}
+
+/// An error that a command has printed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct PrintedError {
+    /// The code of an error in a file.
+    pub code: Option<String>,
+    /// The path of that file.
+    pub file: Option<String>,
+    /// The line in that file, from 1.
+    pub line: Option<usize>,
+    /// The message, and the advice on further lines.
+    pub message: String,
+}
+
+/// Returns `text` with its secrets masked, and with nothing that a terminal or a CI service would take for a command.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    // Removing an escape sequence can join the parts of a secret, and escaping a character can hide one.
+    let secrets = secrets::current();
+    secrets.mask_str(&text::disarm(&secrets.mask_str(text))).into_owned()
+}
 
 impl Ui {
     /// Creates a printer for this process's stdout and stderr.
@@ -67,11 +104,17 @@ impl Ui {
         };
         let is_live = stderr().is_terminal() && !env::ci() && env::var(env::TERM).as_deref() != Some("dumb");
         Self {
-            out: Arc::new(move |line| drop(writeln!(AutoStream::new(stdout().lock(), out), "{line}"))),
-            err: Arc::new(move |line| drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"))),
+            out: Arc::new(move |line| writeln!(AutoStream::new(stdout().lock(), out), "{line}")),
+            err: Arc::new(move |line| {
+                // There is nowhere to report this error.
+                drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"));
+                Ok(())
+            }),
             bars: is_live.then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ))),
             width: terminal_size::terminal_size_of(stderr())
                 .map_or(MAX_WIDTH, |(width, _)| usize::from(width.0).clamp(MIN_WIDTH, MAX_WIDTH)),
+            is_interpreted: stdout().is_terminal() || env::ci() || env::var(env::GITHUB_ACTIONS).is_some(),
+            history: Arc::default(),
         }
     }
 
@@ -92,18 +135,66 @@ impl Ui {
 
     /// Prints a result to stdout; a newline is added if there is none at the end.
     pub fn out(&self, text: &str) {
-        self.write(&self.out, text);
+        self.write(&self.out, &printable(text));
+    }
+
+    /// Prints a JSON document to stdout.
+    pub fn json(&self, json: &str) {
+        self.history.has_json.store(true, Ordering::Relaxed);
+        self.write(&self.out, &text::disarm_json(&secrets::current().mask_json(json)));
+    }
+
+    /// Prints the input of another program to stdout, without masking it. Only a terminal or a CI job gets it changed.
+    pub fn data(&self, data: &str) {
+        if self.is_interpreted {
+            self.write(&self.out, &text::disarm(data));
+        } else {
+            self.write(&self.out, data);
+        }
     }
 
     /// Prints a line of progress to stderr; a newline is added if there is none at the end.
     pub fn err(&self, text: &str) {
-        self.write(&self.err, text);
+        self.write(&self.err, &printable(text));
     }
 
     /// Prints an error and its causes to stderr, followed by `help`.
     pub fn error(&self, error: &dyn Error, help: Option<&str>) {
+        self.remember(with_causes(error) + &prefixed("\n", help));
         let help = prefixed(&format!("\n{} ", paint::good(" help:")), help);
         self.err(&format!("{} {}{help}", paint::bad("error:"), with_causes(error)));
+    }
+
+    /// Prints the formatted message for an invalid command line to stderr.
+    pub fn usage_error(&self, message: &str) {
+        self.remember(anstream::adapter::strip_str(message.trim_end()).to_string());
+        self.err(message);
+    }
+
+    /// Returns the errors that were printed so far.
+    #[must_use]
+    pub fn printed_errors(&self) -> Vec<PrintedError> {
+        lock(&self.history.errors).clone()
+    }
+
+    /// Returns whether a JSON document was printed.
+    #[must_use]
+    pub fn has_printed_json(&self) -> bool {
+        self.history.has_json.load(Ordering::Relaxed)
+    }
+
+    /// Returns the error of the first result that could not be written. A closed pipe, as in `trialnet list | head`, is
+    /// not an error.
+    #[must_use]
+    pub fn output_error(&self) -> Option<&io::Error> {
+        self.history.output_error.get()
+    }
+
+    fn remember(&self, message: String) {
+        lock(&self.history.errors).push(PrintedError {
+            message,
+            ..PrintedError::default()
+        });
     }
 
     /// Adds a run's status lines below all other output; `None` if lines cannot be redrawn in place, as in CI.
@@ -114,9 +205,14 @@ impl Ui {
 
     fn write(&self, stream: &Stream, text: &str) {
         let write = || stream(text.trim_suffix('\n'));
-        match &self.bars {
+        let written = match &self.bars {
             Some(bars) => bars.suspend(write),
             None => write(),
+        };
+        if let Err(error) = written
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            self.history.output_error.get_or_init(|| error);
         }
     }
 }
@@ -140,7 +236,7 @@ impl LiveStatus {
             });
         }
         for (bar, line) in self.bars.iter().zip(lines) {
-            bar.set_message(line);
+            bar.set_message(printable(&line));
         }
     }
 

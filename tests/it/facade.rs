@@ -54,6 +54,18 @@ fn a_downstream_test_binary_runs_its_own_chain() {
 
 #[test]
 #[ignore = "starts node processes; slow"]
+fn a_missing_binary_fails_the_test() {
+    let dir = tempfile::tempdir().unwrap();
+    let network = "network = { chain = 'cometbft', validators = 1, version = 'absent' }";
+    let version = "versions.absent.binary = 'no-such-cometbft'";
+    std::fs::write(dir.path().join("a.toml"), format!("{network}\n{version}")).unwrap();
+    let (ok, text) = cargo_test("scenarios", Some(dir.path()), &[]);
+    assert!(!ok && text.contains("1 failed; 0 ignored"), "{text}");
+    assert!(text.contains("infra/binary-not-found"), "{text}");
+}
+
+#[test]
+#[ignore = "starts node processes; slow"]
 fn an_unexpected_outcome_fails_the_test() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = |name: &str, outcome: &str, least: u64, within: &str| {

@@ -28,6 +28,7 @@ mod large_genesis;
 mod live;
 mod local;
 mod multiple_files;
+mod output;
 mod regions;
 mod scenario;
 mod secrets;

@@ -139,3 +139,18 @@ fn two_twins_fork_cometbft() {
         "{fork:?}"
     );
 }
+
+#[test]
+#[ignore = "starts the local supervisor, and needs a host with a network address"]
+fn services_that_listen_on_all_addresses_are_not_started() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("fork.toml"), "extends = 'cita-cloud'\nname = 'fork'").unwrap();
+    for chain in ["cita-cloud", "cita-cloud-raft", "./fork.toml"] {
+        let scenario = format!("network = {{ chain = '{chain}', validators = 4 }}");
+        fs::write(dir.path().join("a.toml"), scenario).unwrap();
+        let output = support::trialnet(dir.path()).args(["run", "a.toml"]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(96), "{text}");
+        assert!(text.contains("infra/exposed"), "{text}");
+    }
+}

@@ -8,6 +8,7 @@ use trialnet_model::definition::spec::{File, Job, JobOutput, WritePolicy};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exit;
+use trialnet_model::plan::secrets::write_masked;
 
 use super::{Task, TaskOutput};
 use crate::data::files;
@@ -50,7 +51,7 @@ impl TaskOutput {
         let name = &job.name;
         let output = result.map_err(|error| InfraError::new(error.code(), format!("job {name} failed: {error}")))?;
         let file = logs.join(format!("job.{}.out", name.replace('/', ".")));
-        fs_err::write(file, &output.log).context(InfraCode::RunDirectory, "cannot save the output of a job")?;
+        write_masked(&file, &output.log).context(InfraCode::RunDirectory, "cannot save the output of a job")?;
         let Self { last, command, .. } = output;
         let code = match last.exit {
             Exit::Code(0) => {

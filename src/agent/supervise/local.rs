@@ -28,6 +28,7 @@ use super::supervisor::{Platform, Supervisor, Wakeup};
 use crate::data::files;
 use crate::process::process_group::{self, Signals};
 use crate::process::process_table::{self, Member};
+use crate::process::secrets::{masked_pipe, set_env};
 use crate::process::shim;
 use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder};
@@ -220,11 +221,11 @@ impl Platform for Host {
             let (log, start) = open_log(&path, &marker)?;
             self.log_starts.insert(path.clone(), start);
             let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
-            let mask = crate::process::secrets::set_env(command.env_clear(), &component.env)?;
-            let (output, copied): (OwnedFd, _) = if mask.is_empty() {
+            set_env(command.env_clear(), &component.env)?;
+            let (output, copied): (OwnedFd, _) = if self.setup.secrets.is_empty() {
                 (log.into(), None)
             } else {
-                let (pipe, copied) = mask.pipe_to(log)?;
+                let (pipe, copied) = masked_pipe(log, self.setup.secrets.clone())?;
                 (pipe.into(), Some(copied))
             };
             let command = command.current_dir(&node.home);

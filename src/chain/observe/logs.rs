@@ -419,6 +419,7 @@ fn excerpt(line: &[u8], end: usize) -> String {
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
+    use trialnet_model::plan::secrets::Secret;
 
     use super::*;
 
@@ -502,12 +503,13 @@ mod tests {
                 LogPattern::Contains("=<secret:TOKEN>".to_owned()),
                 LogPattern::Contains("secret".to_owned()),
             ],
-            secrets: Secrets::new(secrets.map(|(name, value)| (name, value.to_owned()))),
+            secrets: Secrets::new(secrets.map(|(name, value)| Secret::parameter(name, value))),
             ..source(log.file.path())
         });
         assert_eq!(log.append("Bearer <sec"), [""; 0]);
         assert_eq!(log.append("ret:TOKEN>\n"), ["Bearer <secret:TOKEN>"]);
         assert_eq!(log.append("key <secret:KEY>\n"), ["key <secret:KEY>"]);
+        assert_eq!(log.append("a=<secret:TOKEN:hex>\n"), ["a=<secret:TOKEN:hex>"]);
         let found = log.append("a=<secret:TOKEN>\nb=s3cr.t\nc=s3cr-t\n");
         assert_eq!(found, ["a=<secret:TOKEN>", "b=<secret:TOKEN>"]);
     }

@@ -35,7 +35,7 @@ impl Context<'_> {
 
 /// Prints a value as indented JSON.
 pub(super) fn print_json(ui: &Ui, value: &impl serde::Serialize) {
-    ui.out(&serde_json::to_string_pretty(value).expect("all map keys in the value are strings"));
+    ui.json(&serde_json::to_string_pretty(value).expect("all map keys in the value are strings"));
 }
 
 /// Wraps a paragraph to `width` columns, including the `indent`.

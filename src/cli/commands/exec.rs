@@ -38,7 +38,7 @@ pub(super) async fn run(args: &ExecArgs, ui: &Ui) -> Result {
     };
     let result = run.exec(&request).await?;
     if !result.stdout.is_empty() {
-        ui.out(&result.stdout);
+        ui.data(&result.stdout);
     }
     if !result.stderr.is_empty() {
         ui.err(&result.stderr);

@@ -81,11 +81,12 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
     })?;
     let redact = |object: Manifest| if args.show_secrets { object } else { object.redacted() };
     let objects = networks.into_iter().flatten();
-    ui.out(
-        &objects
-            .map(|object| redact(object).yaml())
-            .collect::<Result<String, _>>()?,
-    );
+    let yaml: String = objects.map(|object| redact(object).yaml()).collect::<Result<_, _>>()?;
+    if args.show_secrets {
+        ui.data(&yaml);
+    } else {
+        ui.out(&yaml);
+    }
     for group in plan.networks().iter().flat_map(|network| &network.kubernetes.deployed) {
         let reason = "they depend on addresses that the cluster assigns";
         ui.err(&format!(

@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use trialnet_chain::tasks;
+use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{ScenarioPlan, env};
@@ -450,7 +451,7 @@ async fn run_once(
         loaded,
         retried,
     } = queued;
-    let mut shown_plan = loaded.plan.clone();
+    let mut shown_plan = secrets::mask_plan(&loaded.plan);
     for network in shown_plan.networks_mut() {
         network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
     }

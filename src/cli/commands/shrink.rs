@@ -84,7 +84,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         ui.err(&format!("{} {error}", paint::warn("left behind:")));
     }
     let smallest = smallest?;
-    fs_err::write(&output, &smallest.text).usage_error(help)?;
+    trialnet_model::plan::secrets::write_masked(&output, &smallest.text).usage_error(help)?;
     let (kept, runs) = (count(smallest.schedule.len(), "fault"), count(smallest.runs, "run"));
     ui.out(&format!("kept {kept} of {injected}, after {runs}:"));
     ui.out(&schedule_table(&smallest.schedule));

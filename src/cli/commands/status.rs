@@ -41,7 +41,7 @@ pub(super) async fn print_env(args: &StatusArgs, ui: &Ui) -> Result {
     match args.json {
         false => {
             for (name, value) in &env {
-                ui.out(&format!(
+                ui.data(&format!(
                     "export {name}={}",
                     shlex::try_quote(value).unwrap_or_default()
                 ));

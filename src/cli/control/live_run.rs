@@ -375,8 +375,8 @@ impl LiveRun {
 
     fn write_replay(&self) {
         let script = self.script();
-        if let Err(error) = fs_err::write(
-            self.info.run_dir.join(REPLAY),
+        if let Err(error) = trialnet_model::plan::secrets::write_masked(
+            &self.info.run_dir.join(REPLAY),
             script.replay(
                 self.started.elapsed().into(),
                 self.tail.get().copied().unwrap_or_default(),

@@ -23,6 +23,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_chain::tasks;
 use trialnet_model::error::{Context as _, InfraCode};
+use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
 
 use super::api::ControlError;
@@ -110,7 +111,7 @@ async fn handle(
     } else {
         StatusCode::INTERNAL_SERVER_ERROR
     };
-    (status, Json(error)).into_response()
+    (status, respond_masked(error)).into_response()
 }
 
 async fn route(
@@ -122,15 +123,15 @@ async fn route(
 ) -> Result<Response, ControlError> {
     Ok(match (method.as_str(), uri.path()) {
         ("GET", "/v1/run") => respond(&run.info),
-        ("GET", "/v1/status") => respond(run.status().await),
+        ("GET", "/v1/status") => respond_masked(run.status().await),
         ("GET", "/v1/endpoints") => respond(run.started_networks().endpoints()),
         ("GET", "/v1/accounts") => respond(run.started_networks().accounts()),
         ("GET", "/v1/env") => respond(run.started_networks().env()),
         ("GET", "/v1/events") => stream_events(run),
-        ("POST", "/v1/steps") => respond(run.run_step(parse(&body)?, sender).await?),
-        ("POST", "/v1/heal") => respond(run.heal(parse(&body)?, sender).await?),
-        ("POST", "/v1/exec") => respond(run.started_networks().exec(parse(&body)?).await?),
-        ("POST", "/v1/finish") => respond(run.finish(parse(&body)?).await),
+        ("POST", "/v1/steps") => respond_masked(run.run_step(parse(&body)?, sender).await?),
+        ("POST", "/v1/heal") => respond_masked(run.heal(parse(&body)?, sender).await?),
+        ("POST", "/v1/exec") => respond_masked(run.started_networks().exec(parse(&body)?).await?),
+        ("POST", "/v1/finish") => respond_masked(run.finish(parse(&body)?).await),
         (method, path) => {
             let message = format!("there is no route {method} {path}; `trialnet schema --control` lists the routes");
             (
@@ -150,6 +151,11 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ControlError> {
 
 fn respond(value: impl Serialize) -> Response {
     Json(value).into_response()
+}
+
+/// Responds with a value that can contain the text of a node, a command or the scenario.
+fn respond_masked(value: impl Serialize + DeserializeOwned) -> Response {
+    respond(secrets::current().mask_value(value))
 }
 
 /// Returns the events from now until the end of the records, one JSON object per line.

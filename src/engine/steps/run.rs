@@ -6,6 +6,7 @@ use std::sync::Arc;
 use trialnet_chain::template::TemplateError;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit, Place, Run, format_command};
+use trialnet_model::plan::secrets::write_masked;
 use trialnet_model::record::reading::{Predicate, Reading};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{NodeName, Step, Window};
@@ -71,10 +72,6 @@ impl Commands {
         let on_host = matches!(run.place, Place::Host { .. });
         let mut env = self.environment.command_env(network, on_host, &run.rpc_node);
         env.extend(network.plan.invariants.assertion_variable());
-        // A command on the host would inherit these anyway. A reference makes the runner mask them.
-        for variable in network.plan.secret_variables().iter().filter(|_| on_host) {
-            env.insert(variable.clone(), trialnet_model::plan::secrets::reference(variable));
-        }
         let variables = self
             .environment
             .add_networks(network.variables_at(&addresses, node), on_host);
@@ -115,8 +112,8 @@ impl Commands {
         let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
         let output = output.map_err(not_run)?;
         let file = (network.ops.nodes.log(&run.rpc_node, "")).with_file_name(format!("step.{}.out", step.index + 1));
-        if let Err(error) = std::fs::write(&file, output.to_log(&exec.args)) {
-            tracing::warn!("cannot write {}: {error}", file.display());
+        if let Err(error) = write_masked(&file, output.to_log(&exec.args)) {
+            tracing::warn!("{error}");
         }
         if let Some(id) = &step.id {
             self.environment.save_output(id, &output);

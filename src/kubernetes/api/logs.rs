@@ -29,6 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::data::files::log_path;
 use trialnet_chain::tasks;
 use trialnet_model::error::InfraError;
+use trialnet_model::plan::secrets;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::sync::lock;
 
@@ -226,7 +227,7 @@ impl Collector {
 }
 
 fn event_line(event: &Event) -> serde_json::Value {
-    json!({
+    secrets::current().mask_value(json!({
         "time": event.time.map(|time| time.to_string()),
         "type": if event.warning { "Warning" } else { "Normal" },
         "kind": event.kind,
@@ -235,7 +236,7 @@ fn event_line(event: &Event) -> serde_json::Value {
         "reason": event.reason,
         "message": event.message,
         "count": event.count,
-    })
+    }))
 }
 
 #[cfg(test)]

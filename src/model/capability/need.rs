@@ -67,7 +67,7 @@ needs! {
     CONFIGURE: GeneratedFiles, "configure a node",
         "remove this key, or let trialnet create the objects with `deploy`";
     KEYS: GeneratedFiles, "know which node has which validator key",
-        "select nodes by name, and check validators with `count` or `expect.rpc`";
+        "select nodes by name, and check validators with `equals` or `expect.rpc`";
     ACCOUNTS: GeneratedFiles, "know the funded accounts and their keys",
         "use the chain's own tool in a `run` step";
     INPUTS: StartedByRun, "send inputs that may halt the chain",

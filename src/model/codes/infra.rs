@@ -113,6 +113,10 @@ infra_codes! {
     Address = "infra/address", "no free addresses",
         "The addresses or ports that the nodes need are in use. `trialnet ps` lists active runs, and `trialnet gc` \
          removes leftover ones. If another program has a port of `publish`, stop it or publish another port.";
+    Exposed = "infra/exposed", "local nodes would be reachable from other hosts",
+        "The services of CITA-Cloud listen on all addresses, and do not authenticate clients. The local backend starts \
+         them only where all addresses are loopback addresses. On Linux, run \
+         `unshare -rn sh -c 'ip link set lo up && trialnet run FILE'`. Or use `--backend kubernetes`.";
     Io = "infra/io", "a file or directory could not be read or written",
         "The finding has the path and the operating system's error.";
     Command = "infra/command", "a command could not be run",

@@ -1,20 +1,137 @@
-//! References to secret parameters.
+//! Secrets: the values that trialnet neither stores nor prints.
 //!
-//! Plans, node specs and pod specs hold only a reference, which names an environment variable of trialnet. The
-//! supervisor or the command runner replaces it when it starts a process, and masks the value in the process's output
-//! with the same reference. The search of a log replaces it again, in memory only.
+//! Each process has one set of them, [`current`]. It starts with the environment variables that are named like
+//! credentials, and gains the secret parameters of each scenario that is loaded. The engine and the judge work with the
+//! real text. Text is masked where it leaves trialnet: in events, files of the run directory, responses of the control
+//! API and console output.
+//!
+//! A masked value becomes a [`reference()`]. Plans, node specs and pod specs hold references too, which the supervisor
+//! or the command runner replaces when it starts a process.
 
-use std::borrow::Cow;
+mod matcher;
+mod spelling;
+mod stream;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
-use std::fmt;
+use std::io;
+use std::path::Path;
+use std::sync::{LazyLock, Mutex};
 
-use crate::Plan;
+pub use self::matcher::{Secret, Secrets};
+pub use self::stream::MaskedWriter;
+use crate::sync::lock;
+use crate::{Plan, ScenarioPlan};
 
 const START: &str = "<secret:";
 const END: char = '>';
 
 /// The prefix under which a pod's containers get the variables of the run's secrets.
 pub const POD_PREFIX: &str = "TRIALNET_SECRET_";
+
+/// The length in bytes below which a value is not taken for a credential because of its name, as in `TOKEN=uatom`.
+const MIN_CREDENTIAL_LENGTH: usize = 6;
+/// The endings of a word that make a name that of a credential, as in `PGPASSWORD` or `TOKEN_PROD`.
+const CREDENTIAL_ENDINGS: [&str; 10] = [
+    "APIKEY",
+    "CREDENTIAL",
+    "CREDENTIALS",
+    "MNEMONIC",
+    "PASSWD",
+    "PASSWORD",
+    "PHRASE",
+    "PRIVKEY",
+    "SECRET",
+    "TOKEN",
+];
+/// The words that do so only at the end of a name.
+const CREDENTIAL_LAST_WORDS: [&str; 6] = ["AUTH", "JWT", "PASS", "PAT", "PRIVATEKEY", "PWD"];
+/// The last words of names whose values only describe a credential, or a blockchain's token.
+const DESCRIBING_WORDS: [&str; 16] = [
+    "ADDR", "ADDRESS", "ALGO", "AMOUNT", "BACKEND", "CONTRACT", "DENOM", "DIR", "FILE", "ID", "NAME", "PATH", "SUPPLY",
+    "SYMBOL", "TYPE", "URL",
+];
+
+static CURRENT: LazyLock<Mutex<Secrets>> = LazyLock::new(|| Mutex::new(credentials_in_environment()));
+
+/// Returns the secrets of this process.
+#[must_use]
+pub fn current() -> Secrets {
+    lock(&CURRENT).clone()
+}
+
+/// Replaces the secrets of this process, with those of the process that started it.
+pub fn replace(secrets: Secrets) {
+    *lock(&CURRENT) = secrets;
+}
+
+/// Adds the `value` of a parameter to the secrets of this process. `name` is shown in its place.
+pub fn add(name: &str, value: &str) {
+    let mut current = lock(&CURRENT);
+    *current = current.with(Secret::parameter(name, value));
+}
+
+/// Stops masking the environment `variable`, unless a scenario has made it a secret parameter.
+pub fn exempt(variable: &str) {
+    let mut current = lock(&CURRENT);
+    *current = current.without_credential(variable);
+}
+
+/// Returns a copy of `plan` to store or show. From now on, the names of its nodes and services are not masked.
+#[must_use]
+pub fn mask_plan(plan: &ScenarioPlan) -> ScenarioPlan {
+    let mut current = lock(&CURRENT);
+    *current = current.keeping(plan.networks().iter().flat_map(Plan::target_names).cloned());
+    current.mask_value(plan.clone())
+}
+
+/// Writes a text file, with the secrets of this process masked.
+///
+/// # Errors
+/// If the file cannot be written. The message names it.
+pub fn write_masked(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    let written = std::fs::write(path, current().mask(content.as_ref()));
+    written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
+}
+
+/// Returns whether the variable or parameter `name` is named like a credential, and `value` can be one.
+#[must_use]
+pub fn is_credential(name: &str, value: &str) -> bool {
+    is_credential_name(name) && value.trim().len() >= MIN_CREDENTIAL_LENGTH && !is_existing_path(value)
+}
+
+fn is_credential_name(name: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    let words: Vec<&str> = name.split(|char: char| !char.is_ascii_alphabetic()).collect();
+    let Some(last) = words.iter().rfind(|word| !word.is_empty()) else {
+        return false;
+    };
+    if DESCRIBING_WORDS.contains(last) || words.contains(&"PUBLIC") || words.contains(&"PUB") {
+        return false;
+    }
+    CREDENTIAL_LAST_WORDS.contains(last) || words.iter().any(|word| is_credential_word(word))
+}
+
+fn is_credential_word(word: &str) -> bool {
+    word == "KEY" || CREDENTIAL_ENDINGS.iter().any(|ending| word.ends_with(ending))
+}
+
+fn is_existing_path(value: &str) -> bool {
+    value.contains('/') && Path::new(value).exists()
+}
+
+fn credentials_in_environment() -> Secrets {
+    let mut found = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
+            && is_credential(name, value)
+        {
+            found.push(Secret::credential(name, value));
+        }
+    }
+    Secrets::new(found)
+}
 
 /// Returns the text that stands for the value of this environment `variable`, such as `<secret:API_TOKEN>`.
 #[must_use]
@@ -36,72 +153,7 @@ pub fn read(variable: &str) -> Option<String> {
     in_pod.or_else(|_| std::env::var(variable)).ok()
 }
 
-/// The values of some secrets, as processes print them.
-#[derive(Clone, Default)]
-pub struct Secrets(Vec<(Vec<u8>, Vec<u8>)>);
-
-impl Secrets {
-    /// Takes the name and the value of each variable.
-    pub fn new<'a>(variables: impl IntoIterator<Item = (&'a str, String)>) -> Self {
-        // A value from a file often ends with a line break, which a program does not print.
-        let convert = |(name, value): (&str, String)| (reference(name).into_bytes(), value.trim().into());
-        let mut secrets: Vec<(_, Vec<u8>)> = variables.into_iter().map(convert).collect();
-        secrets.retain(|(_, value)| !value.is_empty());
-        secrets.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
-        Self(secrets)
-    }
-
-    /// Returns whether there is no secret.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the reference and the value of each secret. The longest value comes first, because one secret may begin
-    /// with another.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.0.iter().map(|(reference, value)| (&reference[..], &value[..]))
-    }
-
-    /// Replaces the references in `text` with the values.
-    #[must_use]
-    pub fn unmask<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
-        (self.iter()).fold(text.into(), |text, (reference, value)| replace(text, reference, value))
-    }
-
-    /// Replaces the values in `text` with the references.
-    #[must_use]
-    pub fn mask<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
-        (self.iter()).fold(text.into(), |text, (reference, value)| replace(text, value, reference))
-    }
-}
-
-impl fmt::Debug for Secrets {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Secrets").finish_non_exhaustive()
-    }
-}
-
-fn replace<'a>(text: Cow<'a, [u8]>, from: &[u8], to: &[u8]) -> Cow<'a, [u8]> {
-    let (mut replaced, mut copied) = (Vec::new(), 0);
-    for found in memchr::memmem::find_iter(&text, from) {
-        replaced.extend([&text[copied..found], to].concat());
-        copied = found + from.len();
-    }
-    match copied {
-        0 => text,
-        _ => [&replaced, &text[copied..]].concat().into(),
-    }
-}
-
 impl Plan {
-    /// Reads the scenario's secret parameters from the environment of this process.
-    #[must_use]
-    pub fn read_secrets(&self) -> Secrets {
-        let variables = self.secret_variables().iter();
-        Secrets::new(variables.filter_map(|variable| Some((variable.as_str(), read(variable)?))))
-    }
-
     /// Returns the names of the environment variables that hold the scenario's secret parameters.
     #[must_use]
     pub const fn secret_variables(&self) -> &BTreeSet<String> {

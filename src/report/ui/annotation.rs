@@ -5,8 +5,9 @@
 use std::fmt;
 
 use trialnet_model::env;
+use trialnet_model::sync::lock;
 
-use super::Ui;
+use super::{PrintedError, Ui, printable};
 
 /// A message about a line of a file.
 #[derive(Debug)]
@@ -26,8 +27,16 @@ pub struct Annotation {
 impl Ui {
     /// Prints an annotation to stderr if trialnet runs in GitHub Actions.
     pub fn annotate(&self, annotation: &Annotation) {
+        if annotation.is_error {
+            lock(&self.history.errors).push(PrintedError {
+                code: Some(annotation.title.clone()),
+                file: Some(annotation.file.clone()),
+                line: Some(annotation.line),
+                message: annotation.message.clone(),
+            });
+        }
         if env::var(env::GITHUB_ACTIONS).is_some() {
-            self.err(&annotation.to_string());
+            self.write(&self.err, &annotation.to_string());
         }
     }
 }
@@ -35,7 +44,7 @@ impl Ui {
 impl fmt::Display for Annotation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Without these escapes, a node's output could add a command.
-        let escape = |text: &str| text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
+        let escape = |text: &str| printable(text).replace('%', "%25").replace('\n', "%0A");
         let property = |text: &str| escape(text).replace(':', "%3A").replace(',', "%2C");
         let level = if self.is_error { "error" } else { "warning" };
         let (file, line, title) = (property(&self.file), self.line, property(&self.title));
@@ -62,7 +71,7 @@ mod tests {
         };
         assert_eq!(
             annotation.to_string(),
-            "::error file=a%2Cb.toml,line=7,title=a%3A failed::100%25%0A::notice::x"
+            "::error file=a%2Cb.toml,line=7,title=a%3A failed::100%25%0A: :notice::x"
         );
     }
 }

@@ -17,8 +17,15 @@ impl Ui {
     pub fn memory() -> (Self, Captured) {
         let captured = Captured::default();
         let (out, err) = (append_to(&captured.out), append_to(&captured.err));
-        let (bars, width) = (None, 80);
-        (Self { out, err, bars, width }, captured)
+        let ui = Self {
+            out,
+            err,
+            bars: None,
+            width: 80,
+            is_interpreted: true,
+            history: Arc::default(),
+        };
+        (ui, captured)
     }
 }
 
@@ -27,6 +34,7 @@ fn append_to(text: &Arc<Mutex<String>>) -> Stream {
     Arc::new(move |line| {
         let line = format!("{}\n", anstream::adapter::strip_str(line));
         text.lock().expect("no writer panics").push_str(&line);
+        Ok(())
     })
 }
 

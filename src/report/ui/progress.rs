@@ -109,10 +109,11 @@ mod tests {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let printed = Arc::clone(&lines);
         let ui = Ui {
-            out: Arc::new(|_| ()),
-            err: Arc::new(move |line| printed.lock().unwrap().push(line.trim().to_owned())),
-            bars: None,
-            width: 80,
+            err: Arc::new(move |line| {
+                printed.lock().unwrap().push(line.trim().to_owned());
+                Ok(())
+            }),
+            ..Ui::memory().0
         };
         let (long, mut known) = (Progress::start("reading export.json", 100 << 20), Vec::new());
         for _ in 0..60 {

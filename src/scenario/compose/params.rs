@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::secrets;
 
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Named, OptionalKey as _, Parameter, ParameterEntry, ParameterType};
@@ -20,6 +21,8 @@ pub(crate) struct Values {
     pub(crate) public: IndexMap<String, Value>,
     /// The environment variable of each secret parameter.
     pub(crate) secret: BTreeMap<String, String>,
+    /// The value of each masked parameter, by the reference that a stored scenario has in its place.
+    pub(crate) masked: BTreeMap<String, String>,
 }
 
 impl Values {
@@ -28,6 +31,16 @@ impl Values {
         let mut values = Self::default();
         for (name, entry) in params.iter().flat_map(|params| &params.value.0) {
             let name = name.value.clone();
+            if let Some(Value::String(value)) = entry.0.default.value()
+                && is_credential(&name, &entry.0, &value)
+            {
+                for label in entry.0.env.value().into_iter().chain([format!("params.{name}")]) {
+                    values.masked.insert(secrets::reference(&label), value.clone());
+                    values
+                        .masked
+                        .insert(secrets::reference(&format!("{label}:json")), value.clone());
+                }
+            }
             match is_secret(&entry.0) {
                 true => values
                     .secret
@@ -41,6 +54,12 @@ impl Values {
 
 fn is_secret(parameter: &Parameter) -> bool {
     parameter.secret.value() == Some(true)
+}
+
+/// Returns whether `value` is masked because of the name of the parameter, or of its variable.
+fn is_credential(name: &str, parameter: &Parameter, value: &str) -> bool {
+    let variable = parameter.env.value().unwrap_or_default();
+    parameter.secret.is_none() && (secrets::is_credential(name, value) || secrets::is_credential(&variable, value))
 }
 
 fn type_of(parameter: &Parameter) -> ParameterType {
@@ -71,7 +90,7 @@ fn invalid(span: &Span, message: String, help: impl Into<String>) -> Problem {
 }
 
 /// Rewrites each parameter as a table whose `default` is its value, so that the document no longer depends on the
-/// command line or, except for secrets, on the environment.
+/// command line or, except for secrets, on the environment. Adds the secret values to those of this process.
 pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mut Vec<Problem>) {
     for (name, entry) in read_declarations(root, out)
         .into_iter()
@@ -93,23 +112,53 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
                     "set the environment variable that its `env` names",
                 ));
             }
+            if let (Some(variable), Some(value)) = (parameter.env.value(), read_variable(parameter)) {
+                secrets::add(&variable, &value);
+            }
             continue;
+        }
+        if let (Some(false), Some(variable)) = (parameter.secret.value(), parameter.env.value()) {
+            secrets::exempt(&variable);
         }
         if assigned.is_some() {
             remove_from_matrix(root, &name);
         }
         let kind = type_of(parameter);
+        let variable = parameter.env.value().filter(|_| assigned.is_none());
         let given = assigned
             .or_else(|| read_variable(parameter))
             .map(|text| parse(&text, kind));
+        let mut table = json!({ "type": kind.as_str() });
+        if let Some(Value::String(value)) = &given
+            && is_credential(&name, parameter, value)
+            && !is_reference(&value.as_str().into())
+        {
+            secrets::add(&variable.clone().unwrap_or(format!("params.{name}")), value);
+            // The stored scenario has a reference as its `default`, and reads the variable again.
+            if let Some(variable) = variable {
+                table["env"] = variable.into();
+            }
+        }
         let Some(value) = given.or(parameter.default.value()) else {
             continue;
         };
+        if !is_reference(&value) {
+            table["default"] = value;
+        } else if let Some(variable) = parameter.env.value() {
+            table["env"] = variable.into();
+        }
         if let Some(DeValue::Table(params)) = root.get_mut("params").map(Spanned::get_mut) {
-            let table = to_toml(&json!({ "default": value, "type": kind.as_str() }), &entry.at);
+            let table = to_toml(&table, &entry.at);
             params.insert(Spanned::new(name.at, name.value.into()), table);
         }
     }
+}
+
+/// Returns whether `value` is what a stored scenario has in place of a credential.
+fn is_reference(value: &Value) -> bool {
+    value
+        .as_str()
+        .is_some_and(|text| secrets::referenced_variables(text).next().is_some())
 }
 
 pub(super) fn is_identifier(name: &str) -> bool {

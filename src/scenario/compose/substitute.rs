@@ -87,6 +87,11 @@ impl Substitution<'_> {
     /// `is_shell` says whether a shell expands the variables in the value.
     fn visit(&mut self, value: &mut Spanned<DeValue<'_>>, is_shell: bool) {
         let at = value.span();
+        if let DeValue::String(text) = value.get_mut() {
+            for (reference, credential) in &self.values.masked {
+                *text = text.replace(reference, credential).into();
+            }
+        }
         match value.get_mut() {
             DeValue::Table(table) => self.visit_table(table),
             DeValue::Array(list) => list

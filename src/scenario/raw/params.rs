@@ -16,8 +16,9 @@ tables! {
         r#type: ParameterType,
         /// The environment variable that sets the parameter, unless it is empty.
         env: String,
-        /// Whether the value must not be stored or shown. A secret is read only from `env`, can be used only in `env`
-        /// tables and `expect.log.contains`, and is masked in the output of the processes that get it. Default: false.
+        /// `true`: the value is masked in all files and output, is read only from `env`, and can be used only in `env`
+        /// tables and `expect.log.contains`. `false`: it is not masked. Default: a value from the environment or
+        /// `--set` is masked if the parameter or its variable is named like a credential.
         secret: bool,
         /// The purpose of the parameter, which is shown if it has no value.
         description: String,

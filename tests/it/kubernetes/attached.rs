@@ -164,6 +164,30 @@ fn finish(command: &mut Command) -> (Option<i32>, String) {
 
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
+async fn a_network_policy_that_blocks_the_link_probes_is_reported_before_the_first_step() {
+    let network = ExternalNetwork::up(&cluster().await).await;
+    let policy = serde_json::json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": { "name": "only-peers" },
+        "spec": { "podSelector": {}, "ingress": [{ "ports": [{ "port": 26656 }] }] },
+    });
+    kubectl(&["-n", &network.namespace, "apply", "-f", "-"], &policy.to_string());
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = fs::read_to_string(fixture("faults.toml")).unwrap();
+    let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
+    fs::write(dir.path().join("attach.toml"), scenario).unwrap();
+    let arguments = "run attach.toml --backend kubernetes --wait --dir run".split(' ');
+    let (code, text) = finish(trialnet(dir.path()).args(arguments));
+    assert_eq!(code, Some(96), "{text}");
+    assert!(
+        text.contains("infra/attach-pods") && text.contains("NetworkPolicy"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
 async fn an_external_rollout_is_reported_as_a_deleted_pod() {
     let (verdict, _) = run_during_rollout("").await;
     let finding = &verdict["findings"][0];

@@ -199,3 +199,9 @@ async fn with_wait_the_namespace_is_gone_at_exit() {
     assert_eq!(run.namespaces().await, []);
     assert!(run.output().contains("container start"), "{}", run.output());
 }
+
+#[test]
+#[ignore = "needs a cluster"]
+fn no_command_writes_or_prints_a_planted_secret() {
+    crate::secrets::assert_no_leak(super::opt_in::trialnet, "kubernetes");
+}

@@ -9,6 +9,7 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exec;
+use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::record::oom::OomKill;
@@ -20,6 +21,7 @@ use crate::data::{files, large_files};
 use crate::host;
 use crate::process::assertions::SHARED_MEMORY;
 use crate::process::process_table::{self, Member, ProcessId};
+use crate::process::secrets::{masked_pipe, set_env};
 use crate::process::{launch, shim};
 use crate::runner::{Runner, Task};
 use crate::supervise::children::Children;
@@ -181,9 +183,10 @@ impl Platform for Container {
             let (mut writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
             launch::unset_inherited(&mut command, &self.spec.unset_env);
-            let mask = crate::process::secrets::set_env(command.current_dir(&node.home), &component.env)?;
-            if !mask.is_empty() {
-                (writer, _) = mask.pipe_to(writer)?;
+            let secrets = set_env(command.current_dir(&node.home), &component.env)?;
+            // The cluster's own copy of the log must not have them either.
+            if !secrets.is_empty() {
+                (writer, _) = masked_pipe(writer, Secrets::new(secrets))?;
             }
             let pid = self
                 .children

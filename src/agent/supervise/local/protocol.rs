@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::{Ms, NodeName, StopLimits};
+use trialnet_model::plan::secrets::Secrets;
 
 use crate::net::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};
@@ -73,4 +74,6 @@ pub struct Setup {
     pub lease: Ms,
     /// The limits for stopping the nodes if the supervisor cleans up without a teardown request.
     pub orphan_limits: StopLimits,
+    /// The values to mask in all logs, because any node can receive one from another.
+    pub secrets: Secrets,
 }

@@ -2,7 +2,7 @@
 //! masked secrets.
 
 use regex::bytes::{Regex, RegexBuilder};
-use trialnet_model::plan::secrets::Secrets;
+use trialnet_model::plan::secrets::{Secrets, reference, referenced_variables};
 
 use super::{MAX_MATCHES, OVERLAP, excerpt, strip_escapes};
 
@@ -40,9 +40,16 @@ impl ExpressionSearch {
         }
     }
 
-    /// Adds a search for a text, which may refer to secrets.
+    /// Adds a search for a text. A reference to a secret in it matches each spelling of the value.
     pub(super) fn add_text(&mut self, name: String, text: &str) {
-        let literal = regex::escape(&String::from_utf8_lossy(&self.secrets.unmask(text.as_bytes())));
+        let mut literal = regex::escape(text);
+        for variable in referenced_variables(text) {
+            let spellings: Vec<String> = self.secrets.spellings_of(variable).map(regex::escape).collect();
+            if !spellings.is_empty() {
+                let any = format!("(?:{})", spellings.join("|"));
+                literal = literal.replace(&regex::escape(&reference(variable)), &any);
+            }
+        }
         let regex = RegexBuilder::new(&literal).size_limit(usize::MAX).build();
         self.add(name, regex.expect("an escaped text is a valid expression"));
     }
@@ -108,7 +115,7 @@ impl ExpressionSearch {
                     && (is_finished || matches_every_continuation(&expression.regex, line_as_written, start))
                 {
                     expression.has_matched = true;
-                    // A process that did not get a secret from trialnet may still have printed it.
+                    // The excerpt must not end inside a secret.
                     let masked = self.secrets.mask(&unmasked);
                     expression
                         .excerpts

@@ -8,11 +8,15 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolumeClaim, Po
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use trialnet_model::error::BoxError;
+use trialnet_model::plan::secrets::{self, is_credential};
 
 use crate::api::{Api, Kind};
 use crate::objects::RunScope;
 
-/// Saves the run's objects in a namespace, with Secret values redacted. Returns an error for each kind of object that
+/// The text in place of a value that is not saved.
+const REDACTED: &str = "not shown";
+
+/// Saves the run's objects in a namespace, without Secrets' values and credentials. Returns an error for each kind of object that
 /// could not be saved.
 pub async fn dump(api: &Api, scope: &RunScope, dir: &Path) -> Vec<BoxError> {
     let namespace = &scope.namespace;
@@ -63,17 +67,68 @@ fn write<K: Kind>(object: &K, name: &str, dir: &Path) -> io::Result<()> {
     }
     // The API server returns `stringData` as part of `data`.
     if let Some(Value::Object(data)) = value.get_mut("data").filter(|_| kind == "secret") {
-        data.values_mut().for_each(|value| *value = json!("not shown"));
+        data.values_mut().for_each(|value| *value = json!(REDACTED));
     }
+    redact_credentials(&mut value);
+    let value = secrets::current().mask_value(value);
     let dir = dir.join("objects");
     fs_err::create_dir_all(&dir)?;
     let text = serde_saphyr::to_string(&value).map_err(io::Error::other)?;
     fs_err::write(dir.join(format!("{kind}.{name}.yaml")), text)
 }
 
+/// Redacts the environment variables of containers, and the entries of a ConfigMap, that are named like credentials.
+fn redact_credentials(object: &mut Value) {
+    if let Some(Value::Object(data)) = object.get_mut("data") {
+        for (name, value) in data {
+            redact_if_credential(name, value);
+        }
+    }
+    for pod in ["/spec", "/spec/template/spec"] {
+        for kind in ["containers", "initContainers"] {
+            let containers = object.pointer_mut(&format!("{pod}/{kind}"));
+            for container in containers.and_then(Value::as_array_mut).into_iter().flatten() {
+                for variable in container
+                    .get_mut("env")
+                    .and_then(Value::as_array_mut)
+                    .into_iter()
+                    .flatten()
+                {
+                    let name = variable["name"].as_str().unwrap_or_default().to_owned();
+                    if let Some(value) = variable.get_mut("value") {
+                        redact_if_credential(&name, value);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn redact_if_credential(name: &str, value: &mut Value) {
+    if value.as_str().is_some_and(|text| is_credential(name, text)) {
+        *value = json!(REDACTED);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_outside_secrets_are_redacted() {
+        let env = json!([{ "name": "DB_PASSWORD", "value": "hunter22" }, { "name": "MONIKER", "value": "validator" }]);
+        let mut pod = json!({ "spec": { "containers": [{ "env": env }] } });
+        redact_credentials(&mut pod);
+        let env = &pod["spec"]["containers"][0]["env"];
+        assert_eq!([&env[0]["value"], &env[1]["value"]], [REDACTED, "validator"]);
+
+        let mut config = json!({ "data": { "priv_validator_key.json": "{\"a\": 1}", "config.toml": "moniker = 1" } });
+        redact_credentials(&mut config);
+        assert_eq!(
+            config["data"],
+            json!({ "priv_validator_key.json": REDACTED, "config.toml": "moniker = 1" })
+        );
+    }
 
     #[test]
     fn secret_values_are_redacted() {

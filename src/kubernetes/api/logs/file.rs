@@ -12,6 +12,7 @@ use futures::{AsyncBufRead, AsyncBufReadExt as _};
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::timeout;
 use trialnet_agent::supervise::protocol::CONTINUED;
+use trialnet_model::plan::secrets::{self, MaskedWriter};
 use trialnet_model::sync::lock;
 
 use super::append;
@@ -70,7 +71,7 @@ pub(super) async fn copy(
 }
 
 /// A log file, with the state needed to drop duplicate lines.
-pub(super) struct Log<W = File> {
+pub(super) struct Log<W = MaskedWriter<File>> {
     file: W,
     /// The recent lines of the log file: timestamp in seconds → hash of the line → number of times written.
     recent: BTreeMap<i64, HashMap<u64, u32>>,
@@ -96,7 +97,7 @@ impl Log {
     pub(super) fn open(path: &Path, progress: Arc<Mutex<Progress>>) -> io::Result<Self> {
         Ok(Self {
             progress,
-            ..Self::new(append(path)?)
+            ..Self::new(MaskedWriter::new(append(path)?, secrets::current()))
         })
     }
 }

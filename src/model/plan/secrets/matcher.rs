@@ -1,0 +1,452 @@
+//! Finds secrets in text, and replaces them with references.
+//!
+//! A reference says which bytes it stands for, so that the search of a log can restore the line: `<secret:TOKEN>` is
+//! the value, `<secret:TOKEN:json>` another spelling, and `<secret:TOKEN:0-14>` a part. Parts are masked because
+//! messages truncate and wrap the text that they quote.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use aho_corasick::AhoCorasick;
+use itertools::Itertools as _;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::spelling::spellings;
+use super::{END, START};
+
+/// The length in bytes from which a part of a spelling is masked.
+const MIN_PART: usize = 12;
+/// The least number of distinct bytes in a masked part, which excludes indentation and runs of zeros.
+const MIN_DISTINCT: usize = 6;
+/// Spellings are indexed in pieces of this length, so that each part that is masked contains a whole one.
+const PIECE: usize = MIN_PART / 2;
+/// The length in bytes up to which a spelling is masked only as a whole word, because it occurs in many others.
+const MAX_WORD: usize = 4;
+/// The length in bytes from which the end of a stream is taken for the beginning of any spelling.
+const MIN_BEGINNING: usize = 4;
+/// The greatest length of a reference, in bytes.
+const MAX_REFERENCE: usize = 256;
+
+/// A value to mask.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secret {
+    name: String,
+    value: String,
+    /// Whether a scenario uses the value, as opposed to its being in trialnet's environment only.
+    is_parameter: bool,
+}
+
+impl Secret {
+    /// Creates the secret of a parameter. `name` is shown in its place.
+    #[must_use]
+    pub fn parameter(name: &str, value: &str) -> Self {
+        Self {
+            is_parameter: true,
+            ..Self::credential(name, value)
+        }
+    }
+
+    pub(super) fn credential(name: &str, value: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            // A value from a file often ends with a line break, which a program does not print.
+            value: value.trim().to_owned(),
+            is_parameter: false,
+        }
+    }
+}
+
+/// A set of secrets. Clones are cheap.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Secret>", into = "Vec<Secret>")]
+pub struct Secrets {
+    index: Arc<Index>,
+    /// The names of nodes and services, which identify them in records and file names even if a password is the same.
+    kept_names: Arc<BTreeSet<String>>,
+}
+
+#[derive(Default)]
+struct Index {
+    secrets: Vec<Secret>,
+    spellings: Vec<Spelling>,
+    /// For each pattern of `searcher`: the position of its spelling, and its offset in that.
+    pieces: Vec<(usize, usize)>,
+    searcher: Option<AhoCorasick>,
+}
+
+struct Spelling {
+    /// The position of the secret.
+    secret: usize,
+    /// The text between `<secret:` and `>`.
+    label: String,
+    text: String,
+}
+
+/// An occurrence of a spelling, or of a part of it.
+struct Found {
+    at: Range<usize>,
+    spelling: usize,
+    /// The offset of the part in the spelling.
+    offset: usize,
+}
+
+impl Secrets {
+    /// Creates a set. Empty values are left out.
+    pub fn new(secrets: impl IntoIterator<Item = Secret>) -> Self {
+        Self::from(Vec::from_iter(secrets))
+    }
+
+    pub(super) fn with(&self, secret: Secret) -> Self {
+        if self.index.secrets.contains(&secret) {
+            return self.clone();
+        }
+        let mut secrets = self.index.secrets.clone();
+        secrets.retain(|other| other.name != secret.name || other.value != secret.value);
+        // Of two variables with the same value, the reference names the first.
+        secrets.insert(0, secret);
+        self.with_secrets(secrets)
+    }
+
+    pub(super) fn without_credential(&self, name: &str) -> Self {
+        let mut secrets = self.index.secrets.clone();
+        secrets.retain(|secret| secret.is_parameter || secret.name != name);
+        self.with_secrets(secrets)
+    }
+
+    pub(super) fn keeping(&self, names: impl Iterator<Item = String>) -> Self {
+        Self {
+            index: Arc::clone(&self.index),
+            kept_names: Arc::new(self.kept_names.iter().cloned().chain(names).collect()),
+        }
+    }
+
+    fn with_secrets(&self, secrets: Vec<Secret>) -> Self {
+        Self {
+            kept_names: Arc::clone(&self.kept_names),
+            ..Self::from(secrets)
+        }
+    }
+
+    /// Returns whether there is no secret.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.index.secrets.is_empty()
+    }
+
+    /// Returns whether a scenario uses one of the secrets.
+    #[must_use]
+    pub fn has_parameters(&self) -> bool {
+        self.index.secrets.iter().any(|secret| secret.is_parameter)
+    }
+
+    /// Returns the spellings of the secret `name`; none if it is unknown.
+    pub fn spellings_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let spellings = self.index.spellings.iter();
+        spellings
+            .filter(move |spelling| self.index.secrets[spelling.secret].name == name)
+            .map(|spelling| spelling.text.as_str())
+    }
+
+    /// Replaces the secrets in `text` with references. Masking the result again does not change it.
+    #[must_use]
+    pub fn mask<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
+        let found = self.find(text);
+        if found.is_empty() {
+            return text.into();
+        }
+        self.replace(text, &found).into()
+    }
+
+    /// Like [`Self::mask`], for a string.
+    #[must_use]
+    pub fn mask_str<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        match self.mask(text.as_bytes()) {
+            Cow::Borrowed(_) => text.into(),
+            // A part can end inside a character.
+            Cow::Owned(masked) => String::from_utf8_lossy(&masked).into_owned().into(),
+        }
+    }
+
+    /// Masks the strings of a JSON document, which stays valid and keeps its layout.
+    #[must_use]
+    pub fn mask_json<'a>(&self, json: &'a str) -> Cow<'a, str> {
+        self.mask_strings(json, |_| true)
+    }
+
+    /// Masks the strings in a value, such as an event or a plan.
+    #[must_use]
+    pub fn mask_value<T: Serialize + DeserializeOwned>(&self, value: T) -> T {
+        if self.is_empty() {
+            return value;
+        }
+        let json = serde_json::to_string(&value).expect("all map keys in the value are strings");
+        let Cow::Owned(masked) = self.mask_json(&json) else {
+            return value;
+        };
+        if let Ok(masked) = serde_json::from_str(&masked) {
+            return masked;
+        }
+        // The secret is a word of trialnet's own formats, such as "ready". No keyword or code has a space.
+        let masked = self.mask_strings(&json, |text| text.contains(' '));
+        serde_json::from_str(&masked).unwrap_or(value)
+    }
+
+    /// Replaces the references in `text` with the bytes that they stand for.
+    #[must_use]
+    pub fn unmask<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
+        let mut restored = Vec::new();
+        let mut copied = 0;
+        for at in find_references(text) {
+            if let Some(original) = self.resolve(&text[at.start + START.len()..at.end - 1]) {
+                restored.extend(&text[copied..at.start]);
+                restored.extend(original);
+                copied = at.end;
+            }
+        }
+        if copied == 0 {
+            return text.into();
+        }
+        restored.extend(&text[copied..]);
+        restored.into()
+    }
+
+    /// Masks the beginning of a stream. Returns the result, and how many bytes of `text` it covers. The others may be
+    /// the beginning of a secret.
+    pub(super) fn mask_settled(&self, text: &[u8]) -> (Vec<u8>, usize) {
+        let mut settled = text.len() - self.longest_beginning(text);
+        let mut found = self.find(text);
+        found.retain(|found| found.at.start < settled);
+        if let Some(last) = found.last() {
+            settled = settled.max(last.at.end);
+        }
+        (self.replace(&text[..settled], &found), settled)
+    }
+
+    /// Returns the length of the longest end of `text` with which a spelling begins.
+    fn longest_beginning(&self, text: &[u8]) -> usize {
+        let mut longest = 0;
+        for spelling in &self.index.spellings {
+            let secret = &self.index.secrets[spelling.secret];
+            // Otherwise the last letter of almost any unfinished line would be held back.
+            let is_likely = secret.is_parameter && spelling.text == secret.value;
+            let least = if is_likely { 1 } else { MIN_BEGINNING };
+            let bytes = spelling.text.as_bytes();
+            let tail = &text[text.len().saturating_sub(bytes.len() - 1)..];
+            let start = memchr::memchr_iter(bytes[0], tail).find(|start| bytes.starts_with(&tail[*start..]));
+            if let Some(start) = start
+                && tail.len() - start >= least
+            {
+                longest = longest.max(tail.len() - start);
+            }
+        }
+        longest
+    }
+
+    /// Masks the `selected` strings of a JSON document.
+    fn mask_strings<'a>(&self, json: &'a str, selected: fn(&str) -> bool) -> Cow<'a, str> {
+        // Without escapes, each string is in the document as it is.
+        if self.is_empty() || !json.contains('\\') && self.find(json.as_bytes()).is_empty() {
+            return json.into();
+        }
+        let mut masked = String::new();
+        let mut copied = 0;
+        let mut position = 0;
+        while let Some(skipped) = json[position..].find('"') {
+            let start = position + skipped;
+            let mut strings = serde_json::Deserializer::from_str(&json[start..]).into_iter::<String>();
+            let Some(Ok(text)) = strings.next() else { break };
+            position = start + strings.byte_offset();
+            let is_field = json[position..].starts_with(':') && is_field_name(&text);
+            if is_field || self.kept_names.contains(&text) || !selected(&text) {
+                continue;
+            }
+            if let Cow::Owned(text) = self.mask_str(&text) {
+                masked += &json[copied..start];
+                masked += &serde_json::Value::from(text).to_string();
+                copied = position;
+            }
+        }
+        if copied == 0 {
+            return json.into();
+        }
+        (masked + &json[copied..]).into()
+    }
+
+    /// Returns the occurrences in order, without overlaps.
+    fn find(&self, text: &[u8]) -> Vec<Found> {
+        let Some(searcher) = &self.index.searcher else {
+            return Vec::new();
+        };
+        let mut candidates: Vec<Found> = Vec::new();
+        for piece in searcher.find_overlapping_iter(text) {
+            let (spelling, offset) = self.index.pieces[piece.pattern().as_usize()];
+            candidates.extend(self.extend(text, piece.start(), spelling, offset));
+        }
+        if candidates.is_empty() {
+            return candidates;
+        }
+        candidates.sort_by_key(|found| {
+            (
+                found.at.start,
+                Reverse(found.at.end),
+                !self.is_whole(found),
+                found.spelling,
+            )
+        });
+        let references: Vec<Range<usize>> = find_references(text).collect();
+        let mut chosen = Vec::new();
+        let mut covered = 0;
+        for mut found in candidates {
+            let next_reference = references.get(references.partition_point(|at| at.end <= found.at.start));
+            if found.at.end <= covered || next_reference.is_some_and(|at| at.start < found.at.end) {
+                continue;
+            }
+            let overlap = covered.saturating_sub(found.at.start);
+            found.at.start += overlap;
+            found.offset += overlap;
+            covered = found.at.end;
+            chosen.push(found);
+        }
+        chosen
+    }
+
+    /// Extends a match, in which byte `start` of `text` is byte `offset` of a spelling, in both directions. Returns
+    /// `None` if it is too short to be masked.
+    fn extend(&self, text: &[u8], start: usize, spelling: usize, offset: usize) -> Option<Found> {
+        let bytes = self.index.spellings[spelling].text.as_bytes();
+        let backwards = text[..start].iter().rev().zip(bytes[..offset].iter().rev());
+        let before = backwards.take(PIECE).take_while(|(one, other)| one == other).count();
+        // The previous piece has matched too, and has been extended.
+        if before == PIECE {
+            return None;
+        }
+        let forwards = text[start..].iter().zip(&bytes[offset..]);
+        let after = forwards.take_while(|(one, other)| one == other).count();
+        let at = start - before..start + after;
+        let is_masked = if at.len() == bytes.len() {
+            at.len() > MAX_WORD || is_whole_word(text, &at)
+        } else {
+            at.len() >= MIN_PART && text[at.clone()].iter().unique().nth(MIN_DISTINCT - 1).is_some()
+        };
+        let offset = offset - before;
+        is_masked.then_some(Found { at, spelling, offset })
+    }
+
+    fn is_whole(&self, found: &Found) -> bool {
+        found.at.len() == self.index.spellings[found.spelling].text.len()
+    }
+
+    fn replace(&self, text: &[u8], all: &[Found]) -> Vec<u8> {
+        let mut masked = Vec::with_capacity(text.len());
+        let mut copied = 0;
+        for found in all {
+            let label = &self.index.spellings[found.spelling].label;
+            let reference = if self.is_whole(found) {
+                super::reference(label)
+            } else {
+                super::reference(&format!("{label}:{}-{}", found.offset, found.offset + found.at.len()))
+            };
+            masked.extend(&text[copied..found.at.start]);
+            masked.extend(reference.as_bytes());
+            copied = found.at.end;
+        }
+        masked.extend(&text[copied..]);
+        masked
+    }
+
+    /// Returns the bytes that the content of a reference stands for.
+    fn resolve(&self, content: &[u8]) -> Option<&[u8]> {
+        let content = str::from_utf8(content).ok()?;
+        if let Some(whole) = self.spelling_with_label(content) {
+            return Some(whole);
+        }
+        let (label, range) = content.rsplit_once(':')?;
+        let (from, to) = range.split_once('-')?;
+        self.spelling_with_label(label)?
+            .get(from.parse().ok()?..to.parse().ok()?)
+    }
+
+    fn spelling_with_label(&self, label: &str) -> Option<&[u8]> {
+        let found = self.index.spellings.iter().find(|spelling| spelling.label == label)?;
+        Some(found.text.as_bytes())
+    }
+}
+
+impl From<Vec<Secret>> for Secrets {
+    fn from(mut secrets: Vec<Secret>) -> Self {
+        secrets.retain(|secret| !secret.value.is_empty());
+        let mut index = Index::default();
+        let mut patterns = Vec::new();
+        for (position, secret) in secrets.iter().enumerate() {
+            for (suffix, text) in spellings(&secret.value) {
+                let length = PIECE.min(text.len());
+                for (number, piece) in text.as_bytes().chunks_exact(length).enumerate() {
+                    index.pieces.push((index.spellings.len(), number * length));
+                    patterns.push(piece.to_vec());
+                }
+                index.spellings.push(Spelling {
+                    secret: position,
+                    label: format!("{}{suffix}", secret.name),
+                    text,
+                });
+            }
+        }
+        if !patterns.is_empty() {
+            index.searcher = Some(AhoCorasick::new(patterns).expect("an environment is far below the size limits"));
+        }
+        index.secrets = secrets;
+        Self {
+            index: Arc::new(index),
+            kept_names: Arc::default(),
+        }
+    }
+}
+
+impl From<Secrets> for Vec<Secret> {
+    fn from(secrets: Secrets) -> Self {
+        secrets.index.secrets.clone()
+    }
+}
+
+impl PartialEq for Secrets {
+    fn eq(&self, other: &Self) -> bool {
+        self.index.secrets == other.index.secrets
+    }
+}
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Secrets").finish_non_exhaustive()
+    }
+}
+
+/// Returns the positions of the references in `text`, including their brackets.
+fn find_references(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    memchr::memmem::find_iter(text, START).filter_map(move |start| {
+        let content = text[start + START.len()..].iter().take(MAX_REFERENCE);
+        let length = content
+            .take_while(|byte| is_word_byte(**byte) || b":.".contains(byte))
+            .count();
+        let end = start + START.len() + length;
+        (text.get(end).copied().map(char::from) == Some(END)).then_some(start..end + 1)
+    })
+}
+
+fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-'
+}
+
+fn is_whole_word(text: &[u8], at: &Range<usize>) -> bool {
+    let neighbors = [text[..at.start].last(), text.get(at.end)];
+    !neighbors.into_iter().flatten().any(|byte| is_word_byte(*byte))
+}
+
+fn is_field_name(key: &str) -> bool {
+    key.bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte == b'_' || byte == b'-')
+}

@@ -1,0 +1,136 @@
+use std::io::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::record::Record;
+
+const PASSWORD: &str = "p\\a\"ss <wörd>&/?>>>9";
+
+fn secrets(values: &[(&str, &str)]) -> Secrets {
+    Secrets::new(values.iter().map(|(name, value)| Secret::parameter(name, value)))
+}
+
+#[test]
+fn the_usual_encodings_are_masked_and_restored() {
+    let secrets = secrets(&[("P", PASSWORD)]);
+    for (written, masked) in [
+        (PASSWORD, "<secret:P>"),
+        (r#"p\\a\"ss <wörd>&/?>>>9"#, "<secret:P:json>"),
+        (r#"p\\a\"ss <w\u00f6rd>&/?>>>9"#, "<secret:P:json-ascii>"),
+        (
+            r#"p\\a\"ss \u003cwörd\u003e\u0026/?\u003e\u003e\u003e9"#,
+            "<secret:P:json-html>",
+        ),
+        ("p%5Ca%22ss%20%3Cw%C3%B6rd%3E%26%2F%3F%3E%3E%3E9", "<secret:P:url>"),
+        ("p%5Ca%22ss+%3Cw%C3%B6rd%3E%26%2F%3F%3E%3E%3E9", "<secret:P:url-form>"),
+        (&STANDARD.encode(PASSWORD), "<secret:P:base64>"),
+        (&hex::encode_upper(PASSWORD), "<secret:P:hex-upper>"),
+    ] {
+        assert_eq!(secrets.mask_str(&format!("a {written} b")), format!("a {masked} b"));
+        assert_eq!(&*secrets.unmask(masked.as_bytes()), written.as_bytes());
+    }
+}
+
+#[test]
+fn base64_is_masked_at_any_offset() {
+    let secrets = secrets(&[("P", PASSWORD)]);
+    for user in ["a:", "ab:", "abc:"] {
+        for engine in [STANDARD, URL_SAFE] {
+            let masked = secrets
+                .mask_str(&engine.encode(format!("{user}{PASSWORD}")))
+                .into_owned();
+            let (before, rest) = masked.split_once("<secret:P:base64").unwrap();
+            let (_, after) = rest.split_once('>').unwrap();
+            assert!(before.len() <= 6 && after.trim_end_matches('=').len() <= 1, "{masked}");
+        }
+    }
+}
+
+#[test]
+fn a_truncated_or_wrapped_secret_is_masked() {
+    let secrets = secrets(&[("K", "0123456789abcdefghijklmnopqrstuvwxyz")]);
+    assert_eq!(secrets.mask_str("got 0123456789abcd…"), "got <secret:K:0-14>…");
+    assert_eq!(
+        secrets.mask_str("0123456789abcdefg\n  hijklmnopqrstuvwxyz"),
+        "<secret:K:0-17>\n  <secret:K:17-36>"
+    );
+    assert_eq!(secrets.mask_str("0123456789a"), "0123456789a");
+}
+
+#[test]
+fn zeros_and_short_words_are_not_taken_for_a_secret() {
+    let secrets = secrets(&[("K", "0x00000000000000000000000000000001"), ("PIN", "1")]);
+    assert_eq!(
+        secrets.mask_str("validator-1 has 0x000000000000000000ab and pin=1"),
+        "validator-1 has 0x000000000000000000ab and pin=<secret:PIN>"
+    );
+}
+
+#[test]
+fn a_stream_is_masked_however_it_is_split() {
+    let text = b"a token1234 b token c first\nsecond tok";
+    for size in 1..=text.len() {
+        let mut masked = Vec::new();
+        let secrets = secrets(&[("A", "token\n"), ("B", "token1234"), ("C", ""), ("D", "first\nsecond")]);
+        let mut writer = MaskedWriter::new(&mut masked, secrets);
+        for chunk in text.chunks(size) {
+            writer.write_all(chunk).unwrap();
+        }
+        drop(writer);
+        assert_eq!(masked, b"a <secret:B> b <secret:A> c <secret:D> tok", "{size}");
+    }
+}
+
+#[test]
+fn json_keeps_its_numbers_fields_and_names() {
+    let secrets = secrets(&[("P", PASSWORD), ("DB", "postgres"), ("N", "12345"), ("F", "height")]);
+    let secrets = secrets.keeping(["postgres".to_owned()].into_iter());
+    let value = json!({ "node": "postgres", "height": 12345, "error": "postgres refused", PASSWORD: [PASSWORD] });
+    assert_eq!(
+        secrets.mask_value(value),
+        json!({ "node": "postgres", "height": 12345, "error": "<secret:DB> refused", "<secret:P>": ["<secret:P>"] })
+    );
+}
+
+#[test]
+fn a_password_that_is_a_keyword_leaves_records_readable() {
+    let interrupted = Record::Interrupted {
+        signal: "not ready".to_owned(),
+    };
+    let masked = secrets(&[("P", "ready")]).mask_value(vec![Record::Ready, interrupted]);
+    let signal = "not <secret:P>".to_owned();
+    assert_eq!(masked, [Record::Ready, Record::Interrupted { signal }]);
+}
+
+#[test]
+fn credentials_are_recognized_by_their_names() {
+    let credentials = "GITHUB_TOKEN AWS_SECRET_ACCESS_KEY PGPASSWORD api_key API_KEY_2 TOKEN_PROD db_pass SEED_PHRASE";
+    for name in credentials.split(' ') {
+        assert!(is_credential(name, "a1b2c3d4"), "{name}");
+    }
+    for name in "PATH TOKEN_DENOM KEY_TYPE PASSWORD_FILE PUBLIC_KEY MONKEY AUTH_MODE TRIALNET_SEED".split(' ') {
+        assert!(!is_credential(name, "a1b2c3d4"), "{name}");
+    }
+    assert!(!is_credential("TOKEN", "uatom"));
+    assert!(!is_credential("SSH_KEY", env!("CARGO_MANIFEST_DIR")));
+}
+
+proptest! {
+    #[test]
+    fn masking_hides_the_value_and_loses_nothing(
+        value in "[abc\\\\\"é]{5,40}|secret",
+        parts in prop::collection::vec("[abc \\\\\"é]{0,20}", 2..5),
+    ) {
+        let secrets = secrets(&[("S", &value)]);
+        let text = parts.join(&value);
+        let masked = secrets.mask(text.as_bytes());
+        prop_assert_eq!(&*secrets.unmask(&masked), text.as_bytes());
+        let shown = String::from_utf8_lossy(&masked).replace(START, "<");
+        prop_assert!(!shown.contains(&value), "{shown}");
+        prop_assert_eq!(&secrets.mask(&masked), &masked);
+    }
+}
