@@ -38,8 +38,7 @@ use crate::wire::{Connection, Helper};
 pub const SUBCOMMAND: &str = "run-task";
 /// How much longer than a task's timeout the runner may take to report its result.
 pub const SLACK: Duration = Duration::from_secs(10);
-/// How many bytes at the end of a command's standard output, and of its standard error, are kept.
-const MAX_OUTPUT: usize = 1 << 20;
+const MAX_OUTPUT: usize = ExecOutput::MAX_STREAM;
 /// How long the runner waits for processes to exit, and for their pipes to close, after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -275,7 +274,7 @@ async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
     }
     match (omitted, String::from_utf8_lossy(&kept)) {
         (0, text) => text.into_owned(),
-        (_, text) => format!("[trialnet omitted the first {omitted} bytes]\n{text}"),
+        (_, text) => format!("{}{omitted} bytes]\n{text}", ExecOutput::CUT),
     }
 }
 

@@ -17,7 +17,7 @@ use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde_json::Value as Json;
 use trialnet_model::files::template_text::TemplateText;
-use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::command::{CommandLine, ExecOutput};
 
 pub use self::limits::remember_refusals;
 pub use self::network::{NetworkVariables, placeholder_addresses};
@@ -93,6 +93,29 @@ impl Variables {
     #[must_use]
     pub fn with(mut self, name: &str, value: &Json) -> Self {
         self.0.insert(name.to_owned(), from_json(value));
+        self
+    }
+
+    /// Returns these variables with the table `steps`, which holds the streams of each command by the ID of its step. A
+    /// template that reads a stream whose beginning is missing fails.
+    #[must_use]
+    pub fn with_step_outputs(mut self, outputs: &BTreeMap<String, ExecOutput>) -> Self {
+        let mut steps = BTreeMap::new();
+        for (id, output) in outputs {
+            let mut streams = BTreeMap::new();
+            for (name, text) in [("stdout", &output.stdout), ("stderr", &output.stderr)] {
+                let value = if text.starts_with(ExecOutput::CUT) {
+                    let limit = trialnet_model::format_size(ExecOutput::MAX_STREAM as u64);
+                    let message = format!("the {name} of step `{id}` exceeds {limit}; write it to a file instead");
+                    Value::from(Error::new(ErrorKind::InvalidOperation, message))
+                } else {
+                    Value::from(text.trim())
+                };
+                streams.insert(name.to_owned(), value);
+            }
+            steps.insert(id.clone(), Value::from_object(Table(streams)));
+        }
+        self.0.insert("steps".to_owned(), Value::from_object(Table(steps)));
         self
     }
 
@@ -430,6 +453,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_template_cannot_read_the_rest_of_a_cut_stream() {
+        let output = ExecOutput {
+            stdout: format!("{}7 bytes]\nthe rest", ExecOutput::CUT),
+            stderr: " whole\n".to_owned(),
+            ..ExecOutput::default()
+        };
+        let variables = Variables::default().with_step_outputs(&[("big".to_owned(), output)].into());
+        assert_eq!(variables.render("{{ steps.big.stderr }}").unwrap(), "whole");
+        for template in [
+            "{{ 'FATAL' in steps.big.stdout }}",
+            "{{ steps.big['stdout'] | length }}",
+        ] {
+            let error = variables.render(template).unwrap_err();
+            assert!(error.message.contains("the stdout of step `big` exceeds"), "{error}");
+        }
+    }
 
     fn variables() -> Variables {
         let nodes =

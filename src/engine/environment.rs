@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::json;
 use trialnet_chain::chain_id;
 use trialnet_chain::template::Variables;
 use trialnet_model::definition::spec::Addresses;
@@ -69,7 +68,7 @@ impl Environment {
             let addresses = external_addresses(&published.network, on_host);
             networks.push((published.name, published.network.variables_at(&addresses, None)));
         }
-        variables.with("steps", &json!(outputs)).with_networks(networks)
+        variables.with_step_outputs(&outputs).with_networks(networks)
     }
 
     /// Returns the environment variables that describe all networks to a command on the host or in a node.

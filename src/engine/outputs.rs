@@ -3,23 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use serde_json::{Value, json};
 use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::sync::lock;
 
 /// The output of each `run` step that has an ID, by that ID.
 #[derive(Debug, Default)]
-pub(crate) struct StepOutputs(Mutex<BTreeMap<String, Value>>);
+pub(crate) struct StepOutputs(Mutex<BTreeMap<String, ExecOutput>>);
 
 impl StepOutputs {
     /// Stores the output of the step `id`, replacing that of an earlier attempt.
     pub(crate) fn insert(&self, id: &str, output: &ExecOutput) {
-        let printed = json!({ "stdout": output.stdout.trim(), "stderr": output.stderr.trim() });
-        lock(&self.0).insert(id.to_owned(), printed);
+        lock(&self.0).insert(id.to_owned(), output.clone());
     }
 
-    /// Returns an object with `stdout` and `stderr` for each step ID.
-    pub(crate) fn to_map(&self) -> BTreeMap<String, Value> {
+    /// Returns the outputs by step ID.
+    pub(crate) fn to_map(&self) -> BTreeMap<String, ExecOutput> {
         lock(&self.0).clone()
     }
 }

@@ -10,6 +10,7 @@ use itertools::Itertools;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::Definition;
 use trialnet_model::error::InfraCode;
+use trialnet_model::plan::secrets;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
@@ -272,7 +273,10 @@ fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
     let namespace = prefixed(" --namespace ", plan.kubernetes.namespace.as_ref());
     let mut params = Vec::new();
     for (name, value) in &plan.params {
-        if !plan.matrix.contains_key(&format!("params.{name}")) {
+        // The command reads a masked value from the environment again.
+        let mut masked = secrets::referenced_variables(value.as_str().unwrap_or_default());
+        let is_from_environment = masked.any(|source| !source.starts_with("params."));
+        if !is_from_environment && !plan.matrix.contains_key(&format!("params.{name}")) {
             params.push(format!(
                 " --set {name}={}",
                 quote(&trialnet_model::record::reading::text_of(value))

@@ -236,3 +236,20 @@ fn down_without_a_name_ends_only_a_network_of_its_project() {
         );
     }
 }
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_process_behind_a_filter_can_log_while_it_shuts_down() {
+    let project = Project::new();
+    let node = "trap 'sleep 0.2; echo closing; echo flushed; exit' TERM; echo listening; while :; do sleep 0.05; done";
+    let service =
+        format!("binary = 'sh', args = ['-c', 'sh -c \"$0\" | tee copy', \"{node}\"], ready.log = 'listening'");
+    let steps = "[[steps]]\nrestart = { nodes = 'piped' }";
+    project.write("a.toml", &format!("services.piped = {{ {service} }}\n{DEVNODE}{steps}"));
+    project.expect("run a.toml --dir run", 0);
+    assert!(
+        project
+            .read("run/logs/piped.service.log")
+            .contains("closing\nflushed\n")
+    );
+}

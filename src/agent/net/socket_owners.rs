@@ -62,7 +62,7 @@ pub(crate) fn identify_dialer(run: &str, client: SocketAddr, server: SocketAddr)
 }
 
 /// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
-fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+pub(crate) fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
     entries.flatten().filter_map(|entry| {
         let target = std::fs::read_link(entry.path()).ok()?;

@@ -20,6 +20,7 @@ use super::activity::Activity;
 use super::protocol::{ComponentDef, NodeDef};
 use super::shutdown::Shutdown;
 use super::supervisor::Platform;
+use crate::process::pipelines::find_filters;
 use crate::process::process_table::{self, Member, ProcessId};
 use crate::wire::Responder;
 
@@ -351,9 +352,16 @@ impl Node {
             self.stopping.extend(detached.into_iter().map(|pid| (pid, 0)));
         }
         match which.map(|index| self.processes[index].group()) {
-            Some(Some(group)) => process_table::signal_group(group, Signal::SIGTERM),
+            Some(Some(group)) => terminate_group(group, members),
             Some(None) => {}
-            None => self.signal(Signal::SIGTERM, members),
+            None => {
+                for group in self.groups() {
+                    terminate_group(group, members);
+                }
+                for pid in self.detached(members) {
+                    process_table::signal(pid, Signal::SIGTERM);
+                }
+            }
         }
         // A paused process handles SIGTERM only after SIGCONT.
         self.resume(members);
@@ -484,6 +492,21 @@ impl Node {
         };
         platform.publish(&self.def.name, event, process);
         self.paused &= self.is_running();
+    }
+}
+
+/// Sends SIGTERM to the processes of a group, except to filters such as `tee`. Without its filter, a node would die of
+/// SIGPIPE at its next log line, before it has flushed its data.
+fn terminate_group(group: u32, members: &[Member]) {
+    let in_group = members.iter().filter(|member| member.group == group);
+    let pids: Vec<u32> = in_group.map(|member| member.pid).collect();
+    let filters = find_filters(&pids);
+    if filters.is_empty() {
+        process_table::signal_group(group, Signal::SIGTERM);
+        return;
+    }
+    for pid in pids.into_iter().filter(|pid| !filters.contains(pid)) {
+        process_table::signal(pid, Signal::SIGTERM);
     }
 }
 

@@ -4,7 +4,7 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
 use serde_json::Value;
 use trialnet_model::definition::query::{Operation, Request, Tls};
 use trialnet_model::number::{significant_digits, would_round};
-use trialnet_model::plan::command::{Exec, Exit};
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
 use trialnet_model::plan::inputs;
 use trialnet_model::record::RpcFailure;
 
@@ -208,6 +208,9 @@ impl Connection {
         let node = node.ok_or_else(|| not_sent("the node accepts no commands".into()))?;
         let output = node.exec(component, &exec).await.map_err(not_sent)?;
         let code = match output.exit {
+            Exit::Code(0) if output.stdout.starts_with(ExecOutput::CUT) => {
+                return Err(RpcError::too_large(ExecOutput::MAX_STREAM));
+            }
             Exit::Code(0) => {
                 let body = output.stdout.into_bytes();
                 return Ok(Received { source, body });

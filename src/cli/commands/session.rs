@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use trialnet_agent::process::process_table::ProcessId;
 use trialnet_chain::saved_state::StateDir;
 use trialnet_model::error::BoxError;
+use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
 use trialnet_report::describe::{format_node_names, keyword};
@@ -176,6 +177,14 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
     let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let mut session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
+    if loaded
+        .plan
+        .networks()
+        .iter()
+        .any(|plan| !plan.steps.is_empty() || plan.chaos.is_some())
+    {
+        ui.err("`up` starts only the network; `trialnet run` also runs the file's steps, load and chaos");
+    }
     if let Some(root) = &args.state {
         let path = state::locate(root, session.plan.first())?;
         // The lock does not show a session whose directory was deleted.
@@ -199,7 +208,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
         lifetime: args.lifetime,
         owner: args.owner,
     };
-    let mut terminal = Terminal::new(ui, &session.plan, &args.file, Verbosity::default());
+    let mut terminal = Terminal::new(ui, &secrets::mask_plan(&session.plan), &args.file, Verbosity::default());
     let mut note_event = link_latest_at_start(&session.plan);
     let show = |run_dir: &Path, event: &Event| {
         note_event(run_dir);

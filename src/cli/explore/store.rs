@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
+use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
@@ -61,7 +62,7 @@ impl Store {
         for entry in &content.entries {
             results.add(entry);
         }
-        let identity = base.identity();
+        let identity = secrets::current().mask_value(base.identity());
         if results.candidates() > 0 {
             let stored = fs_err::read_to_string(dir.join(BASE)).usage_error(HELP)?;
             if stored.parse().ok().as_ref() != Some(&identity) {
@@ -100,6 +101,7 @@ impl Store {
 
     /// Stores an entry unless it is a duplicate, and updates the page and the scenario of its signature.
     pub(super) fn add(&self, entry: &Entry) -> Result<()> {
+        let entry = &secrets::current().mask_value(entry.clone());
         let mut results = self.results();
         if !results.add(entry) {
             return Ok(());
@@ -131,7 +133,7 @@ impl Store {
         let line = json_line(entry)?;
         (&self.log).write_all(&line)?;
         if self.prints_entries {
-            self.ui.out(&String::from_utf8_lossy(&line));
+            self.ui.json(&String::from_utf8_lossy(&line));
         }
         self.write_page(results)
     }

@@ -39,13 +39,16 @@ pub struct TemplateFile {
 }
 
 impl TemplateText {
-    /// Returns a reference to the file at the absolute `path`, from which `text` has been read.
+    /// Returns a reference to the file at the absolute `path`, from which `text` has been read. The credentials in it
+    /// become secrets of this process.
     #[must_use]
     pub fn of_file(path: &Path, text: &str) -> Self {
+        let private = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o044 == 0);
+        crate::plan::secrets::add_file(path, text, private);
         Self::File(TemplateFile {
             path: path.display().to_string(),
             sha256: checksum(text),
-            private: path.metadata().is_ok_and(|file| file.permissions().mode() & 0o044 == 0),
+            private,
             text: Arc::new(text.to_owned().into()),
         })
     }

@@ -161,6 +161,11 @@ pub struct ExecOutput {
 }
 
 impl ExecOutput {
+    /// How many bytes at the end of standard output, and of standard error, are kept.
+    pub const MAX_STREAM: usize = 1 << 20;
+    /// The beginning of a stream that was longer than [`Self::MAX_STREAM`].
+    pub const CUT: &str = "[trialnet omitted the first ";
+
     /// Returns the line that states why the command failed, or else its last lines, as a suffix for a message. Empty if
     /// there was no output. Standard error takes precedence.
     #[must_use]

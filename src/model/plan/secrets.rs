@@ -8,6 +8,7 @@
 //! A masked value becomes a [`reference()`]. Plans, node specs and pod specs hold references too, which the supervisor
 //! or the command runner replaces when it starts a process.
 
+mod credentials;
 mod matcher;
 mod spelling;
 mod stream;
@@ -19,6 +20,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 
+pub use self::credentials::is_credential;
 pub use self::matcher::{Secret, Secrets};
 pub use self::stream::MaskedWriter;
 use crate::sync::lock;
@@ -29,29 +31,6 @@ const END: char = '>';
 
 /// The prefix under which a pod's containers get the variables of the run's secrets.
 pub const POD_PREFIX: &str = "TRIALNET_SECRET_";
-
-/// The length in bytes below which a value is not taken for a credential because of its name, as in `TOKEN=uatom`.
-const MIN_CREDENTIAL_LENGTH: usize = 6;
-/// The endings of a word that make a name that of a credential, as in `PGPASSWORD` or `TOKEN_PROD`.
-const CREDENTIAL_ENDINGS: [&str; 10] = [
-    "APIKEY",
-    "CREDENTIAL",
-    "CREDENTIALS",
-    "MNEMONIC",
-    "PASSWD",
-    "PASSWORD",
-    "PHRASE",
-    "PRIVKEY",
-    "SECRET",
-    "TOKEN",
-];
-/// The words that do so only at the end of a name.
-const CREDENTIAL_LAST_WORDS: [&str; 6] = ["AUTH", "JWT", "PASS", "PAT", "PRIVATEKEY", "PWD"];
-/// The last words of names whose values only describe a credential, or a blockchain's token.
-const DESCRIBING_WORDS: [&str; 16] = [
-    "ADDR", "ADDRESS", "ALGO", "AMOUNT", "BACKEND", "CONTRACT", "DENOM", "DIR", "FILE", "ID", "NAME", "PATH", "SUPPLY",
-    "SYMBOL", "TYPE", "URL",
-];
 
 static CURRENT: LazyLock<Mutex<Secrets>> = LazyLock::new(|| Mutex::new(credentials_in_environment()));
 
@@ -70,6 +49,16 @@ pub fn replace(secrets: Secrets) {
 pub fn add(name: &str, value: &str) {
     let mut current = lock(&CURRENT);
     *current = current.with(Secret::parameter(name, value));
+}
+
+/// Adds the credentials in the `text` of a user's file to the secrets of this process. `is_private` says whether only
+/// its owner may read it.
+pub(crate) fn add_file(path: &Path, text: &str, is_private: bool) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.replace(|char: char| !char.is_ascii_alphanumeric() && !"._-".contains(char), "_");
+    for value in credentials::in_file(&name, text, is_private) {
+        add(&format!("{name:.64}"), &value);
+    }
 }
 
 /// Stops masking the environment `variable`, unless a scenario has made it a secret parameter.
@@ -93,32 +82,6 @@ pub fn mask_plan(plan: &ScenarioPlan) -> ScenarioPlan {
 pub fn write_masked(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let written = std::fs::write(path, current().mask(content.as_ref()));
     written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
-}
-
-/// Returns whether the variable or parameter `name` is named like a credential, and `value` can be one.
-#[must_use]
-pub fn is_credential(name: &str, value: &str) -> bool {
-    is_credential_name(name) && value.trim().len() >= MIN_CREDENTIAL_LENGTH && !is_existing_path(value)
-}
-
-fn is_credential_name(name: &str) -> bool {
-    let name = name.to_ascii_uppercase();
-    let words: Vec<&str> = name.split(|char: char| !char.is_ascii_alphabetic()).collect();
-    let Some(last) = words.iter().rfind(|word| !word.is_empty()) else {
-        return false;
-    };
-    if DESCRIBING_WORDS.contains(last) || words.contains(&"PUBLIC") || words.contains(&"PUB") {
-        return false;
-    }
-    CREDENTIAL_LAST_WORDS.contains(last) || words.iter().any(|word| is_credential_word(word))
-}
-
-fn is_credential_word(word: &str) -> bool {
-    word == "KEY" || CREDENTIAL_ENDINGS.iter().any(|ending| word.ends_with(ending))
-}
-
-fn is_existing_path(value: &str) -> bool {
-    value.contains('/') && Path::new(value).exists()
 }
 
 fn credentials_in_environment() -> Secrets {

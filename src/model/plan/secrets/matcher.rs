@@ -101,7 +101,14 @@ impl Secrets {
         Self::from(Vec::from_iter(secrets))
     }
 
-    pub(super) fn with(&self, secret: Secret) -> Self {
+    pub(super) fn with(&self, mut secret: Secret) -> Self {
+        // Two files can have one name, but a reference must stand for one value.
+        let name = secret.name.clone();
+        let mut number = 1;
+        while (self.index.secrets.iter()).any(|other| other.name == secret.name && other.value != secret.value) {
+            number += 1;
+            secret.name = format!("{name}.{number}");
+        }
         if self.index.secrets.contains(&secret) {
             return self.clone();
         }

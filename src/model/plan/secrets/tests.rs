@@ -119,6 +119,49 @@ fn credentials_are_recognized_by_their_names() {
     assert!(!is_credential("SSH_KEY", env!("CARGO_MANIFEST_DIR")));
 }
 
+#[test]
+fn only_the_credentials_of_a_file_are_secret() {
+    let key = json!({
+        "address": "A1B2C3D4E5",
+        "pub_key": { "type": "tendermint/PubKeyEd25519", "value": "cHVibGlj" },
+        "priv_key": { "type": "tendermint/PrivKeyEd25519", "value": "cHJpdmF0ZQ==" },
+    });
+    let pem = "-----BEGIN PRIVATE KEY-----\nMC4CAQAw\n-----END PRIVATE KEY-----";
+    for (name, text, is_private, found) in [
+        (
+            "priv_validator_key.json",
+            key.to_string().as_str(),
+            false,
+            &["cHJpdmF0ZQ=="][..],
+        ),
+        ("words.txt", "test test test junk\n", true, &["test test test junk"]),
+        ("words.txt", "test test test junk\n", false, &[]),
+        ("tls.pem", pem, true, &[pem]),
+        (
+            ".env",
+            "MONIKER=validator\nexport DB_PASSWORD='hunter22'\n",
+            true,
+            &["hunter22"],
+        ),
+        (
+            "config.toml",
+            "node_key_file = 'node_key.json'\ntoken = '{{ node.name }}'",
+            true,
+            &[],
+        ),
+    ] {
+        assert_eq!(credentials::in_file(name, text, is_private), found, "{name}");
+    }
+}
+
+#[test]
+fn two_values_with_one_name_are_told_apart() {
+    let secrets = secrets(&[("key", "first-value")]).with(Secret::parameter("key", "other-value"));
+    let masked = secrets.mask(b"first-value other-value");
+    assert_eq!(&*masked, b"<secret:key> <secret:key.2>");
+    assert_eq!(&*secrets.unmask(&masked), b"first-value other-value");
+}
+
 proptest! {
     #[test]
     fn masking_hides_the_value_and_loses_nothing(
