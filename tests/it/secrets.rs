@@ -116,7 +116,7 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
     }
     assert!(
         project
-            .read("suite/scenario/logs/step.1.out")
+            .read("suite/scenario/logs/step.2.out")
             .contains("<secret:DEPLOY_TOKEN>")
     );
 

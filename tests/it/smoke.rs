@@ -144,7 +144,7 @@ fn two_twins_fork_cometbft() {
 #[ignore = "starts the local supervisor, and needs a host with a network address"]
 fn services_that_listen_on_all_addresses_are_not_started() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("fork.toml"), "extends = 'cita-cloud'\nname = 'fork'").unwrap();
+    fs::write(dir.path().join("fork.toml"), "format = 2\nextends = 'cita-cloud'").unwrap();
     for chain in ["cita-cloud", "cita-cloud-raft", "./fork.toml"] {
         let scenario = format!("network = {{ chain = '{chain}', validators = 4 }}");
         fs::write(dir.path().join("a.toml"), scenario).unwrap();
