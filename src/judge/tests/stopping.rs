@@ -80,6 +80,6 @@ fn a_kill_in_the_previous_run_excuses_an_exit_only_until_the_node_has_a_block() 
             sim.run(1000);
         }
         sim.exited(0, false);
-        assert_finding(&sim.report(), "liveness/exit", class, Some(0));
+        assert_finding(&sim.tear_down(), "liveness/exit", class, Some(0));
     }
 }

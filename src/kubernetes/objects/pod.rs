@@ -44,8 +44,11 @@ pub(super) const TMP: &str = "/tmp";
 const USER: i64 = 1000;
 /// The first port of Linux's ephemeral range, from which outgoing connections get their source ports.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
-/// The `terminationGracePeriodSeconds` of all pods. A `stop` fault has its own grace period.
+/// The `terminationGracePeriodSeconds` of pods without data.
 const TERMINATION_GRACE_SECS: i64 = 2;
+/// That of nodes and services, which flush their data when their pod is deleted or evicted: Kubernetes' default. The
+/// teardown does not wait for it, and a `stop` fault has its own limits.
+const NODE_TERMINATION_GRACE_SECS: i64 = 30;
 /// The file mode of mounted keys: readable only by their owner and the volumes' group.
 const SECRET_MODE: i32 = 0o440;
 
@@ -120,6 +123,7 @@ pub(super) fn node_stateful_set(
         .any(|container| container["image"] != options.own_image.name);
     let mut pod = restricted_pod(options, &containers, &volumes(spec, mounted, options, foreign), foreign);
     pod["securityContext"]["sysctls"] = json!([reserved_ports(spec, addresses)]);
+    pod["terminationGracePeriodSeconds"] = NODE_TERMINATION_GRACE_SECS.into();
     if let (Some(init), false) = (pod["initContainers"].as_array_mut(), mounted.uploads.is_empty()) {
         init.push(receive_container(spec, mounted, options));
     }
