@@ -333,7 +333,7 @@ pub enum ProcessOp<'a> {
     /// [`Deployer::prepare_replacements`]. If a component is named, the node's files must be the same too.
     Replace(&'a NodeSpec, Option<&'a str>),
     /// Sends SIGTERM to all components, or the named one, then SIGKILL at these limits, and prevents a restart. A
-    /// paused node is resumed first. If SIGKILL was needed, fails with `infra/stop-timeout` once the processes are gone.
+    /// paused node is resumed first. After a SIGKILL, fails with `infra/stop-timeout` once the processes are gone.
     Stop(StopLimits, Option<&'a str>),
     /// Kills all components, or the named one, with SIGKILL and prevents their restart.
     Kill(Option<&'a str>),

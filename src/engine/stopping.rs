@@ -35,7 +35,9 @@ impl Stopper {
             Ok(result) => result,
             Err(_) => {
                 if limits.total > STOP_GRACE {
-                    self.warn(format!("{node} is still shutting down, and is killed after {limits}"));
+                    self.warn(format!(
+                        "{node} is still shutting down, and will be killed after {limits}"
+                    ));
                 }
                 stopping.await
             }

@@ -648,8 +648,9 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
     let child = child().unwrap();
     let launcher = process_table::group_of(child).unwrap();
     let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != ExecutionState::Gone);
+    let stop = ProcessOp::Stop(StopLimits::fixed(Ms::secs(300)), None);
     tokio::select! {
-        stopped = net.local.control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(300)), None)) => panic!("{stopped:?}"),
+        stopped = net.local.control("n-0", stop) => panic!("{stopped:?}"),
         () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
     }
     let brief = Teardown {

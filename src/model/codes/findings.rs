@@ -223,10 +223,9 @@ finding_codes! {
         "a node failed while it shut down",
         "After SIGTERM, from a step or at the end of the run, a process crashed or exited with a code that reports an \
          error, such as 66 from Go's race detector. The codes 0 and 143 are clean. After a step's SIGTERM, a process \
-         must also exit: it is killed after 30 seconds without progress, or after five minutes. If it needs longer, set \
-         `timeouts.stop`. Read the end of the node's log. If \
-         the binary always exits with this code, add it to `clean_exit_codes` in the chain definition, or disable the \
-         invariant `clean-shutdown`.";
+         must also exit: it is killed after 30 seconds without progress, or after five minutes. If it needs longer, \
+         set `timeouts.stop`. Read the end of the node's log. If the binary always exits with this code, add it to \
+         `clean_exit_codes` in the chain definition, or disable the invariant `clean-shutdown`.";
     LivenessFatalError = "liveness/fatal-error", Node,
         "a node logged a fatal error",
         "A line in the node's log matches one of the chain's fatal patterns, such as `CONSENSUS FAILURE`. That is a \

@@ -129,12 +129,32 @@ fn a_stored_type_changes_only_with_the_format() {
     );
 }
 
+const SOURCE: &str = r#"
+#[derive(Serialize)]
+pub struct Root {
+    /// Text.
+    pub inner: crate::a::Inner,
+}
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Inner {
+    A {
+        size: Size,
+    },
+    B(Word),
+}
+pub type Size = u64;
+keywords! {
+    pub enum Word {
+        Yes = "yes",
+    }
+}
+#[derive(Serialize)]
+struct Unrelated(u8);
+"#;
+
 #[test]
 fn only_a_change_of_the_json_changes_the_shapes() {
-    const SOURCE: &str = "#[derive(Serialize)]\npub struct Root {\n    /// Text.\n    pub inner: crate::a::Inner,\n}\n\
-        #[derive(Clone, Deserialize)]\n#[serde(rename_all = \"kebab-case\")]\nenum Inner {\n    A {\n        size: Size,\n    \
-        },\n    B(Word),\n}\npub type Size = u64;\nkeywords! {\n    pub enum Word {\n        Yes = \"yes\",\n    }\n}\n\
-        #[derive(Serialize)]\nstruct Unrelated(u8);\n";
     let original = shapes_of(SOURCE);
     for (from, to, is_change) in [
         ("Text.", "Other text.", false),
