@@ -20,6 +20,7 @@ use trialnet_model::definition::spec::{Content, JobOutput, NodeSpec};
 use trialnet_model::files::archive::{self, Selection, reject};
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::stored::{Format, ReadError};
 
 pub use self::state_dir::{Session, StateDir};
 use crate::{Chain, HOME};
@@ -69,8 +70,8 @@ impl Manifest {
     /// Reads the manifest of an archive or of a run directory.
     ///
     /// # Errors
-    /// If it is missing or truncated, was written by a version of trialnet with another format, or has an entry that
-    /// trialnet does not save. The kind of the last two errors is `InvalidData`.
+    /// If it is missing or truncated, has a later format (`Unsupported`), or has an entry that trialnet does not save
+    /// (`InvalidData`).
     pub fn read(path: &Path) -> io::Result<Self> {
         if path.is_dir() {
             return Self::parse(ConfinedDir::open(path)?.open_file(Path::new("homes").join(MANIFEST))?);
@@ -81,6 +82,9 @@ impl Manifest {
     fn parse(mut from: impl Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
+        if let Err(ReadError::Format(unknown)) = Format::of_document(&bytes) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, unknown));
+        }
         Ok(trialnet_model::json::parse(&bytes)?)
     }
 }

@@ -138,7 +138,9 @@ impl Excuse {
             }
             Cause::ForcedKill if draft.detected < self.from => false,
             Cause::ForcedKill => match draft.code {
-                FindingCode::SafetyTxLost => draft.node.is_none_or(|node| self.nodes.contains(&node)),
+                FindingCode::SafetyTxLost | FindingCode::SafetyBalance => {
+                    draft.node.is_none_or(|node| self.nodes.contains(&node))
+                }
                 FindingCode::LivenessExit => {
                     draft.node.is_some_and(|node| self.nodes.contains(&node))
                         && self.until.is_none_or(|until| draft.detected <= until)

@@ -82,8 +82,7 @@ fn deserialize_non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
 }
 
 impl From<Plan> for ScenarioPlan {
-    fn from(mut network: Plan) -> Self {
-        network.format = STORED_FORMAT;
+    fn from(network: Plan) -> Self {
         Self {
             networks: vec![network],
             is_combined: false,
@@ -94,12 +93,9 @@ impl From<Plan> for ScenarioPlan {
 impl ScenarioPlan {
     /// Returns the plan of a scenario with `[networks]`; `None` if the list is empty or a network has no name.
     #[must_use]
-    pub fn combine(mut networks: Vec<Plan>) -> Option<Self> {
+    pub fn combine(networks: Vec<Plan>) -> Option<Self> {
         if networks.is_empty() || networks.iter().any(|network| network.network_name.is_none()) {
             return None;
-        }
-        for network in &mut networks {
-            network.format = STORED_FORMAT;
         }
         Some(Self {
             networks,

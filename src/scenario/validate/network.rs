@@ -22,7 +22,7 @@ use trialnet_chain::Chain;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{App, BackendKind, Capability, FORMAT, Keys, Network, Node, Plan, Role, Start, SyncMode};
+use trialnet_model::{App, BackendKind, Capability, Keys, Network, Node, Plan, Role, STORED_FORMAT, Start, SyncMode};
 
 use self::deploy::add_deployed_groups;
 use self::kubernetes::{
@@ -115,7 +115,7 @@ fn empty_plan(raw: &raw::Scenario, chain: Option<&CheckedChain>, seed: u64, out:
         out.check_name("scenario name", name, MAX_SCENARIO_NAME);
     }
     let mut plan = Plan {
-        format: FORMAT,
+        format: STORED_FORMAT,
         scenario: raw.name.value().unwrap_or_default(),
         description: raw.description.value(),
         seed,

@@ -56,6 +56,9 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             (format!("cannot use the saved state: {error}"), SAVE_AGAIN)
         }
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            (format!("cannot use the saved state: {error}"), "upgrade trialnet")
+        }
         Err(error) => (
             format!("cannot read the saved state: {error}"),
             "first run only the file that has this path as its `data.save`, or keep a run with `--keep always`; for \
