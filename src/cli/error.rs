@@ -20,16 +20,18 @@ pub(crate) struct CommandError {
     /// The error text to print; empty if the command has already printed the reason.
     message: String,
     help: Option<String>,
+    /// The code that `trialnet explain` describes.
+    code: Option<String>,
 }
 
 impl CommandError {
     /// Creates an error that ends the command with `exit_code`, one of the constants in [`exit`].
     pub(crate) fn new(exit_code: u8, message: impl Into<String>) -> Self {
-        let (message, help) = (message.into(), None);
         Self {
             exit_code,
-            message,
-            help,
+            message: message.into(),
+            help: None,
+            code: None,
         }
     }
 
@@ -67,10 +69,15 @@ impl CommandError {
         self
     }
 
+    fn with_code(mut self, code: &str) -> Self {
+        self.code = Some(code.to_owned());
+        self
+    }
+
     /// Prints the error and returns its exit code.
     pub(crate) fn print(&self, ui: &Ui) -> u8 {
         if !self.message.is_empty() {
-            ui.error(self, self.help.as_deref());
+            ui.coded_error(self.code.as_deref(), self, self.help.as_deref());
         }
         self.exit_code
     }
@@ -85,13 +92,16 @@ impl From<InfraError> for CommandError {
 impl From<ControlError> for CommandError {
     fn from(error: ControlError) -> Self {
         Self::new(error.exit_code, error.message)
+            .with_code(&error.code)
             .with_help(format!("run `trialnet explain {}` for details", error.code))
     }
 }
 
 impl From<RunDirError> for CommandError {
     fn from(error: RunDirError) -> Self {
-        Self::wrap(exit::USAGE, &error).with_help(error.help())
+        Self::wrap(exit::USAGE, &error)
+            .with_code(error.code())
+            .with_help(error.help())
     }
 }
 

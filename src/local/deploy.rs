@@ -15,6 +15,7 @@ use trialnet_engine::backend::{BoxFuture, Deployer, NodeOps, Teardown};
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
+use trialnet_model::plan::secrets;
 use trialnet_model::sync::lock;
 
 use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, exposure, home, traffic};
@@ -48,6 +49,7 @@ impl Local {
         for def in &mut defs {
             self.attach_disk_server(def).await?;
         }
+        self.command(LocalRequest::Mask(secrets::current())).await?;
         self.command(LocalRequest::Define(defs)).await?;
         self.track(specs);
         Ok(())

@@ -240,7 +240,6 @@ impl Local {
             state_dir,
             lease: options.lease,
             orphan_limits: options.orphan_limits,
-            secrets: trialnet_model::plan::secrets::current(),
         });
         supervisor.request::<()>(setup, REQUEST_TIMEOUT).await?;
         Ok(supervisor)

@@ -2,6 +2,7 @@
 
 use crate::finding;
 use crate::suite::{RunResult, Status};
+use crate::ui::printable;
 
 /// The header of the table, which precedes the first [`row`].
 pub const HEADER: &str = "\n| verdict | scenario | seed | most severe finding |\n|---|---|---|---|\n";
@@ -34,7 +35,8 @@ pub fn row(result: &RunResult) -> String {
 fn as_code(text: &str) -> String {
     format!(
         "`{}`",
-        text.replace('`', "'")
+        printable(text)
+            .replace('`', "'")
             .replace('|', "\\|")
             .replace(char::is_control, " ")
     )

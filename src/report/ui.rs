@@ -75,9 +75,9 @@ struct History {
 /// An error that a command has printed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PrintedError {
-    /// The code of an error in a file.
+    /// The code that `trialnet explain` describes.
     pub code: Option<String>,
-    /// The path of that file.
+    /// The path of the file that has the error.
     pub file: Option<String>,
     /// The line in that file, from 1.
     pub line: Option<usize>,
@@ -160,14 +160,19 @@ impl Ui {
 
     /// Prints an error and its causes to stderr, followed by `help`.
     pub fn error(&self, error: &dyn Error, help: Option<&str>) {
-        self.remember(with_causes(error) + &prefixed("\n", help));
+        self.coded_error(None, error, help);
+    }
+
+    /// Like [`Self::error`], for an error that may have a `code`.
+    pub fn coded_error(&self, code: Option<&str>, error: &dyn Error, help: Option<&str>) {
+        self.remember(code, with_causes(error) + &prefixed("\n", help));
         let help = prefixed(&format!("\n{} ", paint::good(" help:")), help);
         self.err(&format!("{} {}{help}", paint::bad("error:"), with_causes(error)));
     }
 
     /// Prints the formatted message for an invalid command line to stderr.
     pub fn usage_error(&self, message: &str) {
-        self.remember(anstream::adapter::strip_str(message.trim_end()).to_string());
+        self.remember(None, anstream::adapter::strip_str(message.trim_end()).to_string());
         self.err(message);
     }
 
@@ -190,8 +195,9 @@ impl Ui {
         self.history.output_error.get()
     }
 
-    fn remember(&self, message: String) {
+    fn remember(&self, code: Option<&str>, message: String) {
         lock(&self.history.errors).push(PrintedError {
+            code: code.map(str::to_owned),
             message,
             ..PrintedError::default()
         });

@@ -16,6 +16,7 @@ use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
@@ -72,6 +73,7 @@ impl LocalSupervisor {
         let lease = setup.lease;
         let host = Host {
             setup,
+            secrets: Secrets::default(),
             log_starts: BTreeMap::new(),
             masked_logs: BTreeMap::new(),
             children: Children::adopt().context(InfraCode::SupervisorSetup, "cannot watch child processes")?,
@@ -144,6 +146,10 @@ impl LocalSupervisor {
                 request,
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
+            LocalRequest::Mask(secrets) => {
+                core.platform.secrets = secrets;
+                Ok(())
+            }
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => {
                 core.links
@@ -205,6 +211,7 @@ fn report_first_refusals(clients: &[Outbox]) -> OnRefusal {
 /// and node name in their environment variables.
 struct Host {
     setup: Setup,
+    secrets: Secrets,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     log_starts: BTreeMap<PathBuf, u64>,
     /// For each main process whose log a thread writes in order to mask secrets, the signal that it has finished.
@@ -222,10 +229,10 @@ impl Platform for Host {
             self.log_starts.insert(path.clone(), start);
             let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
             set_env(command.env_clear(), &component.env)?;
-            let (output, copied): (OwnedFd, _) = if self.setup.secrets.is_empty() {
+            let (output, copied): (OwnedFd, _) = if self.secrets.is_empty() {
                 (log.into(), None)
             } else {
-                let (pipe, copied) = masked_pipe(log, self.setup.secrets.clone())?;
+                let (pipe, copied) = masked_pipe(log, self.secrets.clone())?;
                 (pipe.into(), Some(copied))
             };
             let command = command.current_dir(&node.home);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_model::files::text;
 use trialnet_model::format_size;
+use trialnet_model::plan::secrets;
 
 use crate::template::TemplateError;
 
@@ -64,5 +65,7 @@ pub(super) fn read_files(path: &Path) -> Result<BTreeMap<String, Vec<u8>>, Templ
 
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, TemplateError> {
     let read = text::open(path).and_then(|file| text::read_bytes(file, MAX_SIZE));
-    read.map_err(|error| TemplateError::new(format!("cannot read {}: {error}", path.display())))
+    let content = read.map_err(|error| TemplateError::new(format!("cannot read {}: {error}", path.display())))?;
+    secrets::add_file(path, &content);
+    Ok(content)
 }

@@ -5,7 +5,6 @@
 //! the text.
 
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::text;
+use crate::plan::secrets;
 
 /// The text of a template. Two are equal if their texts are, wherever those come from.
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,12 +43,11 @@ impl TemplateText {
     /// become secrets of this process.
     #[must_use]
     pub fn of_file(path: &Path, text: &str) -> Self {
-        let private = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o044 == 0);
-        crate::plan::secrets::add_file(path, text, private);
+        secrets::add_file(path, text.as_bytes());
         Self::File(TemplateFile {
             path: path.display().to_string(),
             sha256: checksum(text),
-            private,
+            private: secrets::is_private_file(path),
             text: Arc::new(text.to_owned().into()),
         })
     }

@@ -17,6 +17,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 
@@ -51,12 +52,16 @@ pub fn add(name: &str, value: &str) {
     *current = current.with(Secret::parameter(name, value));
 }
 
-/// Adds the credentials in the `text` of a user's file to the secrets of this process. `is_private` says whether only
-/// its owner may read it.
-pub(crate) fn add_file(path: &Path, text: &str, is_private: bool) {
+/// Returns whether only the owner of a file may read it.
+pub(crate) fn is_private_file(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.permissions().mode() & 0o044 == 0)
+}
+
+/// Adds the credentials in the `content` of the user's file at `path` to the secrets of this process.
+pub fn add_file(path: &Path, content: &[u8]) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let name = name.replace(|char: char| !char.is_ascii_alphanumeric() && !"._-".contains(char), "_");
-    for value in credentials::in_file(&name, text, is_private) {
+    for value in credentials::in_file(&name, content, is_private_file(path)) {
         add(&format!("{name:.64}"), &value);
     }
 }
@@ -87,10 +92,13 @@ pub fn write_masked(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
 fn credentials_in_environment() -> Secrets {
     let mut found = Vec::new();
     for (name, value) in std::env::vars_os() {
-        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
-            && is_credential(name, value)
-        {
+        let (Some(name), Some(value)) = (name.to_str(), value.to_str()) else {
+            continue;
+        };
+        if is_credential(name, value) {
             found.push(Secret::credential(name, value));
+        } else if let Some(password) = credentials::in_url(value) {
+            found.push(Secret::credential(&format!("{name}.password"), password));
         }
     }
     Secrets::new(found)

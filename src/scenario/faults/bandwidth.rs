@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use toml::de::DeValue;
+use trialnet_model::series::Unit;
 
 use super::prelude::*;
 use crate::diag::Problem;
@@ -68,7 +69,7 @@ impl Read for Rate {
     }
 
     fn schema(_: &mut Definitions) -> Value {
-        json!({ "type": "string", "pattern": "^\\s*[0-9.]+\\s*[a-zA-Z/]+\\s*$", "examples": ["500kbit", "10mbit"] })
+        json!({ "type": "string", "pattern": "^\\s*[0-9.]+\\s*[a-zA-Z0-9/ ]+\\s*$", "examples": ["500kbit", "10mbit"] })
     }
 }
 
@@ -81,6 +82,12 @@ const MAX_RATE: u64 = 100_000_000;
 
 /// Returns the bits per second of a rate such as `1.5 Mbit/s`. Letter case matters only in `B` for bytes.
 fn parse_rate(text: &str) -> Option<u64> {
+    let text = text.replace(" /", "/").replace("/ ", "/");
+    // Any size per time is a rate too, such as `1Mi/s` or `60MB/min`.
+    parse_with_bit_or_byte(&text).or_else(|| Some((Unit::Bytes.parse_slope(&text)? * 8.0).round() as u64))
+}
+
+fn parse_with_bit_or_byte(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
     let number: f64 = number.trim().parse().ok()?;
     let (prefix, unit) = unit.trim_end().split_at(unit.find(['b', 'B'])?);
@@ -117,6 +124,9 @@ mod tests {
             "1.6Mbps",
             "1.6 Mb/s",
             "200kB/s",
+            "200 kB / s",
+            "200k/s",
+            "12MB/min",
             "0.0016gbit",
         ] {
             assert_eq!(parse_rate(text), Some(1_600_000), "{text}");

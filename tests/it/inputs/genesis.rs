@@ -159,3 +159,27 @@ fn a_genesis_that_a_job_writes_is_checked_once_the_job_has_run() {
     let error = rendered.map(drop).unwrap_err();
     assert!(error.reason.contains("did you mean `max_gas`?"), "{error}");
 }
+
+#[test]
+fn a_misspelled_nested_field_of_a_file_is_refused() {
+    let block = json!({ "block": { "max_gass": "5000" } });
+    for (chain, file, reason) in [
+        (
+            "cometbft",
+            json!({ "chain_id": "a", "consensus_params": block }),
+            "`consensus_params.block.max_gass`; did you mean `max_gas`?",
+        ),
+        (
+            "cosmos-sdk",
+            json!({ "chain_id": "a", "consensus": { "params": block } }),
+            "`consensus.params.block.max_gass`; did you mean `max_gas`?",
+        ),
+        (
+            "ethereum-clique",
+            json!({ "alloc": {}, "config": { "chainId": 5, "londonBlok": 0 } }),
+            "`config.londonBlok`; did you mean `londonBlock`?",
+        ),
+    ] {
+        with_file(chain, &file, "").assert_rejected(&["scenario.toml:4 scenario/genesis", reason]);
+    }
+}

@@ -26,6 +26,8 @@ pub enum LocalRequest {
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
+    /// Sets the values to mask in the logs of all processes that start from now on. Any node can receive one from another.
+    Mask(Secrets),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Acts on the processes or files of a node.
@@ -74,6 +76,4 @@ pub struct Setup {
     pub lease: Ms,
     /// The limits for stopping the nodes if the supervisor cleans up without a teardown request.
     pub orphan_limits: StopLimits,
-    /// The values to mask in all logs, because any node can receive one from another.
-    pub secrets: Secrets,
 }

@@ -15,6 +15,8 @@ pub(crate) struct Format {
     pub(crate) used: &'static [&'static str],
     /// The other fields, in any letter case.
     pub(crate) ignored: &'static [&'static str],
+    /// The nested fields for which a default would silently apply, by the name of their table.
+    pub(crate) nested: &'static [(&'static str, &'static [&'static str])],
 }
 
 /// The genesis of CometBFT and of the Cosmos SDK.
@@ -30,7 +32,28 @@ pub(super) const COMETBFT: Format = Format {
         "app_state",
     ],
     ignored: &["validators", "app_name", "app_version"],
+    nested: &[
+        ("consensus", &["params"]),
+        ("params", CONSENSUS_PARAMS),
+        ("consensus_params", CONSENSUS_PARAMS),
+        ("block", &["max_bytes", "max_gas"]),
+        ("evidence", &["max_age_num_blocks", "max_age_duration", "max_bytes"]),
+        ("validator", &["pub_key_types"]),
+        ("abci", &["vote_extensions_enable_height"]),
+        ("feature", &["vote_extensions_enable_height", "pbts_enable_height"]),
+        ("synchrony", &["precision", "message_delay"]),
+    ],
 };
+
+const CONSENSUS_PARAMS: &[&str] = &[
+    "block",
+    "evidence",
+    "validator",
+    "version",
+    "abci",
+    "feature",
+    "synchrony",
+];
 
 impl Format {
     /// Checks that at least half of the fields of `file` are those of this format, and that none is misspelled. A fork
@@ -43,9 +66,22 @@ impl Format {
         if fields.is_empty() || 2 * unknown.len() > fields.len() {
             return Err(not_a_genesis(&format!("a {} genesis", self.name), &fields, self.used));
         }
-        for known in self.used.iter().filter(|known| !fields.contains(known)) {
-            if let Some(field) = unknown.iter().find(|field| is_misspelling(field, known)) {
-                return Err(format!("it has the unknown field `{field}`; did you mean `{known}`?"));
+        self.check_spelling(file, self.used, "")
+    }
+
+    /// Checks that no field of `table`, or of its nested tables, is a misspelling of a `known` one that it lacks. `path`
+    /// is the dotted path of `table`, with a final dot.
+    fn check_spelling(&self, table: &Value, known: &[&str], path: &str) -> Result<(), String> {
+        for field in fields_of(table) {
+            if !known.contains(&field) {
+                let mut absent = known.iter().filter(|known| table.get(known).is_none());
+                if let Some(intended) = absent.find(|known| is_misspelling(field, known)) {
+                    return Err(format!(
+                        "it has the unknown field `{path}{field}`; did you mean `{intended}`?"
+                    ));
+                }
+            } else if let Some((_, inner)) = self.nested.iter().find(|(name, _)| *name == field) {
+                self.check_spelling(&table[field], inner, &format!("{path}{field}."))?;
             }
         }
         Ok(())

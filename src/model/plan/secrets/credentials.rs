@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde_json::Value;
 
 /// The length in bytes below which a value is not taken for a credential because of its name, as in `TOKEN=uatom`.
@@ -10,7 +12,7 @@ const MIN_CREDENTIAL_LENGTH: usize = 6;
 const CREDENTIAL_ENDINGS: [&str; 10] = [
     "APIKEY",
     "CREDENTIAL",
-    "CREDENTIALS",
+    "KEYPAIR",
     "MNEMONIC",
     "PASSWD",
     "PASSWORD",
@@ -28,6 +30,8 @@ const DESCRIBING_WORDS: [&str; 16] = [
 ];
 /// The size in bytes above which a file is not one of keys.
 const MAX_KEY_FILE: usize = 64 << 10;
+/// The size in bytes above which a binary file is not a key.
+const MAX_BINARY_KEY: usize = 4 << 10;
 
 /// Returns whether the variable or parameter `name` is named like a credential, and `value` can be one.
 #[must_use]
@@ -48,6 +52,7 @@ fn is_credential_name(name: &str) -> bool {
 }
 
 fn is_credential_word(word: &str) -> bool {
+    let word = word.trim_suffix('S');
     word == "KEY" || CREDENTIAL_ENDINGS.iter().any(|ending| word.ends_with(ending))
 }
 
@@ -56,39 +61,65 @@ fn can_be_credential(value: &str) -> bool {
     value.trim().len() >= MIN_CREDENTIAL_LENGTH && !is_path
 }
 
-/// Returns the credentials in the `text` of a user's file, if only its owner may read it or if it is named like a key.
-/// The rest of the file, such as an address, is not secret, and reports need it.
-pub(super) fn in_file(name: &str, text: &str, is_private: bool) -> Vec<String> {
-    if text.len() > MAX_KEY_FILE || !(is_private || is_credential_name(name)) {
+/// Returns the password in a URL such as `postgres://user:password@host`.
+pub(super) fn in_url(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("://")?;
+    let authority = rest.split(['/', ' ']).next()?;
+    let (user_info, _) = authority.rsplit_once('@')?;
+    let (_, password) = user_info.split_once(':')?;
+    can_be_credential(password).then_some(password)
+}
+
+/// Returns the credentials in the `content` of a user's file, if only its owner may read it or if it is named like a
+/// key. The rest of the file, such as an address, is not secret, and reports need it.
+pub(super) fn in_file(name: &str, content: &[u8], is_private: bool) -> Vec<String> {
+    if content.len() > MAX_KEY_FILE || !(is_private || is_credential_name(name)) {
         return Vec::new();
     }
-    let text = text.trim();
     let mut found = Vec::new();
-    if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(text) {
-        in_json(&json, false, &mut found);
-    } else {
-        in_assignments(text, &mut found);
-        if text.contains("PRIVATE KEY-----") || found.is_empty() && !text.contains('\n') {
-            found = vec![text.to_owned()];
+    match str::from_utf8(content) {
+        Ok(text) => in_text(text.trim(), &mut found),
+        Err(_) if content.len() <= MAX_BINARY_KEY => {
+            found.extend([hex::encode(content), STANDARD_NO_PAD.encode(content)]);
         }
+        Err(_) => {}
     }
+    // An expression of a template is not a value.
     found.retain(|value| can_be_credential(value) && !value.contains("{{"));
     found
 }
 
-/// Adds the strings below the fields that are named like credentials.
-fn in_json(value: &Value, is_below_credential: bool, found: &mut Vec<String>) {
+fn in_text(text: &str, found: &mut Vec<String>) {
+    if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(text) {
+        // A list without field names, such as the bytes of a key, is secret as a whole.
+        in_json(&json, json.is_array(), found);
+    } else if text.contains("PRIVATE KEY-----") {
+        found.push(text.to_owned());
+    } else {
+        in_lines(text, found);
+        if found.is_empty() && !text.contains('\n') {
+            found.push(text.to_owned());
+        }
+    }
+}
+
+/// Adds the values below the fields that are named like credentials.
+fn in_json(value: &Value, is_secret: bool, found: &mut Vec<String>) {
     match value {
-        Value::String(text) if is_below_credential => found.push(text.clone()),
+        Value::String(text) if is_secret => found.push(text.clone()),
+        Value::String(text) => found.extend(in_url(text).map(str::to_owned)),
+        Value::Array(list) if is_secret && list.iter().all(Value::is_number) => {
+            found.extend([value.to_string(), value.to_string().replace(',', ", ")]);
+        }
         Value::Array(list) => {
             for element in list {
-                in_json(element, is_below_credential, found);
+                in_json(element, is_secret, found);
             }
         }
         Value::Object(fields) => {
             for (name, field) in fields {
-                if !name.contains("pub") && !name.ends_with("type") {
-                    in_json(field, is_below_credential || is_credential_name(name), found);
+                if !name.contains("pub") && !name.ends_with("type") && name != "address" {
+                    in_json(field, is_secret || is_credential_name(name), found);
                 }
             }
         }
@@ -96,15 +127,46 @@ fn in_json(value: &Value, is_below_credential: bool, found: &mut Vec<String>) {
     }
 }
 
-/// Adds the values of lines such as `DB_PASSWORD=…` or `token: "…"`.
-fn in_assignments(text: &str, found: &mut Vec<String>) {
+/// Adds the values of lines such as `DB_PASSWORD=…` or `token: "…"`, as in a dotenv, TOML or YAML file, and the lines
+/// that are indented below such a name.
+fn in_lines(text: &str, found: &mut Vec<String>) {
+    // The indentation of the name whose value continues in this line.
+    let mut open_at = None;
     for line in text.lines() {
-        if let Some((name, value)) = line.split_once(['=', ':'])
-            && !name.trim().trim_prefix("export ").contains(' ')
+        let content = line.trim();
+        if content.is_empty() || content.starts_with('#') {
+            continue;
+        }
+        let indent = line.len() - line.trim_start().len();
+        let is_continued = open_at.is_some_and(|open| indent > open || indent == open && content.starts_with("- "));
+        let content = content.trim_prefix("- ").trim_prefix("export ");
+        found.extend(in_url(content).map(str::to_owned));
+        if is_continued {
+            found.push(unquote(content.split_once(": ").map_or(content, |(_, value)| value)));
+            continue;
+        }
+        open_at = None;
+        if let Some((name, value)) = content.split_once(['=', ':'])
+            && !name.trim().contains(' ')
             && is_credential_name(name)
-            && can_be_credential(value)
         {
-            found.push(value.trim().trim_matches(['"', '\'']).to_owned());
+            found.push(unquote(value));
+            open_at = Some(indent);
         }
     }
+}
+
+/// Returns a value without its quotes, or else without a comment after it.
+fn unquote(value: &str) -> String {
+    let value = value.trim().trim_prefix('[');
+    for quote in ['"', '\''] {
+        if let Some((quoted, _)) = value.strip_prefix(quote).and_then(|rest| rest.rsplit_once(quote)) {
+            return quoted.to_owned();
+        }
+    }
+    value
+        .split_once(" #")
+        .map_or(value, |(value, _)| value)
+        .trim()
+        .to_owned()
 }

@@ -136,6 +136,24 @@ fn only_the_credentials_of_a_file_are_secret() {
         ),
         ("words.txt", "test test test junk\n", true, &["test test test junk"]),
         ("words.txt", "test test test junk\n", false, &[]),
+        (
+            "keypair.json",
+            "[174,47,154]",
+            false,
+            &["[174,47,154]", "[174, 47, 154]"],
+        ),
+        (
+            "secrets.env",
+            "URL=\"postgres://me:hunter22@db/a\"\nTOKEN=a1b2c3d4 # new",
+            false,
+            &["hunter22", "a1b2c3d4"],
+        ),
+        (
+            "signer.yaml",
+            "a:\n  passphrase: |\n    two words\n  api_keys:\n  - a1b2c3d4\n  moniker: validator",
+            true,
+            &["two words", "a1b2c3d4"],
+        ),
         ("tls.pem", pem, true, &[pem]),
         (
             ".env",
@@ -150,8 +168,10 @@ fn only_the_credentials_of_a_file_are_secret() {
             &[],
         ),
     ] {
-        assert_eq!(credentials::in_file(name, text, is_private), found, "{name}");
+        assert_eq!(credentials::in_file(name, text.as_bytes(), is_private), found, "{name}");
     }
+    let binary = credentials::in_file("node.key", b"\x9f\x83\xc1\xd2\xe4\xb5", false);
+    assert_eq!(binary, ["9f83c1d2e4b5", "n4PB0uS1"]);
 }
 
 #[test]

@@ -27,6 +27,10 @@ const FORMAT: Format = Format {
         "excessBlobGas",
         "blobGasUsed",
     ],
+    nested: &[
+        ("config", &["chainId", "berlinBlock", "londonBlock", "clique"]),
+        ("clique", &["epoch"]),
+    ],
 };
 
 /// The prefix of the configuration keys that describe the accounts of the genesis.
